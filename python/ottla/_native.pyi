@@ -176,7 +176,7 @@ class DataPlane(ReplicatedPlane):
     def charge_to(self, session_id: int, produced: int, fetched: int) -> None:
         """Count a connection's Produce requests and Fetch responses for these quotas; 0 is none. QUICK."""
 
-    def let_stand(self, session_id: int, request: Request, response: bytes) -> StandingAnswer:
+    def let_stand(self, session_id: int, request: Request, response: bytes) -> CachedAnswer:
         """Answer all requests of a connection that are the same as this one without asking any more. QUICK.
 
         Until the answer is withdrawn, another one stands in its place (there is one for each connection), or the
@@ -264,7 +264,7 @@ class DataPlane(ReplicatedPlane):
     def take_offline(self) -> list[tuple[str, int, str]]:
         """(topic, partition, reason) of logs that failed since the last call; see `Partition.reopen`. QUICK."""
 
-    def complaints(self) -> list[str]:
+    def warnings(self) -> list[str]:
         """Failures since the last call that changed nothing for clients (such as a checkpoint not written). QUICK."""
 
     def recovering(self) -> list[tuple[str, int, int, int]]:
@@ -313,7 +313,7 @@ class TlsSettings:
         """
 
 @final
-class StandingAnswer:
+class CachedAnswer:
     """An answer that the data plane gives again without asking. Safe to use from any thread."""
 
     def take_given(self) -> int | None:
@@ -420,7 +420,7 @@ class Partition:
 
         Args:
             expected: Given by the partition's only appender: the leader epoch, and the offset at which the log ends.
-                The append is refused unless both are so, and nothing is lost that `take_cut` has not told of.
+                The append is refused unless both are so, and nothing is lost that `take_lost_tail` has not told of.
             guard: Of a transactional batch, what `begin_verification` returned; None: the transaction is not verified.
         Raises: KafkaError (the batch, the epoch, OFFSET_OUT_OF_RANGE for a log that ends elsewhere, INVALID_TXN_STATE
         for a guard that counts no more, no space, offline log).
@@ -487,7 +487,7 @@ class Partition:
     def producers(self) -> list[ProducerTuple]:
         """The producers that are known, by id. QUICK. Raises: KafkaError."""
 
-    def take_cut(self) -> tuple[int, bool] | None:
+    def take_lost_tail(self) -> tuple[int, bool] | None:
         """What was lost to failed writes since the last call: (offset, is_reloaded). QUICK.
 
         Nothing that was appended from the offset on is in the log; if it is reloaded, only the log says what is. Until

@@ -8,7 +8,7 @@ import pkgutil
 from ottla.protocol.versions import API_VERSIONS, ApiKey
 
 handlers = importlib.import_module("ottla.broker.handlers")
-dispatch = importlib.import_module("ottla.broker.dispatch")
+dispatch = importlib.import_module("ottla.broker.network.dispatch")
 NATIVE = {ApiKey.PRODUCE, ApiKey.FETCH}
 """Served inside the native module, without a Python handler."""
 

@@ -66,10 +66,10 @@ def data_dir(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 def dump(tools: JavaTools, files: list[Path], *options: str, status: int | None = 0) -> str:
     assert files
     # What is wrong with indexes and offsets it says on standard error, and ends with status 0.
-    return tools.run("dump-log", "--files", ",".join(map(str, files)), *options, status=status, complaints=True)
+    return tools.run("dump-log", "--files", ",".join(map(str, files)), *options, status=status, warnings=True)
 
 
-def complaints(printed: str, files: list[Path]) -> list[str]:
+def warnings(printed: str, files: list[Path]) -> list[str]:
     """What the tool found wrong. Values may hold any word, and the offset before the first of any file is -1 to it."""
     starts = "|".join(str(int(file.stem)) for file in files if file.suffix == ".log") or "nothing"
     quirk = rf"Non-consecutive offsets in .*\n +-1 is followed by (?:{starts})\n"
@@ -85,7 +85,7 @@ def test_segments(tools: JavaTools, data_dir: Path) -> None:
     files = logs(data_dir, "codecs-0")
     assert len(files) > 3
     printed = dump(tools, files, "--deep-iteration", "--print-data-log")
-    assert not complaints(printed, files)
+    assert not warnings(printed, files)
     assert printed.count("isvalid: true") == len(re.findall(r"^baseOffset: ", printed, re.MULTILINE)) > 100
     assert len(re.findall(r"^\| offset: ", printed, re.MULTILINE)) == 5 * RECORD_COUNT
 
@@ -97,9 +97,9 @@ def test_indexes(tools: JavaTools, data_dir: Path) -> None:
         assert any(file.stat().st_size for file in files)
         for option in ("--index-sanity-check", "--verify-index-only"):
             printed = dump(tools, files, option)
-            assert not complaints(printed, files), printed
+            assert not warnings(printed, files), printed
         for file in files:  # each entry is looked up in the log
-            assert not complaints(printed := dump(tools, [file]), [file]), printed
+            assert not warnings(printed := dump(tools, [file]), [file]), printed
 
 
 def test_damage_is_complained_of(tools: JavaTools, data_dir: Path, tmp_path: Path) -> None:
@@ -114,7 +114,7 @@ def test_damage_is_complained_of(tools: JavaTools, data_dir: Path, tmp_path: Pat
         file.write_bytes(data)
         options = ("--deep-iteration",) if suffix == "log" else ()
         printed = dump(tools, [file], *options, status=None)
-        assert complaints(printed, [file]), suffix
+        assert warnings(printed, [file]), suffix
 
 
 def test_producer_snapshots(tools: JavaTools, data_dir: Path) -> None:
@@ -122,7 +122,7 @@ def test_producer_snapshots(tools: JavaTools, data_dir: Path) -> None:
     files = logs(data_dir, "codecs-0", "snapshot")
     printed = dump(tools, files)
     assert "producerId: " in printed
-    assert not complaints(printed, files)
+    assert not warnings(printed, files)
 
 
 def test_compacted(tools: JavaTools, data_dir: Path) -> None:
@@ -147,7 +147,7 @@ def test_metadata_log(tools: JavaTools, data_dir: Path) -> None:
     printed = dump(tools, files, "--cluster-metadata-decoder")
     assert '"type":"TOPIC_RECORD","version":0,"data":{"name":"codecs"' in printed
     assert 'LeaderChange: {"version":0,"leaderId":1,' in printed
-    assert not complaints(printed, files)
+    assert not warnings(printed, files)
     assert "Could not read" not in printed
     assert "skipping" not in printed.lower()
 
@@ -162,5 +162,5 @@ def test_metadata_snapshots(tools: JavaTools, data_dir: Path) -> None:
         assert f"Snapshot end offset: {int(end_offset)}, epoch: {int(epoch)}" in printed
         assert printed.count("SnapshotHeader {") == printed.count("SnapshotFooter {") == 1
         assert '"name":"metadata.version"' in printed
-        assert not complaints(printed, [file]), printed
+        assert not warnings(printed, [file]), printed
         assert "Could not read" not in printed

@@ -15,7 +15,7 @@ import pytest
 from kafka import KafkaConsumer, KafkaProducer
 from kafka.errors import TopicAuthorizationFailedError
 
-from ottla.broker.secured import ADMIN, secure
+from ottla.broker.security.secured import ADMIN, secure
 from ottla.client import Admin
 from ottla.client.network import CONFIG_VARIABLE
 from ottla.common.properties import parse_properties

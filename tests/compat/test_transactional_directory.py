@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.test_data_directory import CLIENT, complaints, dump, logs
+from tests.compat.test_data_directory import CLIENT, dump, logs, warnings
 from tests.compat.tools import JavaTools
 from tests.integration.test_transactional_writes import PRODUCER, Table, batch, end, produce, serving
 from tests.integration.wire import Wire
@@ -39,7 +39,7 @@ def test_markers(tools: JavaTools, data_dir: Path) -> None:
     """The markers of transactions, and which batches are part of one."""
     files = logs(data_dir, "t-0")
     printed = dump(tools, files, "--deep-iteration", "--print-data-log")
-    assert not complaints(printed, files)
+    assert not warnings(printed, files)
     assert re.findall(r"endTxnMarker: (\w+) coordinatorEpoch: (-?\d+)", printed) == [
         ("COMMIT", "1"),
         ("ABORT", "1"),

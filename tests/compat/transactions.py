@@ -8,7 +8,7 @@ from collections.abc import Collection, Sequence
 
 import pytest
 
-from ottla.broker.dispatch import ADVERTISED
+from ottla.broker.network.dispatch import ADVERTISED
 from ottla.protocol.versions import ApiKey
 
 needs_transactions = pytest.mark.skipif(

@@ -184,7 +184,7 @@ def test_every_key_of_a_broker_is_described(wire: Wire) -> None:
 @pytest.fixture
 def chatty() -> Iterator[str]:
     """A logger of the broker that may be changed."""
-    name = "ottla.broker.connection"
+    name = "ottla.broker.network.connection"
     before = logging.getLogger(name).level
     yield name
     logging.getLogger(name).setLevel(before)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.integration.test_standing_heartbeats import SESSION_MS, SETTINGS, Classic, Consumer, state_of
 
 from ottla.errors import ErrorCode
 from ottla.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
@@ -33,7 +34,6 @@ from ottla.protocol.messages.txn_offset_commit import (
 )
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess, EmbeddedBroker
-from tests.integration.test_standing_heartbeats import SESSION_MS, SETTINGS, Classic, Consumer, state_of
 from tests.integration.transactional import TransactionalProducer
 from tests.integration.wire import Closed, Wire
 

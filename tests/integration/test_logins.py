@@ -16,7 +16,7 @@ import pytest
 from joserfc import jwt
 from joserfc.jwk import KeySet, RSAKey
 
-from ottla.broker.secured import ADMIN, secure
+from ottla.broker.security.secured import ADMIN, secure
 from ottla.common.properties import parse_properties
 from ottla.errors import ErrorCode
 from ottla.protocol.messages.alter_user_scram_credentials import (

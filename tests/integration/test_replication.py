@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from ottla._native import DataPlane, build_batch, decode_batches
-from ottla.broker.data_dirs import open_data_dirs
+from ottla.broker.replicas.data_dirs import open_data_dirs
 from ottla.errors import ErrorCode
 from ottla.protocol.codec import decode_response
 from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.data_dirs import InvalidDataDirectory
+from ottla.broker.replicas.data_dirs import InvalidDataDirectory
 from ottla.errors import ErrorCode
 from ottla.protocol.header import encode_request_frame
 from ottla.protocol.messages.api_versions import ApiVersionsRequest

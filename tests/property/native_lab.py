@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from kio.serial import entity_reader
 
 from ottla._native import DataPlane, Partition
-from ottla.broker.data_dirs import open_data_dirs
+from ottla.broker.replicas.data_dirs import open_data_dirs
 from ottla.protocol.codec import decode_response, encode_request, is_flexible
 from ottla.protocol.generate import kio_class
 from ottla.protocol.versions import ApiKey

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from ottla._native import DataPlane, build_batch, decode_batches
-from ottla.broker.data_dirs import open_data_dirs
-from ottla.broker.transaction_verifier import PRODUCE_ADDS_FROM, produce_error, transaction_error
+from ottla.broker.coordinators.transaction_verifier import PRODUCE_ADDS_FROM, produce_error, transaction_error
+from ottla.broker.replicas.data_dirs import open_data_dirs
 from ottla.common.topics import CONSUMER_OFFSETS, TRANSACTION_STATE
 from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.group.machine import GroupMachine
@@ -378,7 +378,7 @@ class SimBroker:
             then(Reply(0, max(errors.values())))
 
     def _verify(self, request: Unverified) -> None:
-        """As `ottla.broker.transaction_verifier` does it, but that it leaves it to the client to try again."""
+        """As `coordinators.transaction_verifier` does it, but that it leaves it to the client to try again."""
         session_id, request_id, version, transactional_id, producer_id, epoch, partitions = request
 
         def on_added(reply: Reply) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from ottla._native import Partition, decode_batches
-from ottla.broker.coordinated_topic import NativePartitionLog
+from ottla.broker.coordinators.coordinated_topic import NativePartitionLog
 from ottla.coordinator.replaying import to_replay
 from ottla.coordinator.shard import Instant, Machine, Outcome, Reply, Shard, TransactionEnd, Write
 from ottla.errors import ErrorCode, KafkaError

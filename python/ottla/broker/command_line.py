@@ -64,7 +64,7 @@ def settings_of(
 
 def _secured(settings: Mapping[str, str]) -> dict[str, str]:
     """Raises: OSError, InvalidSetting."""
-    from ottla.broker.secured import secure
+    from ottla.broker.security.secured import secure
 
     try:
         secured, file = secure(settings)

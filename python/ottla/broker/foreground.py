@@ -17,9 +17,9 @@ from typing import Final, NoReturn
 import trio
 
 from ottla._native import QuorumDamagedError, keep_freed_memory
-from ottla.broker.data_dirs import InvalidDataDirectory
-from ottla.broker.event_log import EventLog, configure_logging
-from ottla.broker.output import finish_output, speak_without_waiting
+from ottla.broker.observability.event_log import EventLog, configure_logging
+from ottla.broker.observability.output import finish_output, speak_without_waiting
+from ottla.broker.replicas.data_dirs import InvalidDataDirectory
 from ottla.broker.server import SWITCH_INTERVAL_S, Ready, Server, the_error
 from ottla.broker.worker import has_left_threads, not_closed
 from ottla.common.config import BrokerConfig, InvalidConfig

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from ottla.broker.listener_security import PLAINTEXT, PROTOCOLS, SASL_SSL, SSL, ListenerSecurity, protocol_map
+from ottla.broker.security.listener_security import PLAINTEXT, PROTOCOLS, SASL_SSL, SSL, ListenerSecurity, protocol_map
 from ottla.common.config import BrokerConfig, InvalidConfig
 from ottla.common.endpoints import Endpoint, parse_endpoints
 from ottla.common.frozen import frozen

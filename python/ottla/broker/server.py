@@ -18,41 +18,41 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from ottla._native import DataPlane
-from ottla.broker.access_control import AccessControl
-from ottla.broker.broker_lifecycle import BrokerLifecycle
-from ottla.broker.client_quotas import ClientQuotas
-from ottla.broker.connection import Connection
-from ottla.broker.context import Broker
-from ottla.broker.controller_runtime import ControllerRuntime
-from ottla.broker.data_dirs import DataDirs, known_identity, lock_directory, open_data_dirs, same_directory
-from ottla.broker.dead_letters import DeadLetters
-from ottla.broker.dispatch import Dispatcher
-from ottla.broker.entrances import Entrances
-from ottla.broker.event_log import EventLog
-from ottla.broker.exposition import families
-from ottla.broker.group_coordinator import GroupCoordinator
-from ottla.broker.held_partitions import HeldPartitions
-from ottla.broker.http import Page, serve_pages
-from ottla.broker.listener_security import PROTOCOLS, protocol_map
-from ottla.broker.log_maintenance import MaintenanceSettings, log_complaints, maintain_logs, tell_of_recoveries
-from ottla.broker.metadata_publisher import MetadataPublisher
-from ottla.broker.metrics import Metrics, render
-from ottla.broker.network import Network, open_listener
-from ottla.broker.plane_lifecycle import close_plane, open_plane
-from ottla.broker.producer_ids import ProducerIds
-from ottla.broker.quorum_runtime import QuorumSettings
-from ottla.broker.replica_directories import DirectoryAssignments, OfflineReplicas
+from ottla.broker.coordinators.dead_letters import DeadLetters
+from ottla.broker.coordinators.group_coordinator import GroupCoordinator
+from ottla.broker.coordinators.share_coordinator import ShareCoordinator
+from ottla.broker.coordinators.share_fetches import ShareFetches
+from ottla.broker.coordinators.share_groups import ShareGroups
+from ottla.broker.coordinators.share_partitions import SharePartitions
+from ottla.broker.coordinators.share_settings import ShareSettingsTable
+from ottla.broker.coordinators.transaction_coordinator import TransactionCoordinator
+from ottla.broker.coordinators.transaction_markers import TransactionMarkers
+from ottla.broker.coordinators.transaction_verifier import AddPartitions, TransactionVerifier
+from ottla.broker.metadata.broker_lifecycle import BrokerLifecycle
+from ottla.broker.metadata.controller_runtime import ControllerRuntime
+from ottla.broker.metadata.producer_ids import ProducerIds
+from ottla.broker.metadata.publisher import MetadataPublisher
+from ottla.broker.metadata.quorum_runtime import QuorumSettings
+from ottla.broker.network.connection import Connection
+from ottla.broker.network.connections import Network, open_listener
+from ottla.broker.network.context import Broker
+from ottla.broker.network.dispatch import Dispatcher
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.observability.exposition import families
+from ottla.broker.observability.http import Page, serve_pages
+from ottla.broker.observability.metrics import Metrics, render
+from ottla.broker.replicas.data_dirs import DataDirs, known_identity, lock_directory, open_data_dirs, same_directory
+from ottla.broker.replicas.directories import DirectoryAssignments, OfflineReplicas
+from ottla.broker.replicas.held_partitions import HeldPartitions
+from ottla.broker.replicas.log_maintenance import MaintenanceSettings, log_warnings, maintain_logs, tell_of_recoveries
+from ottla.broker.replicas.plane_lifecycle import close_plane, open_plane
+from ottla.broker.replicas.strays import set_strays_aside
 from ottla.broker.roles import Membership, advertised_listeners, client_listeners, membership
-from ottla.broker.share_coordinator import ShareCoordinator
-from ottla.broker.share_fetches import ShareFetches
-from ottla.broker.share_groups import ShareGroups
-from ottla.broker.share_partitions import SharePartitions
-from ottla.broker.share_settings import ShareSettingsTable
-from ottla.broker.strays import set_strays_aside
+from ottla.broker.security.access_control import AccessControl
+from ottla.broker.security.client_quotas import ClientQuotas
+from ottla.broker.security.entrances import Entrances
+from ottla.broker.security.listener_security import PROTOCOLS, protocol_map
 from ottla.broker.together import Together
-from ottla.broker.transaction_coordinator import TransactionCoordinator
-from ottla.broker.transaction_markers import TransactionMarkers
-from ottla.broker.transaction_verifier import AddPartitions, TransactionVerifier
 from ottla.broker.worker import in_thread, not_closed
 from ottla.common.config import BrokerConfig, check_broker_config
 from ottla.common.endpoints import Endpoint, parse_endpoints
@@ -62,7 +62,7 @@ from ottla.common.topics import METADATA_PARTITION
 from ottla.metadata.records import Endpoint as RegisteredEndpoint
 
 if TYPE_CHECKING:
-    from ottla.broker.cluster.node import ClusterNode
+    from ottla.broker.metadata.node import ClusterNode
 
 log = EventLog("server")
 
@@ -188,7 +188,7 @@ class Server:
         task_status: trio.TaskStatus[Ready],
     ) -> None:
         """Take part in the quorum, and be a broker once the cluster has an id and a controller."""
-        from ottla.broker.cluster.node import ClusterNode  # a lone broker does without
+        from ottla.broker.metadata.node import ClusterNode  # a lone broker does without
 
         sockets, listeners = self._open_listeners(resources) if member.is_broker else ([], {})
         lock = resources.enter_context(await in_thread(partial(lock_directory, metadata_dir)))
@@ -258,7 +258,7 @@ class Server:
                 await close_plane(plane, tuple(identity.directory_ids))
                 if cluster is not None:
                     cluster.last_registration.end()
-            log_complaints(plane)
+            log_warnings(plane)
             self.plane = None  # the directories are locked as long as somebody has it
 
     async def _serve(

@@ -10,7 +10,7 @@ from typing import Any, Final, Generic, TypeVar, cast
 
 import trio
 
-from ottla.broker.event_log import EventLog
+from ottla.broker.observability.event_log import EventLog
 
 log = EventLog("worker")
 

@@ -7,7 +7,7 @@ replays a write at once, at the offsets that its records will have (later reques
 do not), and gathers the records of many requests into one batch. The replies stay parked until the high watermark
 covers them. If a batch is refused or lost, its state is taken back and its replies turn into errors.
 
-Nothing here appends, waits or holds a future. The caller (`ottla.broker.coordinator_runtime`) drives it so:
+Nothing here appends, waits or holds a future. The caller (`ottla.broker.coordinators.runtime`) drives it so:
 
     replies = shard.submit(machine.join(...), now)
     replies += shard.submit(machine.leave(...), now)

@@ -1,7 +1,7 @@
 """The APIs of Apache Kafka 4.4 and the version range of each, as a 4.4.0 broker advertises them.
 
 `API_VERSIONS` is what exists on the wire; what a broker advertises at a given commit is `ADVERTISED` in
-`ottla.broker.dispatch`: the subset that has a handler. Source: ApiVersions answered by Apache Kafka 4.4.0.
+`ottla.broker.network.dispatch`: the subset that has a handler. Source: ApiVersions answered by Apache Kafka 4.4.0.
 """
 
 from __future__ import annotations

@@ -17,8 +17,8 @@ from typing import Any, Final, Literal
 
 import trio
 
-from ottla.broker.connection import Refuse
-from ottla.broker.dispatch import failure
+from ottla.broker.network.connection import Refuse
+from ottla.broker.network.dispatch import failure
 from ottla.errors import ErrorCode
 from ottla.protocol.codec import decode_request
 from ottla.protocol.errors import MalformedMessage

@@ -26,8 +26,8 @@ pub(crate) use maintenance::CleanCandidate;
 pub use role::{FollowerFetch, FollowerRole, LeaderRole};
 pub use transactions::ActiveProducer;
 pub use types::{
-    AbortedTxn, AppendState, Appended, Cut, EARLIEST_LOCAL_TIMESTAMP, EARLIEST_PENDING_UPLOAD_TIMESTAMP,
-    EARLIEST_TIMESTAMP, EpochEndOffset, FileSlice, LATEST_TIERED_TIMESTAMP, LATEST_TIMESTAMP, ListedOffset, LogEnd,
+    AbortedTxn, AppendState, Appended, EARLIEST_LOCAL_TIMESTAMP, EARLIEST_PENDING_UPLOAD_TIMESTAMP, EARLIEST_TIMESTAMP,
+    EpochEndOffset, FileSlice, LATEST_TIERED_TIMESTAMP, LATEST_TIMESTAMP, ListedOffset, LogEnd, LostTail,
     MAX_TIMESTAMP, PartitionOffsets, Progress, ReadResult,
 };
 
@@ -85,17 +85,17 @@ struct State {
     leader_high_watermark: i64,
     high_watermark: LogPosition,
     /// The high watermark that `on_completion` last told of.
-    told_high_watermark: i64,
+    reported_high_watermark: i64,
     /// What of the log was visible to followers then.
-    told_visible: i64,
+    reported_visible: i64,
     /// Failed generations that `on_completion` has not told of.
-    untold_failure: bool,
+    unreported_failure: bool,
     /// What of the log was lost since somebody last looked.
-    cut: Option<Cut>,
+    cut: Option<LostTail>,
     /// When records were first seen that `flush.ms` must sync, in monotonic ms.
     unsynced_since_ms: Option<i64>,
     /// Base offset of a segment and position in it where damage was last told of.
-    told_damage: Option<(i64, u64)>,
+    reported_damage: Option<(i64, u64)>,
     /// When idle producers were last looked for, in monotonic ms.
     producers_checked_ms: Option<i64>,
     report: RecoveryReport,
@@ -174,22 +174,22 @@ impl State {
     /// The log ends where it was written to, and whoever has taken its content in must hear of that.
     fn note_cut(&mut self, is_reloaded: bool) {
         let offset = self.log.written_offset;
-        let before = self.cut.unwrap_or(Cut { offset, is_reloaded });
-        self.cut = Some(Cut {
+        let before = self.cut.unwrap_or(LostTail { offset, is_reloaded });
+        self.cut = Some(LostTail {
             offset: offset.min(before.offset),
             is_reloaded: is_reloaded || before.is_reloaded,
         });
     }
 
     fn told(&mut self) -> Progress {
-        let high_watermark_moved = self.high_watermark.offset > self.told_high_watermark;
-        self.told_high_watermark = self.high_watermark.offset;
-        let written_moved = self.log.visible.offset > self.told_visible;
-        self.told_visible = self.log.visible.offset;
+        let high_watermark_moved = self.high_watermark.offset > self.reported_high_watermark;
+        self.reported_high_watermark = self.high_watermark.offset;
+        let written_moved = self.log.visible.offset > self.reported_visible;
+        self.reported_visible = self.log.visible.offset;
         Progress {
             high_watermark_moved,
             written_moved,
-            appends_failed: std::mem::take(&mut self.untold_failure),
+            appends_failed: std::mem::take(&mut self.unreported_failure),
             went_offline: false,
         }
     }
@@ -278,7 +278,7 @@ impl Partition {
     /// Never touches the disk. QUICK.
     ///
     /// `expected`: from the partition's only appender, a coordinator. The append is refused unless the log ends there in that
-    /// epoch, and its appender has heard of everything that was lost (`take_cut`): its state follows from what is in the log.
+    /// epoch, and its appender has heard of everything that was lost (`take_lost_tail`): its state follows from what is in the log.
     ///
     /// # Errors
     /// `OffsetOutOfRange` if the log ends elsewhere than expected,
@@ -434,7 +434,7 @@ impl Partition {
                 no_space,
                 reason,
             } if *generation == current => {
-                state.untold_failure = true;
+                state.unreported_failure = true;
                 if *no_space {
                     state.log.roll_back();
                     state.note_cut(false);
@@ -454,7 +454,7 @@ impl Partition {
 
     /// What was lost of the log since the last call: appends that were taken and could not be written. Until it is asked for,
     /// nobody who requires a leader epoch may append: what he appends would rest on what is lost. QUICK.
-    pub fn take_cut(&self) -> Option<Cut> {
+    pub fn take_lost_tail(&self) -> Option<LostTail> {
         lock(&self.state).cut.take()
     }
 

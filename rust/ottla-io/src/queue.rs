@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use ottla_core::data_plane::{SessionId, Unverified};
 use ottla_core::platform::Notifier;
-use ottla_core::session::pipeline::OwedRequest;
+use ottla_core::session::pipeline::ControlRequest;
 use ottla_core::types::TopicPartition;
 use parking_lot::Mutex;
 
@@ -52,7 +52,7 @@ pub struct News {
     /// New connections.
     pub opened: Vec<Opened>,
     /// Requests that the control plane answers, one a connection at most.
-    pub requests: Vec<(SessionId, OwedRequest)>,
+    pub requests: Vec<(SessionId, ControlRequest)>,
     /// Produce requests about which the transaction coordinator must be asked.
     pub unverified: Vec<Unverified>,
     /// Connections that are over, with why this side ended them, if it did.

@@ -15,7 +15,7 @@ use ottla_core::data_plane::validation::Validator;
 use ottla_core::data_plane::{DataPlane, Options, SessionId};
 use ottla_core::partition::{Partition, PartitionOptions};
 use ottla_core::session::admission::Admission;
-use ottla_core::session::pipeline::OwedRequest;
+use ottla_core::session::pipeline::ControlRequest;
 use ottla_core::storage::config::LogConfig;
 use ottla_core::storage::log_dir::{LogDir, LogDirMeta, LogDirOptions};
 use ottla_core::storage::sim_fs::SimFs;
@@ -124,11 +124,11 @@ impl Broker {
         rustix::event::poll(&mut wanted, Some(&wait)).is_ok_and(|count| count == 1)
     }
 
-    fn request(&self) -> (SessionId, OwedRequest) {
+    fn request(&self) -> (SessionId, ControlRequest) {
         self.find(|mut news| news.requests.pop())
     }
 
-    fn answer(&self, (session_id, request): (SessionId, OwedRequest)) {
+    fn answer(&self, (session_id, request): (SessionId, ControlRequest)) {
         let response = request.correlation_id.to_be_bytes();
         self.plane
             .send(session_id, Command::reply(request.request_id, Some(&response)));

@@ -5,8 +5,8 @@ use std::os::fd::{BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 
 use ottla_core::data_plane::{Refused, SessionId, Unverified};
-use ottla_core::session::pipeline::OwedRequest;
-use ottla_core::session::standing::{Standing, StandingUse};
+use ottla_core::session::pipeline::ControlRequest;
+use ottla_core::session::standing::{CacheUse, Standing};
 use ottla_io::queue::News;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -32,10 +32,10 @@ pub type NewsTuple = (
 /// An answer that the data plane gives again without asking.
 #[pyclass(frozen, module = "ottla._native")]
 #[derive(Debug)]
-pub struct StandingAnswer(Arc<StandingUse>);
+pub struct CachedAnswer(Arc<CacheUse>);
 
 #[pymethods]
-impl StandingAnswer {
+impl CachedAnswer {
     fn take_given(&self) -> Option<i64> {
         self.0.take_given()
     }
@@ -84,7 +84,7 @@ fn unverified_tuple(unverified: Unverified) -> UnverifiedTuple {
     )
 }
 
-fn tuple(py: Python<'_>, request: OwedRequest) -> RequestTuple {
+fn tuple(py: Python<'_>, request: ControlRequest) -> RequestTuple {
     let body = PyBytes::new(py, &request.body).unbind();
     (
         request.request_id,
@@ -134,11 +134,11 @@ pub fn news_tuple(py: Python<'_>, news: News) -> NewsTuple {
 }
 
 /// An answer that is to stand, and what Python keeps of it. Raises: `ValueError` (no response begins like that).
-pub fn standing(py: Python<'_>, request: RequestTuple, response: &[u8]) -> PyResult<(Standing, StandingAnswer)> {
+pub fn standing(py: Python<'_>, request: RequestTuple, response: &[u8]) -> PyResult<(Standing, CachedAnswer)> {
     let (_, api_key, api_version, _, client_id, body) = request;
     let response = response.get(CORRELATION_ID_BYTES..);
     let response = response.ok_or_else(|| PyValueError::new_err("a response begins with a correlation id"))?;
-    let state = Arc::new(StandingUse::default());
+    let state = Arc::new(CacheUse::default());
     let standing = Standing {
         api_key,
         api_version,
@@ -147,7 +147,7 @@ pub fn standing(py: Python<'_>, request: RequestTuple, response: &[u8]) -> PyRes
         response: response.to_vec(),
         state: Arc::clone(&state),
     };
-    Ok((standing, StandingAnswer(state)))
+    Ok((standing, CachedAnswer(state)))
 }
 
 pub fn refused_partition((topic, partition, code, message): RefusedTuple) -> Refused {

@@ -23,7 +23,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
 
 use crate::connections::{
-    NewsTuple, RefusedTuple, RequestTuple, StandingAnswer, news_tuple, refused_partition, standing, taken_over,
+    CachedAnswer, NewsTuple, RefusedTuple, RequestTuple, news_tuple, refused_partition, standing, taken_over,
 };
 use crate::directories::open_log_dirs;
 use crate::errors::into_py;
@@ -255,7 +255,7 @@ impl DataPlane {
         session_id: SessionId,
         request: RequestTuple,
         response: &[u8],
-    ) -> PyResult<StandingAnswer> {
+    ) -> PyResult<CachedAnswer> {
         let (standing, answer) = standing(py, request, response)?;
         self.plane.send(session_id, Command::LetStand(standing));
         Ok(answer)
@@ -437,9 +437,9 @@ impl DataPlane {
         })
     }
 
-    fn complaints(&self) -> Vec<String> {
-        let complaints = self.log_dirs.iter().flat_map(|dir| dir.drain_complaints());
-        complaints.chain(self.fetchers.warnings()).collect()
+    fn warnings(&self) -> Vec<String> {
+        let warnings = self.log_dirs.iter().flat_map(|dir| dir.drain_warnings());
+        warnings.chain(self.fetchers.warnings()).collect()
     }
 
     fn recovering(&self) -> Vec<(String, i32, u64, u64)> {

@@ -34,7 +34,7 @@ mod _native {
     #[pymodule_export]
     use crate::allocator::keep_freed_memory;
     #[pymodule_export]
-    use crate::connections::StandingAnswer;
+    use crate::connections::CachedAnswer;
     #[pymodule_export]
     use crate::data_plane::DataPlane;
     #[pymodule_export]

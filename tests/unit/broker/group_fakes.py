@@ -10,7 +10,7 @@ from typing import Any
 
 import trio
 
-from ottla.broker.coordinator_runtime import CoordinatorRuntime, Cut
+from ottla.broker.coordinators.runtime import CoordinatorRuntime, Cut
 from ottla.broker.handlers import handler_of, respond
 from ottla.broker.together import Together
 from ottla.common.topics import CONSUMER_OFFSETS
@@ -94,7 +94,7 @@ class FakeLog:
         del self.records[end_offset:]
         self.lost = Cut(end_offset, is_reloaded)
 
-    def take_cut(self) -> Cut | None:
+    def take_lost_tail(self) -> Cut | None:
         lost, self.lost = self.lost, None
         return lost
 
@@ -190,7 +190,7 @@ class FakeBroker:
         try:
             response = await respond(handler_of(api), context, request)
         except KafkaError as error:
-            from ottla.broker.dispatch import failure
+            from ottla.broker.network.dispatch import failure
 
             response = failure(api, error.code, error.message)
         return decode_response(api, version, encode_response(api, version, response))

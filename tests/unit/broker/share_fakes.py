@@ -10,8 +10,8 @@ from typing import Any, cast
 import trio
 
 from ottla.broker.clock import now_ms
-from ottla.broker.share_partitions import LedSharePartition, ShareKey, SharePartitions, WriteOutcome
-from ottla.broker.share_settings import EARLIEST, LATEST, ShareGroupSettings
+from ottla.broker.coordinators.share_partitions import LedSharePartition, ShareKey, SharePartitions, WriteOutcome
+from ottla.broker.coordinators.share_settings import EARLIEST, LATEST, ShareGroupSettings
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.image import MetadataImage, PartitionRegistration, TopicImage
 from ottla.protocol.messages import (

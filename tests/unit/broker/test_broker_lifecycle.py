@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker.broker_lifecycle import BrokerLifecycle
+from ottla.broker.metadata.broker_lifecycle import BrokerLifecycle
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.broker_heartbeat import BrokerHeartbeatResponse
 from ottla.protocol.messages.broker_registration import BrokerRegistrationRequest, BrokerRegistrationResponse

@@ -8,8 +8,8 @@ from typing import Any, cast
 import trio
 import trio.testing
 
-from ottla.broker.connection import NEEDS_TASK, Answer, Connection, NeedsTask, Refuse
-from ottla.broker.later import Later
+from ottla.broker.network.connection import NEEDS_TASK, Answer, Connection, NeedsTask, Refuse
+from ottla.broker.network.pending_reply import PendingReply
 from ottla.protocol.versions import ApiKey
 
 REQUEST = (1, ApiKey.METADATA, 9, 77, "client", b"")
@@ -33,12 +33,12 @@ class Dispatching:
     def __init__(
         self,
         answer: Callable[[Connection, Any], Awaitable[Answer]],
-        at_once: Callable[[Any], Answer | Later | NeedsTask] | None = None,
+        at_once: Callable[[Any], Answer | PendingReply | NeedsTask] | None = None,
     ) -> None:
         self._answer = answer
         self._at_once = at_once
 
-    def begin(self, _connection: Connection, request: Any) -> Answer | Later | NeedsTask:
+    def begin(self, _connection: Connection, request: Any) -> Answer | PendingReply | NeedsTask:
         return NEEDS_TASK if self._at_once is None else self._at_once(request)
 
     async def __call__(self, connection: Connection, request: Any) -> Answer:
@@ -52,7 +52,7 @@ async def answer_ok(_connection: Connection, _request: Any) -> Answer:
 def run(
     scenario: Callable[[Connection, trio.Nursery], Awaitable[None]],
     dispatch: Callable[[Connection, Any], Awaitable[Answer]] = answer_ok,
-    at_once: Callable[[Any], Answer | Later | NeedsTask] | None = None,
+    at_once: Callable[[Any], Answer | PendingReply | NeedsTask] | None = None,
 ) -> Notes:
     """Run `scenario` with a connection; returns what it has answered."""
     notes = Notes()
@@ -109,12 +109,12 @@ def test_a_refusal_or_a_bug_ends_the_connection_and_not_the_broker() -> None:
 
 
 def test_an_answer_that_comes_later_has_no_task() -> None:
-    later = Later(lambda: None)
+    later = PendingReply(lambda: None)
 
     async def scenario(connection: Connection, nursery: trio.Nursery) -> None:
         connection.on_request(JOIN)
         assert not nursery.child_tasks
-        later.come(lambda: b"later")
+        later.complete(lambda: b"later")
         connection.on_over(None)
 
     assert run(scenario, at_once=lambda _request: later) == [(1, b"later")]
@@ -127,19 +127,19 @@ def test_a_client_that_leaves_does_not_want_its_answer_any_more() -> None:
         connection.on_request(JOIN)
         connection.on_over(None)
 
-    assert run(scenario, at_once=lambda _request: Later(lambda: dropped.append("answer"))) == []
+    assert run(scenario, at_once=lambda _request: PendingReply(lambda: dropped.append("answer"))) == []
     assert dropped == ["answer"]
 
 
 def test_a_bug_in_what_comes_later_ends_one_connection_and_not_who_brings_it() -> None:
-    later = Later(lambda: None)
+    later = PendingReply(lambda: None)
 
     def bug() -> Answer:
         raise RuntimeError("a bug")
 
     async def scenario(connection: Connection, _nursery: trio.Nursery) -> None:
         connection.on_request(JOIN)
-        later.come(bug)
+        later.complete(bug)
 
     assert run(scenario, at_once=lambda _request: later) == ["internal error"]
 

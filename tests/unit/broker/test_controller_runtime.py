@@ -13,8 +13,8 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker.controller_runtime import ControllerRuntime
-from ottla.broker.quorum_runtime import CommittedBatch, QuorumSettings
+from ottla.broker.metadata.controller_runtime import ControllerRuntime
+from ottla.broker.metadata.quorum_runtime import CommittedBatch, QuorumSettings
 from ottla.common.config import BrokerConfig
 from ottla.controller.feature_control import bootstrap_records
 from ottla.errors import ErrorCode, KafkaError

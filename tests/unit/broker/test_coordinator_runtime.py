@@ -11,8 +11,8 @@ import trio
 import trio.lowlevel
 import trio.testing
 
-from ottla.broker.coordinator_runtime import LOAD_RETRY_S, CoordinatorRuntime
-from ottla.broker.later import Later
+from ottla.broker.coordinators.runtime import LOAD_RETRY_S, CoordinatorRuntime
+from ottla.broker.network.pending_reply import PendingReply
 from ottla.coordinator.group import records
 from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.group.machine import GroupMachine
@@ -81,7 +81,7 @@ class Shell:
 
     def committed(self) -> int:
         request = OffsetFetchRequestGroup(group_id=GROUP, topics=None)
-        group = self.runtime.look(0, lambda machine, _: machine.offsets.fetch(request))
+        group = self.runtime.read(0, lambda machine, _: machine.offsets.fetch(request))
         return group.topics[0].partitions[0].committed_offset if group.topics else -1
 
     def error(self) -> ErrorCode:
@@ -235,19 +235,19 @@ def test_a_reply_waits_for_the_high_watermark() -> None:
 def test_who_asks_quickly_has_the_reply_at_once_or_what_waits_for_it() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
-        reply = shell.runtime.ask_quickly(0, lambda _machine, token, _now: Outcome().reply(token, "reply"))
+        reply = shell.runtime.write_nowait(0, lambda _machine, token, _now: Outcome().reply(token, "reply"))
         assert reply == "reply"
         with pytest.raises(KafkaError, match="NOT_COORDINATOR"):
-            shell.runtime.ask_quickly(1, shell.committing(5))
+            shell.runtime.write_nowait(1, shell.committing(5))
         shell.log.holding = True
-        waited, called_back, dropped = (shell.runtime.ask_quickly(0, shell.committing(offset)) for offset in (5, 6, 7))
-        assert isinstance(waited, Later)
-        assert isinstance(called_back, Later)
-        assert isinstance(dropped, Later)
+        waited, called_back, dropped = (shell.runtime.write_nowait(0, shell.committing(offset)) for offset in (5, 6, 7))
+        assert isinstance(waited, PendingReply)
+        assert isinstance(called_back, PendingReply)
+        assert isinstance(dropped, PendingReply)
         came: list[object] = []
         called_back.then(lambda get: came.append(get()))
         dropped.then(lambda get: came.append(get()))
-        dropped.drop()
+        dropped.cancel()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(waited.wait)
             await trio.testing.wait_all_tasks_blocked()
@@ -270,13 +270,13 @@ def test_who_is_called_back_may_ask_again() -> None:
         def ask_again(get: Callable[[], object]) -> None:
             get()
             came.append("first")
-            again = shell.runtime.ask_quickly(0, shell.committing(6))
-            assert isinstance(again, Later)
+            again = shell.runtime.write_nowait(0, shell.committing(6))
+            assert isinstance(again, PendingReply)
             again.then(lambda get: came.append(type(get()).__name__))
 
         for name in ("ask_again", "note"):
-            found = shell.runtime.ask_quickly(0, shell.committing(5))
-            assert isinstance(found, Later)
+            found = shell.runtime.write_nowait(0, shell.committing(5))
+            assert isinstance(found, PendingReply)
             found.then(ask_again if name == "ask_again" else lambda _get: came.append("second"))
         shell.log.commit()
         assert came == ["first", "second"]
@@ -291,8 +291,8 @@ def test_stopping_calls_back_whoever_waits() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
         shell.log.holding = True
-        found = shell.runtime.ask_quickly(0, shell.committing(5))
-        assert isinstance(found, Later)
+        found = shell.runtime.write_nowait(0, shell.committing(5))
+        assert isinstance(found, PendingReply)
         came: list[ErrorCode] = []
 
         def note(get: Callable[[], object]) -> None:
@@ -482,7 +482,7 @@ def test_deadlines_pass_by_themselves() -> None:
             return machine.membership.join(request, caller(token), now)
 
         def state() -> str:
-            return shell.runtime.look(0, lambda m, _: m.directory.describe(GROUP, api_version=5).group_state)
+            return shell.runtime.read(0, lambda m, _: m.directory.describe(GROUP, api_version=5).group_state)
 
         joined: Any = await shell.runtime.ask(0, join)
         assert joined.generation_id == 1
@@ -501,7 +501,7 @@ def test_a_bug_in_one_shard_costs_that_shard_a_reload() -> None:
         shell.log.holding = True
         result = shell.begin_commit(6)
         await trio.testing.wait_all_tasks_blocked()
-        machine = shell.runtime.look(0, lambda machine, _: machine)
+        machine = shell.runtime.read(0, lambda machine, _: machine)
 
         def fails(_high_watermark: int) -> None:
             raise RuntimeError("a bug")
@@ -511,7 +511,7 @@ def test_a_bug_in_one_shard_costs_that_shard_a_reload() -> None:
         await trio.testing.wait_all_tasks_blocked()
         assert result == [ErrorCode.NOT_COORDINATOR]
         assert shell.committed() == 6
-        assert shell.runtime.look(0, lambda machine, _: machine) is not machine
+        assert shell.runtime.read(0, lambda machine, _: machine) is not machine
 
     run(test)
 
@@ -520,7 +520,7 @@ def test_a_bug_at_a_deadline_costs_that_shard_a_reload() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()
         await shell.commit(5)
-        machine = shell.runtime.look(0, lambda machine, _: machine)
+        machine = shell.runtime.read(0, lambda machine, _: machine)
 
         def fails(_now: Any) -> Outcome:
             raise RuntimeError("a bug")
@@ -528,7 +528,7 @@ def test_a_bug_at_a_deadline_costs_that_shard_a_reload() -> None:
         machine.on_tick = fails  # type: ignore[method-assign]
         await trio.sleep(601)
         assert shell.committed() == 5
-        assert shell.runtime.look(0, lambda machine, _: machine) is not machine
+        assert shell.runtime.read(0, lambda machine, _: machine) is not machine
 
     run(test)
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ottla._native import DataPlane
-from ottla.broker.data_dirs import (
+from ottla.broker.replicas.data_dirs import (
     META_PROPERTIES,
     InvalidDataDirectory,
     lock_directory,

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 import trio
 
-from ottla.broker import dispatch as module
-from ottla.broker.connection import NEEDS_TASK, Answer, NeedsTask, Refuse
-from ottla.broker.dispatch import Dispatcher, failure
-from ottla.broker.later import Later
-from ottla.broker.metrics import Metrics
+from ottla.broker.network import dispatch as module
+from ottla.broker.network.connection import NEEDS_TASK, Answer, NeedsTask, Refuse
+from ottla.broker.network.dispatch import Dispatcher, failure
+from ottla.broker.network.pending_reply import PendingReply
+from ottla.broker.observability.metrics import Metrics
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.codec import encode_request
 from ottla.protocol.header import decode_response_frame
@@ -42,7 +42,7 @@ def answer(
     return trio.run(Dispatcher(broker), CLIENT, request)
 
 
-def heartbeat_code(found: Answer | Later | NeedsTask) -> ErrorCode:
+def heartbeat_code(found: Answer | PendingReply | NeedsTask) -> ErrorCode:
     assert isinstance(found, bytes)
     response: HeartbeatResponse = decode_response_frame(ApiKey.HEARTBEAT, 4, found).message
     return response.error_code
@@ -95,14 +95,14 @@ class Quick:
             body = encode_request(ApiKey.HEARTBEAT, 4, HeartbeatRequest())
         return (1, int(ApiKey.HEARTBEAT), version, 7, "client", body)
 
-    def begin(self, body: bytes | None = None, version: int = 4) -> Answer | Later | NeedsTask:
+    def begin(self, body: bytes | None = None, version: int = 4) -> Answer | PendingReply | NeedsTask:
         return self.dispatcher.begin(CLIENT, self.request(body, version))
 
 
 def test_a_plain_handler_answers_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     quick = Quick(monkeypatch, HeartbeatResponse(error_code=ErrorCode.REBALANCE_IN_PROGRESS))
     found = quick.begin()
-    assert not isinstance(found, Later)
+    assert not isinstance(found, PendingReply)
     assert heartbeat_code(found) is ErrorCode.REBALANCE_IN_PROGRESS
     assert quick.metrics.apis[ApiKey.HEARTBEAT].requests == 2
 
@@ -111,13 +111,13 @@ def test_what_a_plain_handler_has_to_wait_for_comes_later(monkeypatch: pytest.Mo
     def fail() -> HeartbeatResponse:
         raise KafkaError(ErrorCode.NOT_COORDINATOR)
 
-    later = Later(lambda: None)
+    later = PendingReply(lambda: None)
     quick = Quick(monkeypatch, later)
     assert quick.begin() is later
     assert quick.metrics.apis[ApiKey.HEARTBEAT].requests == 1
     answers: list[Answer] = []
     later.then(lambda get: answers.append(get()))
-    later.come(fail)
+    later.complete(fail)
     assert heartbeat_code(answers[0]) is ErrorCode.NOT_COORDINATOR
     assert quick.metrics.apis[ApiKey.HEARTBEAT].errors == 1
 
@@ -133,7 +133,7 @@ def test_a_plain_handler_that_fails_is_answered_at_once(
     monkeypatch: pytest.MonkeyPatch, outcome: Exception, code: ErrorCode
 ) -> None:
     found = Quick(monkeypatch, outcome).begin()
-    assert not isinstance(found, Later)
+    assert not isinstance(found, PendingReply)
     assert heartbeat_code(found) is code
 
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from ottla.broker.event_log import EVENTS_PER_SECOND_MAX, EventLog, configure_logging
+from ottla.broker.observability.event_log import EVENTS_PER_SECOND_MAX, EventLog, configure_logging
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ def test_levels_below_are_left_out(stream: io.StringIO) -> None:
 def test_an_event_in_a_storm_is_cut_and_counted(stream: io.StringIO, monkeypatch: pytest.MonkeyPatch) -> None:
     configure_logging(level="info", as_json=False, stream=stream)
     now_s = [100]
-    monkeypatch.setattr("ottla.broker.event_log.time.monotonic_ns", lambda: now_s[0] * 1_000_000_000)
+    monkeypatch.setattr("ottla.broker.observability.event_log.time.monotonic_ns", lambda: now_s[0] * 1_000_000_000)
     events = EventLog("test")
     for _ in range(EVENTS_PER_SECOND_MAX + 7):
         events.info("storm")

@@ -14,10 +14,10 @@ import trio.testing
 
 from ottla._native import build_batch
 from ottla.broker.clock import instant
-from ottla.broker.dispatch import failure
-from ottla.broker.group_coordinator import GroupCoordinator, group_config
+from ottla.broker.coordinators.group_coordinator import GroupCoordinator, group_config
 from ottla.broker.handlers import handler_of, respond
-from ottla.broker.metadata_publisher import Published
+from ottla.broker.metadata.publisher import Published
+from ottla.broker.network.dispatch import failure
 from ottla.common.config import BrokerConfig
 from ottla.common.topics import CONSUMER_OFFSETS
 from ottla.coordinator.group import records
@@ -56,7 +56,7 @@ class FakePartition:
         self.is_watched = False
         self.appends = 0
 
-    def take_cut(self) -> None:
+    def take_lost_tail(self) -> None:
         return None
 
     def append_batch(
@@ -244,7 +244,7 @@ def test_leadership_is_followed() -> None:
     async def test() -> None:
         world.publish(WITH_TOPIC)
         runtime = world.coordinator.runtime
-        machine = runtime.look(0, lambda machine, _: machine)
+        machine = runtime.read(0, lambda machine, _: machine)
         topic = WITH_TOPIC.topics[TOPIC_ID]
 
         def led(**changes: Any) -> MetadataImage:
@@ -254,9 +254,9 @@ def test_leadership_is_followed() -> None:
             )
 
         world.publish(led(partition_epoch=7))
-        assert runtime.look(0, lambda machine, _: machine) is machine, "only the leader's epoch matters"
+        assert runtime.read(0, lambda machine, _: machine) is machine, "only the leader's epoch matters"
         world.publish(led(leader_epoch=1))
-        assert runtime.look(0, lambda machine, _: machine) is not machine
+        assert runtime.read(0, lambda machine, _: machine) is not machine
         world.publish(led(leader=9, leader_epoch=2))
         assert not runtime.is_ready(0)
         assert runtime.is_ready(1)
@@ -265,7 +265,7 @@ def test_leadership_is_followed() -> None:
         world.partitions[0] = None
         world.publish(led(leader_epoch=3))
         with pytest.raises(KafkaError):
-            runtime.look(0, lambda machine, _: machine)
+            runtime.read(0, lambda machine, _: machine)
 
     run(world, test)
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import trio
 
-from ottla.broker.isr_changes import IsrChanges
+from ottla.broker.replicas.isr_changes import IsrChanges
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.delta import MetadataDelta
 from ottla.metadata.records import PartitionRecord, TopicRecord

@@ -9,8 +9,8 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker import event_log
-from ottla.broker.log_maintenance import RECOVERY_TOLD_S, tell_of_recoveries
+from ottla.broker.observability import event_log
+from ottla.broker.replicas.log_maintenance import RECOVERY_TOLD_S, tell_of_recoveries
 
 
 class Plane:

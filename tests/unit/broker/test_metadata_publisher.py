@@ -13,10 +13,10 @@ from typing import Any
 import trio
 import trio.testing
 
-from ottla.broker.data_dirs import DataDirs
-from ottla.broker.held_partitions import HeldPartitions
-from ottla.broker.metadata_publisher import PATIENCE_S, RETRY_S, MetadataPublisher, Published
-from ottla.broker.replica_directories import OfflineReplicas
+from ottla.broker.metadata.publisher import PATIENCE_S, RETRY_S, MetadataPublisher, Published
+from ottla.broker.replicas.data_dirs import DataDirs
+from ottla.broker.replicas.directories import OfflineReplicas
+from ottla.broker.replicas.held_partitions import HeldPartitions
 from ottla.common.config import BrokerConfig
 from ottla.errors import ErrorCode
 from ottla.metadata.records import (

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from ottla.broker.output import Output
+from ottla.broker.observability.output import Output
 
 
 @pytest.fixture

@@ -11,7 +11,13 @@ import trio
 import trio.testing
 
 from ottla._native import QuorumDamagedError, QuorumNotLeaderError
-from ottla.broker.quorum_runtime import REPLAYED_BYTES_MIN, CommittedBatch, QuorumRuntime, QuorumSettings, Snapshot
+from ottla.broker.metadata.quorum_runtime import (
+    REPLAYED_BYTES_MIN,
+    CommittedBatch,
+    QuorumRuntime,
+    QuorumSettings,
+    Snapshot,
+)
 
 
 class Recorder:

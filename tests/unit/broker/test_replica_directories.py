@@ -12,10 +12,10 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker.data_dirs import DataDirs
-from ottla.broker.held_partitions import HeldPartitions
-from ottla.broker.metadata_publisher import Published
-from ottla.broker.replica_directories import ASSIGNMENTS_MAX, RETRY_S, DirectoryAssignments, OfflineReplicas
+from ottla.broker.metadata.publisher import Published
+from ottla.broker.replicas.data_dirs import DataDirs
+from ottla.broker.replicas.directories import ASSIGNMENTS_MAX, RETRY_S, DirectoryAssignments, OfflineReplicas
+from ottla.broker.replicas.held_partitions import HeldPartitions
 from ottla.common.config import BrokerConfig
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.delta import MetadataDelta

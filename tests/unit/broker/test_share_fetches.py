@@ -12,8 +12,8 @@ import trio
 import trio.testing
 
 from ottla.broker.clock import now_ms
-from ottla.broker.metrics import ShareCounters
-from ottla.broker.share_fetches import Fetched, ShareFetches, Wanted
+from ottla.broker.coordinators.share_fetches import Fetched, ShareFetches, Wanted
+from ottla.broker.observability.metrics import ShareCounters
 from ottla.errors import ErrorCode
 from ottla.share.acknowledgement import Acknowledgement, AcknowledgeType
 from ottla.share.sessions import SessionKey, ShareSession

@@ -9,7 +9,7 @@ from typing import Any, cast
 import trio
 import trio.testing
 
-from ottla.broker.share_groups import ShareGroups
+from ottla.broker.coordinators.share_groups import ShareGroups
 from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.group.share import NamedSet
 from ottla.coordinator.group.share_states import Moved

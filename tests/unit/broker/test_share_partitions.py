@@ -6,8 +6,8 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker.share_partitions import LedSharePartition
-from ottla.broker.share_settings import EARLIEST, LATEST
+from ottla.broker.coordinators.share_partitions import LedSharePartition
+from ottla.broker.coordinators.share_settings import EARLIEST, LATEST
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.image import MetadataImage
 from ottla.protocol.messages.read_share_group_state import StateBatch

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ottla.broker.share_settings import EARLIEST, LATEST, share_group_settings
+from ottla.broker.coordinators.share_settings import EARLIEST, LATEST, share_group_settings
 from ottla.common.config import BrokerConfig
 
 

@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker.later import Get, Later, finished
+from ottla.broker.network.pending_reply import Get, PendingReply, finished
 from ottla.broker.together import Together
 from ottla.coordinator.group import records
 from ottla.coordinator.group.machine import GroupMachine
@@ -65,13 +65,13 @@ def test_what_requests_that_come_together_write_is_appended_and_followed_up_once
                 return Outcome().write([records.offset_commit("group", "topic", 0, OffsetCommitValue(5))], Reply(token))
 
             with together:
-                answers = [runtime.ask_quickly(0, commit) for _ in range(3)]
+                answers = [runtime.write_nowait(0, commit) for _ in range(3)]
                 assert log.records == []
             assert seen == [None, 0, 1], "each sees what was decided before it"
             assert log.batch_sizes == [3]
             assert notes == ["follow up"]
-            assert [await answer.wait() for answer in answers if isinstance(answer, Later)] == [None] * 3
-            runtime.ask_quickly(0, commit)
+            assert [await answer.wait() for answer in answers if isinstance(answer, PendingReply)] == [None] * 3
+            runtime.write_nowait(0, commit)
             assert log.batch_sizes == [3, 1], "what comes alone waits for nobody"
             nursery.cancel_scope.cancel()
 
@@ -102,7 +102,7 @@ def test_who_asked_is_told_when_the_shard_breaks_by_what_follows(comes_alone: bo
             is_broken = True
             answers: list[Get] = []
             with nullcontext() if comes_alone else together:
-                finished(lambda: coordinator.runtime.ask_quickly(0, commit), answers.append)
+                finished(lambda: coordinator.runtime.write_nowait(0, commit), answers.append)
             await trio.sleep(60)
             (get,) = answers
             with pytest.raises(KafkaError) as raised:

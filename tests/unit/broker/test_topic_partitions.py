@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 import trio
 
-from ottla.broker.context import RequestContext
 from ottla.broker.handlers.topic_partitions import handle_describe_topic_partitions
+from ottla.broker.network.context import RequestContext
 from ottla.coordinator.shard import Instant
 from ottla.errors import ErrorCode
 from ottla.metadata.delta import MetadataDelta

@@ -7,7 +7,7 @@ from typing import Any, cast
 import trio
 import trio.testing
 
-from ottla.broker.transaction_coordinator import TransactionCoordinator
+from ottla.broker.coordinators.transaction_coordinator import TransactionCoordinator
 from ottla.common.config import BrokerConfig
 from ottla.coordinator.transaction import records
 from ottla.coordinator.transaction.transaction import Transaction, TransactionState

@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker.transaction_markers import COMMIT_TIMEOUT_S, TransactionMarkers
+from ottla.broker.coordinators.transaction_markers import COMMIT_TIMEOUT_S, TransactionMarkers
 from ottla.coordinator.shard import TransactionEnd
 from ottla.errors import ErrorCode, KafkaError
 

@@ -1,6 +1,7 @@
 """One module a family of APIs, each with `HANDLERS`: API key to `async (context, request) -> response`.
 
-A handler that waits for nothing, or only for a coordinator, is a plain function: it returns the response, or `Later`.
+A handler that waits for nothing, or only for a coordinator, is a plain function: it returns the response, or
+`PendingReply`.
 
 The families stand here by name, as a family is imported on its first request: all the messages at once would cost a
 third of the time that a broker takes to start.
@@ -14,7 +15,7 @@ from importlib import import_module
 from inspect import iscoroutine
 from typing import Any, Final
 
-from ottla.broker.later import Later
+from ottla.broker.network.pending_reply import PendingReply
 from ottla.protocol.versions import ApiKey
 
 Handler = Callable[[Any, Any], Any]
@@ -108,6 +109,6 @@ def handler_of(api: ApiKey) -> Handler:
 async def respond(handler: Handler, context: Any, request: Any) -> Any:
     """Return the response of a handler of either kind, once it is there."""
     found = handler(context, request)
-    if isinstance(found, Later):
+    if isinstance(found, PendingReply):
         return await found.wait()
     return await found if iscoroutine(found) else found

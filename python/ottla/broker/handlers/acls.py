@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from ottla.broker.connection import Refuse
-from ottla.broker.context import RequestContext
+from ottla.broker.network.connection import Refuse
+from ottla.broker.network.context import RequestContext
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.held_records import AccessControlEntryRecord
 from ottla.protocol.messages.create_acls import AclCreationResult, CreateAclsRequest, CreateAclsResponse

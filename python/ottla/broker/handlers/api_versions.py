@@ -10,7 +10,7 @@ import re
 from functools import cache
 from typing import Final
 
-from ottla.broker.context import RequestContext
+from ottla.broker.network.context import RequestContext
 from ottla.errors import ErrorCode
 from ottla.metadata.features import SUPPORTED_FEATURES
 from ottla.protocol.messages.api_versions import (
@@ -33,7 +33,7 @@ _ANYBODY: Final = (None, _NO_NODE)
 
 @cache
 def _api_keys() -> tuple[ApiVersion, ...]:
-    from ottla.broker.dispatch import ADVERTISED
+    from ottla.broker.network.dispatch import ADVERTISED
 
     return tuple(ApiVersion(api_key=key, min_version=low, max_version=high) for key, (low, high) in ADVERTISED.items())
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from ottla.broker.context import RequestContext
-from ottla.broker.event_log import EventLog
+from ottla.broker.network.context import RequestContext
+from ottla.broker.observability.event_log import EventLog
 from ottla.common.topics import is_internal, is_valid_name
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.image import PartitionRegistration, TopicImage

@@ -6,8 +6,8 @@ from collections import Counter
 from dataclasses import replace
 from typing import Final
 
-from ottla.broker.context import RequestContext
-from ottla.broker.log_levels import check_log_level, log_levels, set_log_level
+from ottla.broker.network.context import RequestContext
+from ottla.broker.observability.log_levels import check_log_level, log_levels, set_log_level
 from ottla.common.config import ResourceType
 from ottla.controller.configuration_control import Operation
 from ottla.controller.describe_configs import ConfigDescriber

@@ -8,10 +8,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, cast
 
-from ottla.broker.context import RequestContext
+from ottla.broker.coordinators.heartbeat_cache import Beating
 from ottla.broker.handlers.group import GROUP_OPERATIONS, caller_of
-from ottla.broker.later import Later
-from ottla.broker.standing_heartbeats import Beating
+from ottla.broker.network.context import RequestContext
+from ottla.broker.network.pending_reply import PendingReply
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.features import GROUP_VERSION_FEATURE
 from ottla.protocol.messages.consumer_group_describe import (
@@ -26,7 +26,7 @@ from ottla.protocol.messages.consumer_group_heartbeat import (
 from ottla.protocol.versions import ApiKey
 
 if TYPE_CHECKING:
-    from ottla.broker.group_coordinator import GroupCoordinator
+    from ottla.broker.coordinators.group_coordinator import GroupCoordinator
 
 
 def _is_enabled(context: RequestContext) -> bool:
@@ -38,24 +38,24 @@ def _is_enabled(context: RequestContext) -> bool:
 
 def handle_consumer_group_heartbeat(
     context: RequestContext, request: ConsumerGroupHeartbeatRequest
-) -> ConsumerGroupHeartbeatResponse | Later:
+) -> ConsumerGroupHeartbeatResponse | PendingReply:
     if not _is_enabled(context):
         return ConsumerGroupHeartbeatResponse(error_code=ErrorCode.UNSUPPORTED_VERSION)
     coordinator = cast("GroupCoordinator", context.broker.coordinator)
     is_named = bool(request.member_id)
     partition = coordinator.partition_for(request.group_id)
-    response = coordinator.runtime.ask_quickly(
+    response = coordinator.runtime.write_nowait(
         partition,
         lambda machine, token, now: machine.heartbeats.heartbeat(
             request, caller_of(context, token, is_named=is_named), now
         ),
         context.now,
     )
-    if not isinstance(response, Later) and coordinator.runtime.look(
+    if not isinstance(response, PendingReply) and coordinator.runtime.read(
         partition, lambda machine, _: machine.heartbeats.is_settled(request, caller_of(context, 0, is_named=True))
     ):
         context.stands = Beating(partition, request.group_id, request.member_id)
-    return cast("ConsumerGroupHeartbeatResponse | Later", response)
+    return cast("ConsumerGroupHeartbeatResponse | PendingReply", response)
 
 
 async def handle_consumer_group_describe(
@@ -69,7 +69,7 @@ async def handle_consumer_group_describe(
                 raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
             if not group_id:
                 raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-            group = coordinator.runtime.look(
+            group = coordinator.runtime.read(
                 coordinator.partition_for(group_id),
                 lambda machine, _, group_id=group_id: machine.describe_consumers(group_id),  # type: ignore[misc]
             )

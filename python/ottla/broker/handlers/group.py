@@ -14,10 +14,10 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from ottla.broker.context import RequestContext
+from ottla.broker.coordinators.heartbeat_cache import Beating
 from ottla.broker.handlers.entries import merged
-from ottla.broker.later import Get, Later, finished
-from ottla.broker.standing_heartbeats import Beating
+from ottla.broker.network.context import RequestContext
+from ottla.broker.network.pending_reply import Get, PendingReply, finished
 from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.group.machine import GroupMachine
 from ottla.coordinator.group.offsets import commit_error
@@ -58,7 +58,7 @@ from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRespon
 from ottla.protocol.versions import ApiKey
 
 if TYPE_CHECKING:
-    from ottla.broker.group_coordinator import GroupCoordinator
+    from ottla.broker.coordinators.group_coordinator import GroupCoordinator
 
 NO_OPERATIONS: Final = -(2**31)
 GROUP_OPERATIONS: Final = sum(1 << bit for bit in (3, 6, 8, 10, 11))
@@ -91,13 +91,13 @@ def _ask(
     decide: Callable[[GroupMachine, Caller, Instant], Outcome],
     *,
     is_named: bool = True,
-) -> object | Later:
+) -> object | PendingReply:
     """Let the machine of the group's partition decide, for a handler that has waited for nothing yet.
 
     `is_named`: see `caller_of`. Raises: KafkaError.
     """
     coordinator = _coordinator(context)
-    return coordinator.runtime.ask_quickly(
+    return coordinator.runtime.write_nowait(
         coordinator.partition_for(group_id),
         lambda machine, token, now: decide(machine, caller_of(context, token, is_named=is_named), now),
         context.now,
@@ -118,9 +118,9 @@ async def _ask_and_wait(
 # Membership
 
 
-def handle_join_group(context: RequestContext, request: JoinGroupRequest) -> JoinGroupResponse | Later:
+def handle_join_group(context: RequestContext, request: JoinGroupRequest) -> JoinGroupResponse | PendingReply:
     return cast(
-        "JoinGroupResponse | Later",
+        "JoinGroupResponse | PendingReply",
         _ask(
             context,
             request.group_id,
@@ -130,13 +130,13 @@ def handle_join_group(context: RequestContext, request: JoinGroupRequest) -> Joi
     )
 
 
-def handle_sync_group(context: RequestContext, request: SyncGroupRequest) -> SyncGroupResponse | Later:
+def handle_sync_group(context: RequestContext, request: SyncGroupRequest) -> SyncGroupResponse | PendingReply:
     if context.version >= _MANDATORY_PROTOCOL_VERSION and (
         request.protocol_type is None or request.protocol_name is None
     ):
         return SyncGroupResponse(error_code=ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     return cast(
-        "SyncGroupResponse | Later",
+        "SyncGroupResponse | PendingReply",
         _ask(context, request.group_id, lambda machine, caller, now: machine.membership.sync(request, caller, now)),
     )
 
@@ -155,7 +155,7 @@ def handle_heartbeat(context: RequestContext, request: HeartbeatRequest) -> Hear
 
     try:
         partition = coordinator.partition_for(request.group_id)
-        error = coordinator.runtime.look(partition, beat)
+        error = coordinator.runtime.read(partition, beat)
     except KafkaError as failure:
         # Members get a whole session when loading is over: no reason to alarm them before.
         is_loading = failure.code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
@@ -163,9 +163,9 @@ def handle_heartbeat(context: RequestContext, request: HeartbeatRequest) -> Hear
     return HeartbeatResponse(error_code=error)
 
 
-def handle_leave_group(context: RequestContext, request: LeaveGroupRequest) -> LeaveGroupResponse | Later:
+def handle_leave_group(context: RequestContext, request: LeaveGroupRequest) -> LeaveGroupResponse | PendingReply:
     return cast(
-        "LeaveGroupResponse | Later",
+        "LeaveGroupResponse | PendingReply",
         _ask(context, request.group_id, lambda machine, caller, now: machine.membership.leave(request, caller, now)),
     )
 
@@ -173,7 +173,7 @@ def handle_leave_group(context: RequestContext, request: LeaveGroupRequest) -> L
 # Offsets
 
 
-def handle_offset_commit(context: RequestContext, request: OffsetCommitRequest) -> OffsetCommitResponse | Later:
+def handle_offset_commit(context: RequestContext, request: OffsetCommitRequest) -> OffsetCommitResponse | PendingReply:
     image = context.broker.metadata.image
     uses_ids = context.version >= _TOPIC_IDS_VERSION
     refused: list[OffsetCommitResponseTopic] = []
@@ -272,7 +272,7 @@ async def _fetch(
                 context, asked.group_id, lambda machine, caller, _: machine.offsets.fetch_stable(asked, caller)
             )
         else:
-            answered = coordinator.runtime.look(partition, lambda machine, _: machine.offsets.fetch(asked))
+            answered = coordinator.runtime.read(partition, lambda machine, _: machine.offsets.fetch(asked))
     except KafkaError as failure:
         return _fetch_error(context, asked, failure.code)
     found = cast(OffsetFetchResponseGroup, answered)
@@ -362,7 +362,7 @@ async def handle_describe_groups(context: RequestContext, request: DescribeGroup
     described = []
     for group_id in request.groups:
         try:
-            group = coordinator.runtime.look(
+            group = coordinator.runtime.read(
                 coordinator.partition_for(group_id),
                 lambda machine, _, group_id=group_id: machine.directory.describe(  # type: ignore[misc]
                     group_id, api_version=context.version
@@ -381,7 +381,7 @@ async def handle_list_groups(context: RequestContext, request: ListGroupsRequest
     groups: list[ListedGroup] = []
     try:
         for partition in runtime.partitions():
-            groups += runtime.look(
+            groups += runtime.read(
                 partition, lambda machine, _: machine.directory.list(request.states_filter, request.types_filter)
             )
     except KafkaError as failure:
@@ -411,7 +411,7 @@ async def _forget_states(context: RequestContext, group_id: str) -> ErrorCode:
     """Before a share group is deleted, have the share coordinator forget where it is. Raises: KafkaError."""
     coordinator = _coordinator(context)
     partition = coordinator.partition_for(group_id)
-    if coordinator.runtime.look(partition, lambda machine, _: machine.table.shares.get(group_id)) is None:
+    if coordinator.runtime.read(partition, lambda machine, _: machine.table.shares.get(group_id)) is None:
         return ErrorCode.NONE
     return await context.broker.share_groups.forget(group_id, caller_of(context, 0))
 

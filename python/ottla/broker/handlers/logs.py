@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from ottla.broker.context import RequestContext
+from ottla.broker.network.context import RequestContext
 from ottla.broker.worker import in_thread
 from ottla.common.topics import is_internal
 from ottla.errors import ErrorCode, KafkaError, code_of

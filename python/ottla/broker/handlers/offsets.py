@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from ottla.broker.context import RequestContext
+from ottla.broker.network.context import RequestContext
 from ottla.broker.worker import in_thread
 from ottla.errors import ErrorCode, KafkaError, code_of
 from ottla.protocol.messages.list_offsets import (

@@ -5,8 +5,8 @@ from __future__ import annotations
 from inspect import isawaitable
 from typing import Final
 
-from ottla.broker.context import RequestContext
-from ottla.broker.quorum_runtime import QuorumStatus
+from ottla.broker.metadata.quorum_runtime import QuorumStatus
+from ottla.broker.network.context import RequestContext
 from ottla.common.topics import METADATA_TOPIC
 from ottla.errors import ErrorCode
 from ottla.protocol.messages.describe_quorum import (

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from ottla.broker.context import RequestContext
+from ottla.broker.coordinators.share_fetches import Acknowledgements, Fetched, Wanted
 from ottla.broker.handlers.share_group import is_share_enabled
-from ottla.broker.share_fetches import Acknowledgements, Fetched, Wanted
+from ottla.broker.network.context import RequestContext
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages import share_acknowledge, share_fetch
 from ottla.protocol.messages.share_acknowledge import ShareAcknowledgeRequest, ShareAcknowledgeResponse

@@ -8,9 +8,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, cast
 
-from ottla.broker.context import RequestContext
 from ottla.broker.handlers.group import GROUP_OPERATIONS, caller_of
-from ottla.broker.later import Later
+from ottla.broker.network.context import RequestContext
+from ottla.broker.network.pending_reply import PendingReply
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.features import SHARE_VERSION_FEATURE
 from ottla.protocol.messages.alter_share_group_offsets import (
@@ -35,7 +35,7 @@ from ottla.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatReq
 from ottla.protocol.versions import ApiKey
 
 if TYPE_CHECKING:
-    from ottla.broker.group_coordinator import GroupCoordinator
+    from ottla.broker.coordinators.group_coordinator import GroupCoordinator
 
 
 NO_GROUP: Final = "There is no group id."
@@ -48,18 +48,18 @@ def is_share_enabled(context: RequestContext) -> bool:
 
 def handle_share_group_heartbeat(
     context: RequestContext, request: ShareGroupHeartbeatRequest
-) -> ShareGroupHeartbeatResponse | Later:
+) -> ShareGroupHeartbeatResponse | PendingReply:
     if not is_share_enabled(context):
         return ShareGroupHeartbeatResponse(error_code=ErrorCode.UNSUPPORTED_VERSION)
     coordinator = cast("GroupCoordinator", context.broker.coordinator)
     is_named = bool(request.member_id)
-    response = coordinator.runtime.ask_quickly(
+    response = coordinator.runtime.write_nowait(
         coordinator.partition_for(request.group_id),
         lambda machine, token, now: machine.share_heartbeats.heartbeat(
             request, caller_of(context, token, is_named=is_named), now
         ),
     )
-    return cast("ShareGroupHeartbeatResponse | Later", response)
+    return cast("ShareGroupHeartbeatResponse | PendingReply", response)
 
 
 async def handle_share_group_describe(
@@ -73,7 +73,7 @@ async def handle_share_group_describe(
                 raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
             if not group_id:
                 raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-            group = coordinator.runtime.look(
+            group = coordinator.runtime.read(
                 coordinator.partition_for(group_id),
                 lambda machine, _, group_id=group_id: machine.share_states.describe(group_id),  # type: ignore[misc]
             )

@@ -8,9 +8,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, cast
 
-from ottla.broker.context import RequestContext
 from ottla.broker.handlers.group import GROUP_OPERATIONS, caller_of
-from ottla.broker.later import Later
+from ottla.broker.network.context import RequestContext
+from ottla.broker.network.pending_reply import PendingReply
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.features import STREAMS_VERSION_FEATURE
 from ottla.protocol.messages.streams_group_describe import (
@@ -22,7 +22,7 @@ from ottla.protocol.messages.streams_group_heartbeat import StreamsGroupHeartbea
 from ottla.protocol.versions import ApiKey
 
 if TYPE_CHECKING:
-    from ottla.broker.group_coordinator import GroupCoordinator
+    from ottla.broker.coordinators.group_coordinator import GroupCoordinator
 
 
 def _is_enabled(context: RequestContext) -> bool:
@@ -34,17 +34,17 @@ def _is_enabled(context: RequestContext) -> bool:
 
 def handle_streams_group_heartbeat(
     context: RequestContext, request: StreamsGroupHeartbeatRequest
-) -> StreamsGroupHeartbeatResponse | Later:
+) -> StreamsGroupHeartbeatResponse | PendingReply:
     if not _is_enabled(context):
         return StreamsGroupHeartbeatResponse(error_code=ErrorCode.UNSUPPORTED_VERSION)
     coordinator = cast("GroupCoordinator", context.broker.coordinator)
-    response = coordinator.runtime.ask_quickly(
+    response = coordinator.runtime.write_nowait(
         coordinator.partition_for(request.group_id),
         lambda machine, token, now: machine.streams_heartbeats.heartbeat(
             request, caller_of(context, token, is_named=True), now
         ),
     )
-    return cast("StreamsGroupHeartbeatResponse | Later", response)
+    return cast("StreamsGroupHeartbeatResponse | PendingReply", response)
 
 
 async def handle_streams_group_describe(
@@ -58,7 +58,7 @@ async def handle_streams_group_describe(
                 raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
             if not group_id:
                 raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-            group = coordinator.runtime.look(
+            group = coordinator.runtime.read(
                 coordinator.partition_for(group_id),
                 lambda machine, _, group_id=group_id: machine.streams_heartbeats.describe(group_id),  # type: ignore[misc]
             )

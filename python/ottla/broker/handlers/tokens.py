@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from ottla.broker.context import RequestContext
+from ottla.broker.network.context import RequestContext
 from ottla.controller.token_control import SECRET, TokenRequest, owner_of
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.held_records import DelegationTokenRecord

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.broker.context import RequestContext
 from ottla.broker.handlers.cluster import TOPIC_OPERATIONS
+from ottla.broker.network.context import RequestContext
 from ottla.common.topics import is_internal, is_valid_name
 from ottla.errors import ErrorCode
 from ottla.metadata.image import PartitionRegistration

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from ottla.broker.context import RequestContext
+from ottla.broker.network.context import RequestContext
 from ottla.common.topics import is_valid_name
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.describe_producers import (

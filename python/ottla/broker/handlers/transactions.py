@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterable
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
-from ottla.broker.context import RequestContext
+from ottla.broker.network.context import RequestContext
 from ottla.common.expressions import InvalidExpression, compiled
 from ottla.common.topics import CONSUMER_OFFSETS
 from ottla.coordinator.transaction.transaction import NEVER_LISTED, STATE_LABELS, TopicPartition, Transaction
@@ -193,7 +193,7 @@ def _describe(context: RequestContext, transactional_id: str) -> DescribedTransa
     try:
         if not transactional_id:
             raise KafkaError(ErrorCode.INVALID_REQUEST)
-        found = transactions.runtime.look(
+        found = transactions.runtime.read(
             transactions.partition_for(transactional_id), lambda machine, _: machine.describe(transactional_id)
         )
         if found is None:
@@ -238,7 +238,7 @@ async def handle_list_transactions(
 def _machines(context: RequestContext) -> list[tuple[TransactionMachine, Instant]]:
     """Those of all partitions. Raises: KafkaError (COORDINATOR_LOAD_IN_PROGRESS)."""
     runtime = context.broker.transactions.runtime
-    return [runtime.look(p, lambda machine, now: (machine, now)) for p in runtime.partitions()]
+    return [runtime.read(p, lambda machine, now: (machine, now)) for p in runtime.partitions()]
 
 
 def _filter(request: ListTransactionsRequest) -> Callable[[str, Transaction, Instant], bool]:

@@ -8,15 +8,15 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final, cast
 
-from ottla.broker.context import RequestContext
-from ottla.broker.group_coordinator import GroupCoordinator
-from ottla.broker.handlers.entries import merged
-from ottla.broker.transaction_verifier import (
+from ottla.broker.coordinators.group_coordinator import GroupCoordinator
+from ottla.broker.coordinators.transaction_verifier import (
     OFFSETS_ABORTABLE_FROM,
     OFFSETS_ADD_FROM,
     ask_coordinator,
     transaction_error,
 )
+from ottla.broker.handlers.entries import merged
+from ottla.broker.network.context import RequestContext
 from ottla.common.topics import CONSUMER_OFFSETS
 from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.group.transactional_offsets import txn_commit_error

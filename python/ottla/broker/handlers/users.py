@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.broker.context import RequestContext
+from ottla.broker.network.context import RequestContext
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.held_records import UserScramCredentialRecord
 from ottla.protocol.messages.alter_user_scram_credentials import (
@@ -66,7 +66,7 @@ async def handle_alter_user_scram_credentials(
 
 
 def handle_sasl_handshake(_context: RequestContext, _request: SaslHandshakeRequest) -> SaslHandshakeResponse:
-    """Where SASL is spoken, `ottla.broker.authentication` has it."""
+    """Where SASL is spoken, `ottla.broker.security.authentication` has it."""
     return SaslHandshakeResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE)
 
 

@@ -14,9 +14,9 @@ from dataclasses import replace
 from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.group.config import MigrationPolicy
 from ottla.coordinator.group.consumer import ConsumerGroup, ConsumerMember, MemberState, Refused
+from ottla.coordinator.group.consumer_protocol import ConsumerHeartbeats
 from ottla.coordinator.group.consumer_records import ClassicMemberMetadata, ClassicProtocol
 from ottla.coordinator.group.consumer_sessions import ConsumerSessions
-from ottla.coordinator.group.heartbeats import ConsumerHeartbeats
 from ottla.coordinator.group.rebalance import Rebalancing
 from ottla.coordinator.group.steps import Step
 from ottla.coordinator.group.subscription import CONSUMER_PROTOCOL_TYPE, encode_assignment, parse_subscription

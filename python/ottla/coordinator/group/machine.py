@@ -7,9 +7,10 @@ from collections.abc import Mapping
 from typing import Final, assert_never
 
 from ottla.coordinator.group.classic_members import ClassicMembers
+from ottla.coordinator.group.classic_protocol import Membership
 from ottla.coordinator.group.config import GroupConfig
+from ottla.coordinator.group.consumer_protocol import ConsumerHeartbeats
 from ottla.coordinator.group.consumer_sessions import ConsumerSessions
-from ottla.coordinator.group.directory import Directory
 from ottla.coordinator.group.events import (
     AdoptionDue,
     ClassicStepOverdue,
@@ -31,15 +32,14 @@ from ottla.coordinator.group.events import (
     Then,
     TimerEvent,
 )
-from ottla.coordinator.group.heartbeats import ConsumerHeartbeats
-from ottla.coordinator.group.membership import Membership
+from ottla.coordinator.group.group_admin import Directory
+from ottla.coordinator.group.group_store import GroupTable
 from ottla.coordinator.group.offsets import Offsets
 from ottla.coordinator.group.rebalance import Rebalancing
 from ottla.coordinator.group.record_schema import RecordKind
 from ottla.coordinator.group.share_heartbeats import ShareHeartbeats
 from ottla.coordinator.group.share_states import ShareStates
 from ottla.coordinator.group.streams_heartbeats import StreamsHeartbeats
-from ottla.coordinator.group.table import GroupTable
 from ottla.coordinator.group.topic_metadata import Topics
 from ottla.coordinator.group.transactional_offsets import TransactionalOffsets
 from ottla.coordinator.shard import Instant, LoadedRecord, Outcome, TransactionMarker

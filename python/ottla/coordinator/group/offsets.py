@@ -17,10 +17,10 @@ from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.group.classic import ClassicGroup, GroupState
 from ottla.coordinator.group.consumer import ConsumerGroup
 from ottla.coordinator.group.consumer_offsets import check_commit, check_fetch
+from ottla.coordinator.group.group_store import GroupTable
 from ottla.coordinator.group.rebalance import Rebalancing
 from ottla.coordinator.group.records import OffsetCommitValue
 from ottla.coordinator.group.streams import StreamsGroup, check_member
-from ottla.coordinator.group.table import GroupTable
 from ottla.coordinator.shard import CoordinatorRecord, Instant, Outcome, Reply, Write
 from ottla.errors import ErrorCode
 from ottla.protocol.messages.offset_commit import (

@@ -22,6 +22,7 @@ from ottla.coordinator.group.assignors.simple import assign_simple
 from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.group.consumer import LEAVE_EPOCH, Refused
 from ottla.coordinator.group.events import MembersPutOut, ShareSessionEnds, StatesInitializing, TimerEvent
+from ottla.coordinator.group.group_store import GroupTable
 from ottla.coordinator.group.rebalance import Rebalancing
 from ottla.coordinator.group.share import (
     NamedSet,
@@ -40,7 +41,6 @@ from ottla.coordinator.group.share_records import (
     ShareTargetMetadataKey,
     ShareTargetMetadataValue,
 )
-from ottla.coordinator.group.table import GroupTable
 from ottla.coordinator.group.topic_metadata import Topics
 from ottla.coordinator.shard import CoordinatorRecord, Instant, Outcome, Reply
 from ottla.coordinator.timers import Deadline, Timers

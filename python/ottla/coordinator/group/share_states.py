@@ -16,9 +16,9 @@ from typing import Final, NamedTuple
 from ottla.coordinator.group.assignors.model import Target
 from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.group.consumer import Refused
+from ottla.coordinator.group.group_store import GroupTable
 from ottla.coordinator.group.share import NamedSet, StatePartitions
 from ottla.coordinator.group.share_heartbeats import ShareHeartbeats
-from ottla.coordinator.group.table import GroupTable
 from ottla.coordinator.group.topic_metadata import Topics
 from ottla.coordinator.shard import CoordinatorRecord, Outcome, Reply
 from ottla.errors import ErrorCode

@@ -25,9 +25,9 @@ from ottla.coordinator.group.consumer_records import (
 )
 from ottla.coordinator.group.consumer_sessions import ConsumerSessions
 from ottla.coordinator.group.events import TimerEvent
+from ottla.coordinator.group.group_store import GroupTable
 from ottla.coordinator.group.rebalance import Rebalancing
 from ottla.coordinator.group.reconciliation import Goal, Owned, reconcile
-from ottla.coordinator.group.table import GroupTable
 from ottla.coordinator.group.targets import Turns, compute
 from ottla.coordinator.group.topic_metadata import Topics
 from ottla.coordinator.shard import CoordinatorRecord, Instant

@@ -16,6 +16,7 @@ from ottla.coordinator.group import streams_records
 from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.group.consumer import LEAVE_EPOCH, Refused
 from ottla.coordinator.group.events import MembersPutOut, StreamsSessionEnds, TimerEvent
+from ottla.coordinator.group.group_store import GroupTable
 from ottla.coordinator.group.rebalance import Rebalancing
 from ottla.coordinator.group.streams import (
     StreamsGroup,
@@ -45,7 +46,6 @@ from ottla.coordinator.group.streams_records import (
     Topic,
 )
 from ottla.coordinator.group.streams_topology import Configured, Status, configure, topics_of
-from ottla.coordinator.group.table import GroupTable
 from ottla.coordinator.group.topic_metadata import Topics
 from ottla.coordinator.shard import CoordinatorRecord, Instant, Outcome, Reply
 from ottla.coordinator.timers import Deadline, Timers

@@ -16,11 +16,11 @@ from ottla.coordinator.group import records
 from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.group.classic import GroupState
 from ottla.coordinator.group.consumer_offsets import check_commit
+from ottla.coordinator.group.group_store import GroupTable
 from ottla.coordinator.group.offsets import utf16_length
 from ottla.coordinator.group.rebalance import Rebalancing
 from ottla.coordinator.group.records import OffsetCommitValue
 from ottla.coordinator.group.streams import check_member
-from ottla.coordinator.group.table import GroupTable
 from ottla.coordinator.shard import CoordinatorRecord, Instant, Outcome, Producer, Reply
 from ottla.errors import ErrorCode
 from ottla.protocol.messages.txn_offset_commit import (

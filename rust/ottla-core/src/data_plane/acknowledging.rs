@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::produce::leader_hint;
-use super::{Attached, DataPlane, Now, SessionId};
+use super::{DataPlane, Now, ServedPartition, SessionId};
 use crate::partition::{AppendState, Appended};
 use crate::session::output::Chunk;
 use crate::session::pipeline::Slot;
@@ -37,7 +37,7 @@ impl Acks {
     }
 }
 
-impl Attached {
+impl ServedPartition {
     /// Appends that wait, by rising last offset.
     pub(super) fn queue(&mut self, acks: Acks) -> &mut VecDeque<(Appended, SessionId, u64)> {
         match acks {

@@ -65,7 +65,7 @@ impl DataPlane {
         let Some(session) = self.sessions.get_mut(&session_id) else {
             return;
         };
-        let slot_id = session.place(Slot::Owed, call.size_bytes);
+        let slot_id = session.place(Slot::AwaitingPython, call.size_bytes);
         let session_request = SessionRequest {
             session_id: decoded.session_id,
             epoch: decoded.session_epoch,
@@ -401,7 +401,7 @@ impl DataPlane {
         if !matches!(slot, Slot::Fetch(_)) {
             return None;
         }
-        let Slot::Fetch(parked) = std::mem::replace(slot, Slot::Owed) else {
+        let Slot::Fetch(parked) = std::mem::replace(slot, Slot::AwaitingPython) else {
             return None;
         };
         self.deadlines.remove(&(parked.deadline_ms, session_id, slot_id));

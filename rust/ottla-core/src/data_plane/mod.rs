@@ -38,7 +38,7 @@ use crate::partition::{Appended, Partition};
 use crate::partition_table::{Entry, PartitionTable};
 use crate::session::fetch_session::FetchSessionCache;
 use crate::session::header::PRODUCE;
-use crate::session::pipeline::{OwedRequest, Session, Slot, Step};
+use crate::session::pipeline::{ControlRequest, Session, Slot, Step};
 use crate::storage::config::LogConfig;
 use crate::storage::log_dir::{LogDir, PartitionId};
 use crate::types::{TopicId, TopicPartition};
@@ -59,7 +59,7 @@ pub struct Now {
 
 /// What the data plane keeps of each partition.
 #[derive(Debug, Default)]
-pub struct Attached {
+pub struct ServedPartition {
     /// What its topic's configuration says of produced records.
     rules: ProduceRules,
     /// Index of its log directory.
@@ -74,7 +74,7 @@ pub struct Attached {
     watchers: u32,
 }
 
-impl Attached {
+impl ServedPartition {
     /// What its topic's configuration says of produced records.
     pub fn rules(&self) -> &ProduceRules {
         &self.rules
@@ -92,7 +92,7 @@ pub struct DataPlane {
     options: Options,
     sessions: HashMap<SessionId, Session>,
     next_session_id: SessionId,
-    table: PartitionTable<Attached>,
+    table: PartitionTable<ServedPartition>,
     log_dirs: Vec<Arc<LogDir>>,
     /// Sessions that wait for room in each log directory's tail.
     stalled: Vec<Vec<SessionId>>,
@@ -175,7 +175,7 @@ impl DataPlane {
                         }
                     }
                 }
-                Slot::Ready(_) | Slot::Owed | Slot::Validating(_) | Slot::Verifying(_) => {}
+                Slot::Ready(_) | Slot::AwaitingPython | Slot::Validating(_) | Slot::Verifying(_) => {}
             }
         }
         if let Some(until_ms) = session.muted_until_ms {
@@ -272,7 +272,7 @@ impl DataPlane {
         session_id: SessionId,
         requests_max: usize,
         now: Now,
-        owed: &mut Vec<OwedRequest>,
+        owed: &mut Vec<ControlRequest>,
     ) -> bool {
         let mut is_corked = false;
         self.hurry_follower(session_id, now);
@@ -288,7 +288,7 @@ impl DataPlane {
             }
             match step {
                 None => break,
-                Some(Step::Owed(request)) => owed.push(request),
+                Some(Step::AwaitingPython(request)) => owed.push(request),
                 Some(Step::Answered { api_key }) => *self.metrics.answered.entry(api_key).or_default() += 1,
                 Some(Step::Native(request)) if request.api_key == PRODUCE => self.on_produce(session_id, request, now),
                 Some(Step::Native(request)) => {
@@ -328,10 +328,10 @@ impl DataPlane {
     pub fn serve(&mut self, partition: Arc<Partition>, log_dir: usize, rules: ProduceRules) {
         let (id, topic_partition) = (partition.id(), partition.topic_partition().clone());
         let topic_id = partition.topic_id();
-        let attached = Attached {
+        let attached = ServedPartition {
             rules,
             log_dir,
-            ..Attached::default()
+            ..ServedPartition::default()
         };
         self.table.insert(
             id,
@@ -363,13 +363,13 @@ impl DataPlane {
     }
 
     /// The partition of a name.
-    pub fn find(&self, topic: &str, partition: i32) -> Option<(PartitionId, &Entry<Attached>)> {
+    pub fn find(&self, topic: &str, partition: i32) -> Option<(PartitionId, &Entry<ServedPartition>)> {
         let id = self.table.find(topic, partition)?;
         Some((id, self.table.get(id)?))
     }
 
     /// All partitions.
-    pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, &Entry<Attached>)> {
+    pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, &Entry<ServedPartition>)> {
         self.table.iter()
     }
 
@@ -382,7 +382,7 @@ impl DataPlane {
     }
 
     /// A partition by its id.
-    pub fn entry(&self, id: PartitionId) -> Option<&Entry<Attached>> {
+    pub fn entry(&self, id: PartitionId) -> Option<&Entry<ServedPartition>> {
         self.table.get(id)
     }
 

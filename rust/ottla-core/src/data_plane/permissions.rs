@@ -14,7 +14,7 @@ use crate::partition_table::TopicKey;
 use crate::session::admission::{Admission, PrincipalId};
 use crate::session::fetch::FetchRequest;
 use crate::session::header::{FETCH, PRODUCE};
-use crate::session::pipeline::{NativeRequest, OwedRequest, Session};
+use crate::session::pipeline::{ControlRequest, NativeRequest, Session};
 use crate::session::produce::ProduceRequest;
 use crate::session::waiting::FetchLimits;
 
@@ -269,7 +269,7 @@ impl DataPlane {
     /// Hold a request back until `permit`.
     pub(super) fn hold_for_permission(&mut self, session_id: SessionId, request: NativeRequest, body: BytesMut) {
         debug_assert!(matches!(request.api_key, PRODUCE | FETCH));
-        let question = OwedRequest {
+        let question = ControlRequest {
             request_id: 0,
             api_key: QUESTION,
             api_version: request.api_version,
@@ -284,7 +284,7 @@ impl DataPlane {
     }
 
     /// What Python is to be asked for a session.
-    pub(super) fn take_question(&mut self, session_id: SessionId) -> Option<OwedRequest> {
+    pub(super) fn take_question(&mut self, session_id: SessionId) -> Option<ControlRequest> {
         self.sessions.get_mut(&session_id).and_then(Session::take_question)
     }
 }

@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use super::acknowledging::Acks;
 use super::permissions::{Action, TOPIC_AUTHORIZATION_FAILED};
 use super::validation::{Check, Checked, Checks as RecordChecks, Done, Effort, Job};
-use super::{Attached, DataPlane, Now, REQUEST_ITEMS_MAX, SessionId};
+use super::{DataPlane, Now, REQUEST_ITEMS_MAX, ServedPartition, SessionId};
 use crate::partition::Appended;
 use crate::partition_table::{Entry, TopicKey, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::record::validate::Origin;
@@ -146,7 +146,7 @@ impl DataPlane {
             return;
         };
         let Some(slot) = session.slot(slot_id) else { return };
-        let Slot::Validating(prepared) = std::mem::replace(slot, Slot::Owed) else {
+        let Slot::Validating(prepared) = std::mem::replace(slot, Slot::AwaitingPython) else {
             return;
         };
         self.append_all(session_id, Some(slot_id), *prepared, checked.into_iter(), now);
@@ -399,7 +399,7 @@ impl DataPlane {
                     "produce with acks=0 to {topic}-{partition} failed: error {code} {message}"
                 ));
             }
-            let slot_id = slot_id.unwrap_or_else(|| session.place(Slot::Owed, call.size_bytes));
+            let slot_id = slot_id.unwrap_or_else(|| session.place(Slot::AwaitingPython, call.size_bytes));
             session.complete(slot_id, reply);
             return;
         }
@@ -434,7 +434,7 @@ impl DataPlane {
 
 /// Append checked records and fill in the response. Returns what the append was given, if there was one.
 fn append(
-    entry: &Entry<Attached>,
+    entry: &Entry<ServedPartition>,
     checked: Checked,
     acks: Acks,
     verified: Verified,
@@ -474,14 +474,14 @@ fn append(
 }
 
 /// Who leads, if the client should have asked there.
-pub(super) fn leader_hint(entry: &Entry<Attached>, error_code: i16) -> Option<(i32, i32)> {
+pub(super) fn leader_hint(entry: &Entry<ServedPartition>, error_code: i16) -> Option<(i32, i32)> {
     let leader = entry.partition.leader();
     (error_code == NOT_LEADER_OR_FOLLOWER && leader.0 >= 0).then_some(leader)
 }
 
 /// Say where the log starts beside an error of the log's, but not beside those that Kafka takes for everyday ones
 /// (`ReplicaManager.appendRecordsToLocalLog`).
-fn name_log_start(entry: &Entry<Attached>, response: &mut PartitionResponse) {
+fn name_log_start(entry: &Entry<ServedPartition>, response: &mut PartitionResponse) {
     if !WITHOUT_LOG_START.contains(&response.error_code) {
         response.log_start_offset = entry.partition.offsets().log_start_offset;
     }

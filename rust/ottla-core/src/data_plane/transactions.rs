@@ -160,7 +160,7 @@ impl DataPlane {
         let Some(slot @ Slot::Verifying(_)) = slot else {
             return false;
         };
-        let Slot::Verifying(verifying) = std::mem::replace(slot, Slot::Owed) else {
+        let Slot::Verifying(verifying) = std::mem::replace(slot, Slot::AwaitingPython) else {
             return false;
         };
         let VerifyingProduce {

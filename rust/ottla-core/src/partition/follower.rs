@@ -180,7 +180,7 @@ impl Partition {
         state.advance_high_watermark();
         let log_start_offset = leader.log_start_offset.min(state.high_watermark.offset);
         state.log.advance_log_start_offset(log_start_offset);
-        if state.high_watermark.offset > state.told_high_watermark {
+        if state.high_watermark.offset > state.reported_high_watermark {
             // Consumers may wait here for it (KIP-392).
             self.dir.queue.tell(Completion {
                 partition: self.id,

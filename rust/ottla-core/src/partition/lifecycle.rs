@@ -99,15 +99,15 @@ impl Partition {
             },
             followers: None,
             leader_high_watermark: high_watermark.offset,
-            told_high_watermark: high_watermark.offset,
-            told_visible: log.visible.offset,
+            reported_high_watermark: high_watermark.offset,
+            reported_visible: log.visible.offset,
             high_watermark,
             log,
             status: Status::Online,
-            untold_failure: false,
+            unreported_failure: false,
             cut: None,
             unsynced_since_ms: None,
-            told_damage: None,
+            reported_damage: None,
             producers_checked_ms: None,
             report,
         };
@@ -267,15 +267,15 @@ impl Partition {
         let io = LogIo::new(self.id, self.is_internal, generation, Arc::clone(&io.cell));
         state.log.reload(parts, io);
         state.log.adopt_unsynced();
-        state.untold_failure = true;
+        state.unreported_failure = true;
         state.note_cut(true);
         state.report = report;
         let visible = state.log.visible;
         if state.high_watermark.offset >= visible.offset || state.high_watermark.offset < state.log.log_start_offset {
-            state.told_high_watermark = state.told_high_watermark.min(visible.offset);
+            state.reported_high_watermark = state.reported_high_watermark.min(visible.offset);
             state.high_watermark = visible;
         }
-        state.told_visible = state.told_visible.min(visible.offset);
+        state.reported_visible = state.reported_visible.min(visible.offset);
         let high_watermark = state.high_watermark.offset;
         state.log.producers.on_high_watermark(high_watermark);
         state.leader.epoch_start_offset = state.leader.epoch_start_offset.min(state.log.next_offset);

@@ -218,7 +218,7 @@ impl Partition {
     fn tell_of_gap(&self, from: i64, next_base_offset: i64) {
         let mut state = lock(&self.state);
         let place = (next_base_offset, 0);
-        if !state.log.config.cleanup_policy.compact && state.told_damage.replace(place) != Some(place) {
+        if !state.log.config.cleanup_policy.compact && state.reported_damage.replace(place) != Some(place) {
             let (topic_partition, last) = (&self.topic_partition, next_base_offset - 1);
             self.dir.complain(&format!(
                 "no segment of {topic_partition} holds the offsets {from} to {last}"
@@ -238,7 +238,7 @@ impl Partition {
             position,
             reason: bad.error.to_string(),
         };
-        if lock(&self.state).told_damage.replace((base_offset, position)) != Some((base_offset, position)) {
+        if lock(&self.state).reported_damage.replace((base_offset, position)) != Some((base_offset, position)) {
             self.dir.complain(&error.to_string());
         }
         error

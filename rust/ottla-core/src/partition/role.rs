@@ -75,7 +75,7 @@ impl Partition {
         state.begin_leading(leader_epoch);
         state.leader.leader_id = self.dir.meta().node_id;
         state.advance_high_watermark();
-        state.told_high_watermark = state.high_watermark.offset;
+        state.reported_high_watermark = state.high_watermark.offset;
         Ok(())
     }
 

@@ -51,7 +51,7 @@ pub enum AppendState {
 
 /// What of a log was lost to a failed write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Cut {
+pub struct LostTail {
     /// Nothing that was appended from here on is in the log, unless it was appended again since.
     pub offset: i64,
     /// The log went through recovery, which may have found what was lost for its appender: only the log itself says what is

@@ -31,7 +31,7 @@ const OUTPUT_BYTES_MAX: usize = 256 * 1024;
 
 /// A request that Python answers.
 #[derive(Debug)]
-pub struct OwedRequest {
+pub struct ControlRequest {
     /// Names the request in `Session::reply`; unique within the connection.
     pub request_id: u64,
     /// Which API.
@@ -67,7 +67,7 @@ pub struct NativeRequest {
 #[derive(Debug)]
 pub enum Step {
     /// Hand this to Python.
-    Owed(OwedRequest),
+    AwaitingPython(ControlRequest),
     /// Serve this.
     Native(NativeRequest),
     /// A request of this API is answered already, by the standing answer.
@@ -86,7 +86,7 @@ pub enum Slot {
     /// To be sent when its turn comes; empty for a request without a response.
     Ready(Vec<Chunk>),
     /// Python answers.
-    Owed,
+    AwaitingPython,
     /// Records are being checked by a worker.
     Validating(Box<PreparedProduce>),
     /// The transaction coordinator is asked whether the records are part of its transaction.
@@ -102,7 +102,7 @@ impl Slot {
     fn blocks(&self) -> bool {
         matches!(
             self,
-            Self::Owed | Self::Validating(_) | Self::Verifying(_) | Self::Fetch(_)
+            Self::AwaitingPython | Self::Validating(_) | Self::Verifying(_) | Self::Fetch(_)
         )
     }
 }
@@ -126,7 +126,7 @@ pub struct Session {
     /// A request that waits for room in a log directory's tail, or for permission.
     held: Option<NativeRequest>,
     /// What Python is to be asked before the held request is served.
-    pub(crate) question: Option<OwedRequest>,
+    pub(crate) question: Option<ControlRequest>,
     /// What the client last called itself.
     pub(crate) client_id: String,
     /// Whose quotas count.
@@ -204,7 +204,7 @@ impl Session {
         self.close(reason);
         let owed = self
             .slots()
-            .find(|(_, slot)| matches!(slot, Slot::Owed))
+            .find(|(_, slot)| matches!(slot, Slot::AwaitingPython))
             .map(|(slot_id, _)| slot_id);
         if let Some(slot_id) = owed {
             self.complete(slot_id, Vec::new());
@@ -236,7 +236,7 @@ impl Session {
             let is_listening = self.close_reason.is_none();
             let is_needed = |placed: &Placed| match placed.slot {
                 Slot::Validating(_) | Slot::Verifying(_) => true,
-                Slot::Owed => is_listening && !self.waits_for_others,
+                Slot::AwaitingPython => is_listening && !self.waits_for_others,
                 Slot::Produce(_) | Slot::Fetch(_) => is_listening,
                 Slot::Ready(_) => false,
             };
@@ -301,8 +301,8 @@ impl Session {
             return Ok(None);
         };
         if self.admission == Admission::Tokens {
-            let request_id = self.place(Slot::Owed, frame.len());
-            return Ok(Some(Step::Owed(OwedRequest {
+            let request_id = self.place(Slot::AwaitingPython, frame.len());
+            return Ok(Some(Step::AwaitingPython(ControlRequest {
                 request_id,
                 api_key: TOKEN,
                 api_version: 0,
@@ -339,16 +339,16 @@ impl Session {
         }
         let standing = self.standing.as_ref();
         if let Some(answer) = standing.and_then(|it| it.answer(&header, &frame[body_position..], now_ms)) {
-            let slot_id = self.place(Slot::Owed, frame.len());
+            let slot_id = self.place(Slot::AwaitingPython, frame.len());
             self.complete(slot_id, vec![Chunk::Bytes(answer)]);
             return Ok(Some(Step::Answered { api_key }));
         }
         let client_id = header.client_id.map(Cow::into_owned);
         self.waits_for_others = WAITING_FOR_OTHERS.contains(&api_key);
-        let request_id = self.place(Slot::Owed, frame.len());
+        let request_id = self.place(Slot::AwaitingPython, frame.len());
         let mut body = frame;
         let _header = body.split_to(body_position);
-        Ok(Some(Step::Owed(OwedRequest {
+        Ok(Some(Step::AwaitingPython(ControlRequest {
             request_id,
             api_key,
             api_version,
@@ -374,7 +374,7 @@ impl Session {
     }
 
     /// Take what Python is to be asked.
-    pub(crate) fn take_question(&mut self) -> Option<OwedRequest> {
+    pub(crate) fn take_question(&mut self) -> Option<ControlRequest> {
         self.question.take()
     }
 
@@ -447,7 +447,7 @@ impl Session {
 
     /// Whether Python owes the answer to this request.
     pub fn owes(&mut self, request_id: u64) -> bool {
-        matches!(self.slot(request_id), Some(Slot::Owed))
+        matches!(self.slot(request_id), Some(Slot::AwaitingPython))
     }
 
     /// Answer an owed request: header and body without the size, or None where the request has no response. Returns

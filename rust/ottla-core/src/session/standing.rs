@@ -15,15 +15,15 @@ const WITHDRAWN: i64 = i64::MIN + 1;
 /// What the session that gives an answer shares with whoever may take it back. Neither waits for the other: an answer that
 /// was withdrawn is not given any more, and one that was given is known to whoever withdraws it.
 #[derive(Debug)]
-pub struct StandingUse(AtomicI64);
+pub struct CacheUse(AtomicI64);
 
-impl Default for StandingUse {
+impl Default for CacheUse {
     fn default() -> Self {
         Self(AtomicI64::new(NOT_GIVEN))
     }
 }
 
-impl StandingUse {
+impl CacheUse {
     /// When the answer was last given (monotonic ms) since that was asked for; None: not at all, or it was withdrawn.
     pub fn take_given(&self) -> Option<i64> {
         self.update(NOT_GIVEN).filter(|before| *before != NOT_GIVEN)
@@ -56,7 +56,7 @@ pub struct Standing {
     /// The response behind its correlation id.
     pub response: Vec<u8>,
     /// Shared with whoever answered.
-    pub state: Arc<StandingUse>,
+    pub state: Arc<CacheUse>,
 }
 
 impl Standing {

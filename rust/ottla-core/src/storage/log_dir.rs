@@ -28,7 +28,7 @@ use super::readers::Readers;
 use super::recovery::{Recoveries, Recovering};
 use super::relief::RelievedFs;
 use super::segment::Files;
-use super::writer::{Chore, Gate, Job, LogIo, PROBE_FILE, Work, WriteQueue};
+use super::writer::{BackgroundJob, Gate, Job, LogIo, PROBE_FILE, Work, WriteQueue};
 use crate::error::{Error, Result};
 use crate::types::TopicPartition;
 
@@ -135,7 +135,7 @@ fn keep_space_back(queue: &WriteQueue, path: &Path, reserved_bytes: u64, is_reli
         ));
     }
     if reserved_bytes > 0 {
-        queue.chore(Chore::TakeBallast);
+        queue.background_job(BackgroundJob::TakeBallast);
     }
 }
 
@@ -198,14 +198,14 @@ impl LogDir {
         let mut state = DirState::default();
         for entry in fs.read_dir(path).map_err(Error::storage("listing the log directory"))? {
             if entry.is_dir && is_of_deleted(&entry.name) {
-                queue.chore(Chore::RemoveDir(path.join(&entry.name)));
+                queue.background_job(BackgroundJob::RemoveDir(path.join(&entry.name)));
             } else if entry.is_dir
                 && let Some(topic_partition) = parse_dir_name(&entry.name)
                 && *topic_partition.topic != *METADATA_TOPIC
             {
                 state.found.insert(topic_partition);
             } else if entry.name == PROBE_FILE {
-                queue.chore(Chore::RemoveFiles(vec![path.join(PROBE_FILE)]));
+                queue.background_job(BackgroundJob::RemoveFiles(vec![path.join(PROBE_FILE)]));
             }
         }
         state.unopened.clone_from(&state.found);
@@ -256,14 +256,17 @@ impl LogDir {
     fn start_threads(&self) -> Result<()> {
         let mut threads = lock(&self.threads);
         let writer = Arc::clone(&self.queue);
-        let chores = Arc::clone(&self.queue);
+        let background_jobs = Arc::clone(&self.queue);
         let started = Error::storage("starting a thread");
         let spawn =
             |name: &str, run: Box<dyn FnOnce() + Send>| std::thread::Builder::new().name(name.to_owned()).spawn(run);
         let handles = spawn("log-writer", Box::new(move || writer.run_until_stopped())).and_then(|writer| {
             Ok([
                 writer,
-                spawn("log-chores", Box::new(move || chores.run_chores_until_stopped()))?,
+                spawn(
+                    "log-background",
+                    Box::new(move || background_jobs.run_background_jobs_until_stopped()),
+                )?,
             ])
         });
         threads.extend(handles.map_err(started)?);
@@ -323,7 +326,7 @@ impl LogDir {
 
     /// Without threads: carry out one background job (sync of a rolled segment, removal of files); `false` if none.
     pub fn step_background(&self) -> bool {
-        self.queue.step_chore()
+        self.queue.step_background_job()
     }
 
     /// Have the owner look at what there is news of, as the directory's threads do. QUICK.
@@ -341,7 +344,7 @@ impl LogDir {
         self.queue.is_full()
     }
 
-    /// Something for `drain_complaints`. QUICK.
+    /// Something for `drain_warnings`. QUICK.
     pub fn complain(&self, complaint: &str) {
         self.queue.complain(complaint);
     }
@@ -353,8 +356,8 @@ impl LogDir {
 
     /// What was found wrong since the last call and takes no log offline (a checkpoint that was not written, a file that was
     /// not removed, a batch that cannot be read), in words for the broker's log. QUICK.
-    pub fn drain_complaints(&self) -> Vec<String> {
-        std::mem::take(&mut *lock(&self.queue.complaints))
+    pub fn drain_warnings(&self) -> Vec<String> {
+        std::mem::take(&mut *lock(&self.queue.warnings))
     }
 
     /// After every partition was closed: sync, write checkpoints and the clean-shutdown marker, stop the threads, unlock.
@@ -370,7 +373,7 @@ impl LogDir {
                 self.queue.complain("a thread of the log directory panicked");
             }
         }
-        while self.queue.step() || self.queue.step_chore() {}
+        while self.queue.step() || self.queue.step_background_job() {}
         let result = self.mark_clean();
         lock(&self.lock).take();
         result
@@ -407,7 +410,7 @@ impl LogDir {
     /// `Storage`.
     pub fn discard(&self, topic_partition: &TopicPartition) -> Result<()> {
         if let Some(renamed) = self.move_away(topic_partition, DELETED_SUFFIX)? {
-            self.queue.chore(Chore::RemoveDir(renamed));
+            self.queue.background_job(BackgroundJob::RemoveDir(renamed));
         }
         self.note_opened(topic_partition)
     }

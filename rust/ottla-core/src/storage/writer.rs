@@ -4,7 +4,7 @@
 //! asked, one sync). After a failure every queued job of that log's generation is dropped, so nothing is ever written behind
 //! a hole; the log starts a new generation once it has taken the lost appends back.
 
-mod chores;
+mod background_jobs;
 mod job;
 mod queue;
 
@@ -22,8 +22,8 @@ use super::relief::is_out_of_files;
 use super::segment::{Files, Segment, overwrite, remove_if_there};
 use super::txn_index::AbortedTxnRow;
 use crate::storage::index::IndexEntry;
-use chores::Chores;
-pub(crate) use job::{Chore, Gate, Job, LogIo, Work};
+use background_jobs::BackgroundJobs;
+pub(crate) use job::{BackgroundJob, Gate, Job, LogIo, Work};
 use job::{IoState, run_length};
 use queue::Queue;
 
@@ -50,13 +50,13 @@ pub(crate) struct WriteQueue {
     pub passes_on: OnceLock<Box<dyn Fn() + Send + Sync>>,
     queue: Mutex<Queue>,
     queued: Condvar,
-    chores: Mutex<Chores>,
-    chores_changed: Condvar,
+    background_jobs: Mutex<BackgroundJobs>,
+    background_jobs_changed: Condvar,
     completions: Mutex<Vec<Completion>>,
     tail_bytes: AtomicU64,
     full: AtomicBool,
     /// Errors of work whose failure changes nothing for readers and writers (a checkpoint, a removal).
-    pub complaints: Mutex<Vec<String>>,
+    pub warnings: Mutex<Vec<String>>,
 }
 
 impl std::fmt::Debug for WriteQueue {
@@ -84,12 +84,12 @@ impl WriteQueue {
             passes_on: OnceLock::new(),
             queue: Mutex::default(),
             queued: Condvar::new(),
-            chores: Mutex::default(),
-            chores_changed: Condvar::new(),
+            background_jobs: Mutex::default(),
+            background_jobs_changed: Condvar::new(),
             completions: Mutex::default(),
             tail_bytes: AtomicU64::new(0),
             full: AtomicBool::new(false),
-            complaints: Mutex::default(),
+            warnings: Mutex::default(),
         })
     }
 
@@ -153,8 +153,8 @@ impl WriteQueue {
         queue.stopping = true;
         self.wake(queue);
         self.queued.notify_all();
-        lock(&self.chores).stopping = true;
-        self.chores_changed.notify_all();
+        lock(&self.background_jobs).stopping = true;
+        self.background_jobs_changed.notify_all();
     }
 
     fn run(&self, mut jobs: Vec<Job>) {
@@ -327,7 +327,7 @@ impl WriteQueue {
         if room_bytes.is_some_and(|room| room >= BALLAST_BYTES as u64)
             && self.lacks_ballast.swap(false, Ordering::Relaxed)
         {
-            self.chore(Chore::TakeBallast);
+            self.background_job(BackgroundJob::TakeBallast);
         }
         Ok(room_bytes.is_some())
     }
@@ -478,7 +478,7 @@ impl WriteQueue {
                 Err(error) => self.complain(&format!("{} was not removed: {error}", path.display())),
             }
         }
-        self.chore(Chore::RemoveFiles(retired));
+        self.background_job(BackgroundJob::RemoveFiles(retired));
     }
 
     fn remove(&self, path: &std::path::Path) {
@@ -491,10 +491,10 @@ impl WriteQueue {
     }
 
     pub fn complain(&self, complaint: &str) {
-        let mut complaints = lock(&self.complaints);
+        let mut warnings = lock(&self.warnings);
         // Whoever drains them is slow: the first ones tell the story.
-        if complaints.len() < 1000 {
-            complaints.push(complaint.to_owned());
+        if warnings.len() < 1000 {
+            warnings.push(complaint.to_owned());
         }
     }
 }

@@ -19,7 +19,7 @@ enum Asked {
         offset: i64,
         max_wait_ms: i32,
     },
-    Owed,
+    AwaitingPython,
 }
 
 const TOPICS: [&str; 3] = ["a", "b", "absent"];
@@ -47,7 +47,7 @@ impl Asked {
                 };
                 fetch.request(correlation_id)
             }
-            Self::Owed => owed_request(correlation_id),
+            Self::AwaitingPython => owed_request(correlation_id),
         }
     }
 }
@@ -71,7 +71,7 @@ fn asked() -> impl Strategy<Value = Asked> {
                 max_wait_ms,
             }
         }),
-        Just(Asked::Owed),
+        Just(Asked::AwaitingPython),
     ]
 }
 

@@ -13,7 +13,7 @@ use ottla_core::partition::{Partition, PartitionOptions};
 use ottla_core::record::batch::Batches;
 use ottla_core::record::builder::{BatchOptions, NewRecord, build_batch};
 use ottla_core::session::output::Chunk;
-use ottla_core::session::pipeline::OwedRequest;
+use ottla_core::session::pipeline::ControlRequest;
 use ottla_core::storage::config::LogConfig;
 use ottla_core::storage::log_dir::{LogDir, LogDirMeta, LogDirOptions, PartitionId};
 use ottla_core::storage::sim_fs::{Effect, Fault, Operation, SimFs};
@@ -28,7 +28,7 @@ pub struct World {
     pub dirs: Vec<Arc<LogDir>>,
     pub plane: DataPlane,
     pub now_ms: i64,
-    pub owed: BTreeMap<SessionId, Vec<OwedRequest>>,
+    pub owed: BTreeMap<SessionId, Vec<ControlRequest>>,
 }
 
 impl World {

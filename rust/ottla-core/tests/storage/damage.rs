@@ -37,7 +37,7 @@ fn damaged(position: usize, bit: u8) -> (Arc<LogDir>, Arc<Partition>) {
     let dir = open_dir(&fs);
     let partition = open(&dir, "t", config);
     settle(&dir, &[&partition]);
-    assert_eq!(dir.drain_complaints(), Vec::<String>::new());
+    assert_eq!(dir.drain_warnings(), Vec::<String>::new());
     (dir, partition)
 }
 
@@ -67,9 +67,9 @@ fn a_reader_at_a_batch_whose_length_went_bad_is_told_so() {
             for _ in 0..3 {
                 assert_corrupt_at(read(&partition, batch as i64), batch);
             }
-            let complaints = dir.drain_complaints();
-            assert_eq!(complaints.len(), 1, "{complaints:?}");
-            assert!(complaints[0].contains(&format!("t-0/00000000000000000000.log at byte {}", batch * BATCH_BYTES)));
+            let warnings = dir.drain_warnings();
+            assert_eq!(warnings.len(), 1, "{warnings:?}");
+            assert!(warnings[0].contains(&format!("t-0/00000000000000000000.log at byte {}", batch * BATCH_BYTES)));
             assert_eq!(
                 records_of(&read(&partition, 20).unwrap()).first(),
                 Some(&(20, b"v".to_vec()))

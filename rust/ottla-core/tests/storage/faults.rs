@@ -454,7 +454,7 @@ fn whoever_rests_on_the_log_appends_nothing_before_he_has_heard_what_it_lost() {
         let append = || append_at(partition.offsets().log_end_offset);
         append().unwrap();
         settle(&dir, &[&partition]);
-        assert_eq!(partition.take_cut(), None);
+        assert_eq!(partition.take_lost_tail(), None);
         fs.inject(fault(".log", Operation::Write, Effect::Fails(errno)));
         append().unwrap();
         append().unwrap();
@@ -462,14 +462,14 @@ fn whoever_rests_on_the_log_appends_nothing_before_he_has_heard_what_it_lost() {
         settle(&dir, &[&partition]); // there is room again
         if is_reloaded {
             assert!(matches!(append(), Err(Error::LogOffline { .. })));
-            assert_eq!(partition.take_cut(), None, "nobody knows yet");
+            assert_eq!(partition.take_lost_tail(), None, "nobody knows yet");
             partition.reopen(WALL_MS).unwrap();
         }
         assert!(matches!(append(), Err(Error::LogCut { .. })));
         let of_a_client = partition.append_as_leader(batch(&[b"v"], WALL_MS, None), None, WALL_MS);
         let end = of_a_client.unwrap().base_offset;
-        assert_eq!(partition.take_cut().map(|cut| cut.is_reloaded), Some(is_reloaded));
-        assert_eq!(partition.take_cut(), None);
+        assert_eq!(partition.take_lost_tail().map(|cut| cut.is_reloaded), Some(is_reloaded));
+        assert_eq!(partition.take_lost_tail(), None);
         for elsewhere in [end, end + 2] {
             assert!(matches!(append_at(elsewhere), Err(Error::OffsetOutOfRange { .. })));
         }

@@ -192,10 +192,10 @@ fn every_record_is_kept_found_by_time_and_appended_behind() {
     ] {
         assert_eq!(lines[offset], line);
     }
-    let complaints = dir.drain_complaints();
+    let warnings = dir.drain_warnings();
     for format in ["messages of format v0", "messages of format v1"] {
-        let named = complaints.iter().filter(|complaint| complaint.contains(format));
-        assert_eq!(named.count(), 1, "{complaints:?}");
+        let named = warnings.iter().filter(|complaint| complaint.contains(format));
+        assert_eq!(named.count(), 1, "{warnings:?}");
     }
     check_lookups(&partition);
     // A read begins with the compressed messages that hold the offset.

@@ -311,7 +311,7 @@ fn a_torn_write_that_was_cut_never_becomes_whole() {
         let dry = torn.fork(0);
         let (dir, partition) = open_all(&dry).unwrap();
         assert_eq!(partition.recovery_report().cut.len(), 1);
-        let told = dir.drain_complaints();
+        let told = dir.drain_warnings();
         assert!(
             told.iter()
                 .any(|line| line.contains("t-0") && line.contains("were cut off")),

@@ -1,4 +1,4 @@
-"""Heartbeats that are answered without the machine: what `ottla.broker.standing_heartbeats` does, without sockets."""
+"""Heartbeats that are answered without the machine: what `coordinators.heartbeat_cache` does, without sockets."""
 
 from __future__ import annotations
 

@@ -19,9 +19,9 @@ fn session_with(requests: &[Vec<u8>]) -> Session {
     session
 }
 
-fn owed(session: &mut Session) -> OwedRequest {
+fn owed(session: &mut Session) -> ControlRequest {
     match session.next_step(5) {
-        Some(Step::Owed(request)) => request,
+        Some(Step::AwaitingPython(request)) => request,
         other => panic!("no owed request: {other:?}"),
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use super::{Log, LogParts, LogPosition};
 use crate::storage::segment::Segment;
-use crate::storage::writer::{Chore, LogIo, Work};
+use crate::storage::writer::{BackgroundJob, LogIo, Work};
 
 /// Ended generations remembered, for appends that still ask.
 const ROLLBACKS_MAX: usize = 16;
@@ -228,7 +228,7 @@ impl Log {
 
     pub(super) fn queue_segment_sync(&self, segment: Arc<Segment>, next_offset: i64) {
         let log = Arc::clone(&self.io);
-        self.queue.chore(Chore::SyncSegment {
+        self.queue.background_job(BackgroundJob::SyncSegment {
             log,
             segment,
             next_offset,

@@ -116,7 +116,7 @@ pub(crate) struct Job {
 
 /// What has time: it is done beside the writer.
 #[derive(Debug)]
-pub(crate) enum Chore {
+pub(crate) enum BackgroundJob {
     /// Make a rolled segment durable; the recovery point moves to `next_offset`.
     SyncSegment {
         log: Arc<LogIo>,

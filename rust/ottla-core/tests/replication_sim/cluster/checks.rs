@@ -95,7 +95,7 @@ impl Cluster {
                     partition.followers()
                 ));
             }
-            lines.extend(node.dir.drain_complaints());
+            lines.extend(node.dir.drain_warnings());
         }
         lines
     }

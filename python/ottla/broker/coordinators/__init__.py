@@ -1,0 +1,1 @@
+"""The shells of the group, transaction and share coordinators."""

@@ -1,0 +1,231 @@
+"""Writes the dead letters of share groups (KIP-1191).
+
+A record that a group gives up is kept as on its way (`RecordState.ARCHIVING`) until its dead letter is in the log of
+the group's dead-letter topic. Where that cannot be written, the record is held, the log says why, and it is tried
+again: a topic that is made or enabled meanwhile gets all of them. A broker that dies in between writes them again, so
+that one may be there twice, and none is missing.
+
+Kafka archives a record whose dead letter it cannot write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from ottla._native import build_batch, decode_batches
+from ottla.broker.clock import wall_ms
+from ottla.broker.coordinators.share_settings import ShareSettingsTable
+from ottla.broker.metadata.publisher import Published
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.observability.metrics import ShareCounters
+from ottla.broker.worker import in_thread
+from ottla.common.config import BrokerConfig, ResourceType
+from ottla.common.dead_letters import DEAD_LETTERS_ENABLED, dead_letter_fault
+from ottla.errors import ErrorCode, KafkaError
+from ottla.metadata.features import SHARE_VERSION_FEATURE
+from ottla.metadata.image import MetadataImage, TopicImage
+from ottla.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
+from ottla.share.dead_letters import Content, DeadLetter, Source
+from ottla.share.records import Run
+
+if TYPE_CHECKING:
+    from ottla._native import DataPlane, Partition, PendingAppend
+    from ottla.broker.coordinators.share_partitions import LedSharePartition
+
+log = EventLog("dead_letters")
+
+LETTERS_MAX: Final = 500
+"""So many are written at once."""
+READ_BYTES: Final = 1 << 20
+"""As much is read at once of the records whose content dead letters repeat."""
+COMMIT_TIMEOUT_S: Final = 30.0
+RETRY_MIN_S: Final = 1.0
+RETRY_MAX_S: Final = 30.0
+_DIVISIBLE: Final = frozenset({ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.INVALID_RECORD})
+"""Errors of a batch that may be those of one record, or of all together."""
+
+
+class DeadLetters:
+    """Writes dead letters; whoever leads share partitions says when."""
+
+    def __init__(
+        self,
+        plane: DataPlane,
+        settings: ShareSettingsTable,
+        *,
+        image: Callable[[], MetadataImage],
+        config: Callable[[], BrokerConfig],
+        create_topics: Callable[[Any], Awaitable[Any]],
+        counters: ShareCounters,
+    ) -> None:
+        """
+        Args:
+            image: The metadata now.
+            config: The broker's configuration now.
+            create_topics: The controller's.
+        """
+        self._plane = plane
+        self._settings = settings
+        self._image = image
+        self._config = config
+        self._create_topics = create_topics
+        self._counters = counters
+        self._moved: dict[tuple[str, int], trio.Event] = {}
+        self._changed = trio.Event()
+
+    def on_high_watermark(self, topic: str, partition: int) -> None:
+        """A watched partition has moved, or appends to it were lost."""
+        moved = self._moved.pop((topic, partition), None)
+        if moved is not None:
+            moved.set()
+
+    def on_published(self, published: Published) -> None:
+        """The metadata changed: what failed may work now."""
+        self._changed.set()
+        self._changed = trio.Event()
+
+    async def write(self, led: LedSharePartition, on_done: Callable[[], None]) -> None:
+        """Write the dead letters of a share partition until none is missing, or it is led no more.
+
+        Args:
+            on_done: Has what became of records written to the share coordinator.
+        """
+        source = Source(led.topic, led.key.partition, led.key.group_id)
+        runs: list[Run] = []
+        reason, retry_s = "", RETRY_MIN_S
+        while led.error is None:
+            # What could not be written is not forgotten with the beginning of the log.
+            runs = runs or _first(led.machine.dead_letters())
+            if not runs:
+                return
+            changed = self._changed
+            try:
+                await self._write(led, source, runs)
+            except (KafkaError, OSError) as error:
+                self._counters.dead_letter_failures += 1
+                if str(error) != reason:
+                    reason = str(error)
+                    held = sum(run.size for run in led.machine.dead_letters())
+                    log.warning("dead_letters_not_written", **source._asdict(), held_records=held, reason=reason)
+                with trio.move_on_after(retry_s):
+                    await changed.wait()
+                retry_s = min(retry_s * 2, RETRY_MAX_S)
+                continue
+            if reason:
+                log.info("dead_letters_written_again", **source._asdict())
+            led.machine.on_dead_letters(runs)
+            on_done()
+            runs, reason, retry_s = [], "", RETRY_MIN_S
+
+    async def _write(self, led: LedSharePartition, source: Source, runs: Sequence[Run]) -> None:
+        """Write the dead letters of some runs. Raises: KafkaError, OSError."""
+        settings = self._settings.of(source.group_id)
+        if not settings.dead_letter_topic:
+            log.info("dead_letters_not_wanted", **source._asdict(), records=sum(run.size for run in runs))
+            return
+        topic = await self._topic(settings.dead_letter_topic)
+        index = source.target(len(topic.partitions))
+        target = self._plane.partition(topic.name, index)
+        if target is None:
+            raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{topic.name}-{index} is not served")
+        contents: dict[int, Content] = {}
+        if settings.copies_dead_letters:
+            contents = await in_thread(partial(_contents, led.native, runs))
+        now = wall_ms()
+        letters = [letter for run in runs for letter in source.letters(run, contents, wall_ms=now)]
+        for pending in _append(target, letters):
+            await self._committed((topic.name, index), target, pending)
+        self._counters.dead_letters += len(letters)
+
+    async def _topic(self, name: str) -> TopicImage:
+        """The topic of a group's dead letters, which may have to be made. Raises: KafkaError."""
+        image = self._image()
+        topic = image.topic(name)
+        fault = dead_letter_fault(
+            name,
+            None if topic is None else image.config(ResourceType.TOPIC, name),
+            config=self._config(),
+            share_version=image.features.get(SHARE_VERSION_FEATURE, 0),
+        )
+        if fault is not None:
+            raise KafkaError(ErrorCode.INVALID_CONFIG, fault)
+        if topic is not None:
+            return topic
+        configs = {DEAD_LETTERS_ENABLED: "true", "message.timestamp.type": "CreateTime"}
+        wanted = CreatableTopic(
+            name=name,
+            num_partitions=-1,
+            replication_factor=-1,
+            configs=tuple(CreatableTopicConfig(name=key, value=value) for key, value in configs.items()),
+        )
+        created = (await self._create_topics(CreateTopicsRequest(topics=(wanted,)))).topics[0]
+        topic = self._image().topic(name)
+        if topic is None:
+            raise KafkaError(created.error_code, created.error_message or f"{name} could not be created")
+        log.info("topic_created", topic=name)
+        return topic
+
+    async def _committed(self, at: tuple[str, int], target: Partition, pending: PendingAppend) -> None:
+        """Return when an append will not be lost any more. Raises: KafkaError."""
+        target.watch()
+        try:
+            with trio.move_on_after(COMMIT_TIMEOUT_S):
+                while not pending.is_committed():
+                    await self._moved.setdefault(at, trio.Event()).wait()
+                return
+            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{at[0]}-{at[1]} has not committed them")
+        finally:
+            target.watch(False)
+
+
+def _first(runs: Sequence[Run]) -> list[Run]:
+    """As many records as are written at once."""
+    found, left = [], LETTERS_MAX
+    for run in runs:
+        if left <= 0:
+            break
+        last_offset = min(run.last_offset, run.first_offset + left - 1)
+        found.append(run.cut(run.first_offset, last_offset))
+        left -= found[-1].size
+    return found
+
+
+def _append(target: Partition, letters: Sequence[DeadLetter]) -> list[PendingAppend]:
+    """Append dead letters, in several batches if one would be too large. Raises: KafkaError.
+
+    One that is too large with what it repeats does without.
+    """
+    try:
+        return [target.append_records(build_batch(letters), wall_ms())]
+    except KafkaError as error:
+        if error.code not in _DIVISIBLE:
+            raise
+        if len(letters) > 1:
+            half = len(letters) // 2
+            return _append(target, letters[:half]) + _append(target, letters[half:])
+        key, value, timestamp_ms, headers = letters[0]
+        if key is None and value is None:
+            raise
+        log.warning("dead_letter_without_content", topic=target.topic, reason=str(error), headers=dict(headers))
+        return _append(target, [(None, None, timestamp_ms, headers)])
+
+
+def _contents(native: Partition, runs: Sequence[Run]) -> dict[int, Content]:
+    """Keys and values of the records that are still in the log. SLOW. Raises: KafkaError, OSError."""
+    found: dict[int, Content] = {}
+    for run in runs:
+        at = max(run.first_offset, native.offsets().log_start_offset)
+        while at <= run.last_offset:
+            data, batches = native.read_batches(at, max_bytes=READ_BYTES)
+            if not batches:
+                break
+            for batch in decode_batches(data):
+                for offset, _, key, value, _ in batch.records:
+                    if at <= offset <= run.last_offset:
+                        found[offset] = (key, value)
+            at = batches[-1][1] + 1
+    return found

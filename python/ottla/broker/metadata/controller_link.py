@@ -1,0 +1,135 @@
+"""The way from a broker to the active controller, wherever that is."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final, TypeVar
+
+import trio
+
+from ottla.broker.metadata import messages
+from ottla.broker.metadata.controller_runtime import ControllerRuntime
+from ottla.broker.metadata.leader import KnownLeader
+from ottla.broker.metadata.messages import Refusal, decode_outcome
+from ottla.broker.metadata.quorum_runtime import QuorumStatus
+from ottla.errors import ErrorCode, KafkaError
+from ottla.protocol.errors import MalformedMessage
+from ottla.transport.peer import Peer
+from ottla.transport.values import decode_value, encode_value
+
+T = TypeVar("T")
+
+PATIENCE_S: Final = 30.0
+"""How long a request is offered to one controller after the other. Most who ask have less time, and give up."""
+RETRY_S: Final = 0.02
+_TRIED_AGAIN: Final = frozenset({ErrorCode.NOT_CONTROLLER, ErrorCode.NETWORK_EXCEPTION, ErrorCode.REQUEST_TIMED_OUT})
+
+
+class ControllerLink:
+    """Asks the active controller, again if there is another one before the answer came."""
+
+    def __init__(
+        self, peers: Mapping[int, Peer], leader: KnownLeader, *, node_id: int, runtime: ControllerRuntime | None
+    ) -> None:
+        """Args: runtime: The controller in this process, if there is one."""
+        self._peers = peers
+        self._leader = leader
+        self._node_id = node_id
+        self._runtime = runtime
+        self._next = 0
+
+    async def ask(self, request: Any) -> tuple[Any, int]:
+        """Return the response, and the offset of the last record of the change that it tells of (-1: none).
+
+        As in Kafka a request may be carried out twice, if a controller is lost with its answer.
+        Raises: KafkaError.
+        """
+        runtime = self._runtime
+        name = type(request).__name__
+        body = name.encode() + b"\n" + encode_value(request)
+        response_class = getattr(sys.modules[type(request).__module__], name.replace("Request", "Response"))
+
+        async def here() -> tuple[Any, int]:
+            assert runtime is not None
+            return await runtime.decide(request)
+
+        async def there(peer: Peer) -> tuple[Any, int]:
+            answer = await peer.call(messages.CONTROLLER, body, timeout_s=PATIENCE_S)
+            offset, response = decode_outcome(answer)
+            return decode_value(response_class, response), offset
+
+        return await self._wherever(here, there)
+
+    async def committed_offset(self) -> int:
+        """How far the metadata is committed. Raises: KafkaError."""
+        runtime = self._runtime
+
+        async def here() -> int:
+            assert runtime is not None
+            return await runtime.committed_offset()
+
+        async def there(peer: Peer) -> int:
+            return decode_outcome(await peer.call(messages.COMMITTED, b"", timeout_s=PATIENCE_S))[0]
+
+        return await self._wherever(here, there)
+
+    async def quorum_status(self) -> QuorumStatus:
+        """The quorum as its leader sees it. Raises: KafkaError."""
+        runtime = self._runtime
+
+        async def here() -> QuorumStatus:
+            assert runtime is not None
+            return runtime.quorum_status()
+
+        async def there(peer: Peer) -> QuorumStatus:
+            answer = await peer.call(messages.QUORUM, b"", timeout_s=PATIENCE_S)
+            return decode_value(QuorumStatus, decode_outcome(answer)[1])
+
+        return await self._wherever(here, there)
+
+    async def _wherever(self, here: Callable[[], Awaitable[T]], there: Callable[[Peer], Awaitable[T]]) -> T:
+        deadline_s = trio.current_time() + PATIENCE_S
+        while True:
+            changed = self._leader.changed
+            found = await self._attempt(changed, here, there)
+            if not isinstance(found, KafkaError):
+                return found
+            if found.code not in _TRIED_AGAIN or trio.current_time() > deadline_s:
+                raise found
+            with trio.move_on_after(RETRY_S):
+                await changed.wait()
+
+    async def _attempt(
+        self, changed: trio.Event, here: Callable[[], Awaitable[T]], there: Callable[[Peer], Awaitable[T]]
+    ) -> T | KafkaError:
+        """Ask whoever leads now, and no longer than it leads."""
+        found: T | KafkaError = KafkaError(ErrorCode.NOT_CONTROLLER, "There is no active controller.")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_cancel_when, changed, nursery.cancel_scope)
+            try:
+                if self._leader.node_id == self._node_id:
+                    found = await here()
+                elif (peer := self._peer()) is not None:
+                    found = await there(peer)
+            except MalformedMessage as error:
+                found = KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(error))
+            except KafkaError as error:
+                found = error
+                if isinstance(error, Refusal) and error.code is ErrorCode.NOT_CONTROLLER and self._runtime is None:
+                    self._leader.set(error.leader_id)
+            nursery.cancel_scope.cancel()
+        return found
+
+    def _peer(self) -> Peer | None:
+        """The leader, or, where a broker knows of none, one controller after the other: they know more."""
+        known = self._peers.get(self._leader.node_id)
+        if known is not None or self._runtime is not None:
+            return known
+        self._next += 1
+        return list(self._peers.values())[self._next % len(self._peers)]
+
+
+async def _cancel_when(event: trio.Event, scope: trio.CancelScope) -> None:
+    await event.wait()
+    scope.cancel()

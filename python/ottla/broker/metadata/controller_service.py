@@ -1,0 +1,187 @@
+"""The controllers' listener: raft's messages, requests to the controller, committed metadata for brokers.
+
+It also notices when a node is gone. A connection that ends says so within a millisecond of a crash, where a session
+would take seconds to expire; whether the process has died or only the connection, its own port tells.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+import trio
+
+from ottla.broker.metadata import messages
+from ottla.broker.metadata.controller_runtime import ControllerRuntime
+from ottla.broker.metadata.messages import Hello, MetadataRequest, Welcome, encode_failure, encode_outcome, encode_part
+from ottla.broker.metadata.tail import MetadataTail
+from ottla.broker.observability.event_log import EventLog
+from ottla.controller.controller import REQUESTS
+from ottla.errors import ErrorCode, KafkaError
+from ottla.metadata.image import BrokerRegistration
+from ottla.protocol.errors import MalformedMessage
+from ottla.transport.frames import RequestFrame, response_frame
+from ottla.transport.server import Caller, serve_nodes
+from ottla.transport.values import decode_value, encode_value
+
+log = EventLog("controller_service")
+
+PROBES_S: Final = (0.0, 0.05, 0.25)
+"""When a broker's port is tried after its connection ended: a process that dies does not close all in one moment."""
+PROBE_TIMEOUT_S: Final = 1.0
+WAIT_MAX_MS: Final = 5_000
+"""How long a broker may have its question for metadata wait."""
+
+
+class ControllerService:
+    """One controller, as the other nodes see it."""
+
+    def __init__(
+        self,
+        listening: socket.socket,
+        runtime: ControllerRuntime,
+        tail: MetadataTail,
+        *,
+        node_id: int,
+        cluster_id: Callable[[], str | None],
+        leader_id: Callable[[], int],
+    ) -> None:
+        self._listening = listening
+        self._runtime = runtime
+        self._tail = tail
+        self._node_id = node_id
+        self._cluster_id = cluster_id
+        self._leader_id = leader_id
+        self._callers: dict[int, tuple[str, set[Caller]]] = {}
+        """By node id: the incarnation that speaks, and its connections."""
+        self._nursery: trio.Nursery | None = None
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Serve until cancelled."""
+        async with trio.open_nursery() as self._nursery:
+            task_status.started()
+            await serve_nodes(self._listening, self._serve, self._on_closed)
+
+    def _serve(self, caller: Caller, request: RequestFrame) -> Coroutine[Any, Any, bytes | None] | None:
+        if request.key == messages.RAFT and caller.node_id >= 0:
+            try:
+                self._runtime.quorum.receive(request.body)
+            except ValueError as error:
+                raise MalformedMessage(f"raft: {error}") from error
+            return None
+        return self._answer(caller, request)
+
+    async def _answer(self, caller: Caller, request: RequestFrame) -> bytes | None:
+        try:
+            body = await self._body(caller, request)
+        except MalformedMessage as error:
+            log.warning("malformed_request", peer=caller.peer, key=request.key, reason=str(error))
+            caller.close(str(error))
+            return None
+        return response_frame(request.correlation_id, body)
+
+    async def _body(self, caller: Caller, request: RequestFrame) -> bytes:
+        if request.key == messages.HELLO:
+            return encode_value(self._welcome(caller, decode_value(Hello, request.body)))
+        if caller.node_id < 0:
+            raise MalformedMessage(f"request {request.key} of a node that has not said who it is")
+        if request.key == messages.METADATA:
+            wanted = decode_value(MetadataRequest, request.body)
+            return encode_part(await self._tail.read(wanted.offset, wait_max_ms=min(wanted.wait_max_ms, WAIT_MAX_MS)))
+        try:
+            if request.key == messages.COMMITTED:
+                return encode_outcome(await self._runtime.committed_offset(), b"")
+            if request.key == messages.QUORUM:
+                if not self._runtime.is_active:
+                    raise KafkaError(ErrorCode.NOT_CONTROLLER)
+                return encode_outcome(-1, encode_value(self._runtime.quorum_status()))
+            if request.key == messages.CONTROLLER:
+                return await self._decide(request.body)
+        except KafkaError as error:
+            return encode_failure(error, leader_id=self._leader_id())
+        raise MalformedMessage(f"request {request.key} is unknown")
+
+    async def _decide(self, body: bytes) -> bytes:
+        """Raises: KafkaError, MalformedMessage."""
+        name, _, value = body.partition(b"\n")
+        cls = REQUESTS.get(name.decode(errors="replace"))
+        if cls is None:
+            raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"{name!r} is nothing that this controller serves.")
+        request: Any = decode_value(cls, value)
+        try:
+            response, offset = await self._runtime.decide(request)
+        except KafkaError:
+            raise
+        except Exception as error:
+            log.error("request_failed", request=cls.__name__, error=error)
+            raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR) from error
+        return encode_outcome(offset, encode_value(response))
+
+    # Who is there
+
+    def _welcome(self, caller: Caller, hello: Hello) -> Welcome:
+        own_id, refusal, may_pass = self._cluster_id(), None, False
+        incarnation, others = self._callers.get(hello.node_id, ("", set()))
+        if hello.asks_for != self._node_id:
+            refusal = f"this is node {self._node_id}, not {hello.asks_for}: controller.quorum.voters differ"
+        elif None not in (own_id, hello.cluster_id) and own_id != hello.cluster_id:
+            refusal = f"this is cluster {own_id}, the log directories of node {hello.node_id} are of {hello.cluster_id}"
+        elif hello.node_id == self._node_id or (others and incarnation != hello.incarnation_id):
+            refusal = f"another node with id {hello.node_id} is running"
+            may_pass = hello.node_id != self._node_id  # it may have been killed a moment ago
+        if refusal is not None:
+            log.warning("node_refused", peer=caller.peer, node=hello.node_id, reason=refusal)
+        else:
+            caller.node_id = hello.node_id
+            others.add(caller)
+            self._callers[hello.node_id] = hello.incarnation_id, others
+        return Welcome(
+            node_id=self._node_id,
+            cluster_id=own_id,
+            leader_id=self._leader_id(),
+            refusal=refusal,
+            may_pass=may_pass,
+        )
+
+    def _on_closed(self, caller: Caller) -> None:
+        _, callers = self._callers.get(caller.node_id, ("", set()))
+        if caller not in callers:
+            return
+        callers.discard(caller)
+        if callers or self._nursery is None:
+            return
+        self._runtime.on_connection_lost(caller.node_id)
+        for broker in self._runtime.live_brokers():
+            if broker.broker_id == caller.node_id:
+                self._nursery.start_soon(self._probe, broker)
+
+    def on_active(self) -> None:
+        """This node decides from now on: ask all brokers whether they are there."""
+        if self._nursery is not None:
+            for broker in self._runtime.live_brokers():
+                if broker.broker_id != self._node_id:
+                    self._nursery.start_soon(self._probe, broker)
+
+    async def _probe(self, broker: BrokerRegistration) -> None:
+        """Have a broker fenced if its port refuses connections: nobody listens there any more."""
+        for pause_s in PROBES_S:
+            await trio.sleep(pause_s)
+            current = {b.broker_id: b.incarnation_id for b in self._runtime.live_brokers()}
+            if current.get(broker.broker_id) != broker.incarnation_id:
+                return
+            if await _refuses(broker):
+                self._runtime.on_broker_lost(broker.broker_id)
+                return
+
+
+async def _refuses(broker: BrokerRegistration) -> bool:
+    endpoint = broker.end_points[0]
+    try:
+        with trio.move_on_after(PROBE_TIMEOUT_S):
+            stream = await trio.open_tcp_stream(endpoint.host, endpoint.port)
+            await trio.aclose_forcefully(stream)
+    except OSError as error:
+        causes = error.__cause__.exceptions if isinstance(error.__cause__, BaseExceptionGroup) else (error,)
+        return all(isinstance(cause, ConnectionRefusedError) for cause in causes)
+    return False

@@ -1,0 +1,77 @@
+"""The committed metadata for a broker that is no controller: pulled from one, and from another if that is lost."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Mapping
+from typing import Final
+
+import trio
+
+from ottla.broker.metadata import messages
+from ottla.broker.metadata.controller_runtime import MetadataFollower
+from ottla.broker.metadata.leader import KnownLeader
+from ottla.broker.metadata.messages import MetadataRequest, decode_part
+from ottla.broker.observability.event_log import EventLog
+from ottla.errors import ErrorCode, KafkaError
+from ottla.metadata.delta import MetadataDelta
+from ottla.metadata.difference import records_between
+from ottla.metadata.image import MetadataImage
+from ottla.metadata.records import decode_record
+from ottla.protocol.errors import MalformedMessage
+from ottla.transport.peer import Peer
+from ottla.transport.values import encode_value
+
+log = EventLog("metadata_puller")
+
+WAIT_MS: Final = 500
+ANSWER_TIMEOUT_S: Final = 1.5
+RETRY_S: Final = 0.05
+
+
+class MetadataPuller:
+    """Follows the log of the controllers and tells a follower of it."""
+
+    def __init__(self, peers: Mapping[int, Peer], leader: KnownLeader, follower: MetadataFollower) -> None:
+        self._peers = peers
+        self._leader = leader
+        self._follower = follower
+        self._image = MetadataImage()
+
+    async def run(self) -> None:
+        """Pull until cancelled. Raises: InconsistentMetadata, MalformedRecord."""
+        others = itertools.cycle(self._peers.values())
+        is_lost, timeout_s = False, ANSWER_TIMEOUT_S
+        while True:
+            peer = self._peers.get(self._leader.node_id) or next(others)
+            request = MetadataRequest(offset=self._image.offset, wait_max_ms=WAIT_MS)
+            try:
+                part = decode_part(await peer.call(messages.METADATA, encode_value(request), timeout_s=timeout_s))
+            except (KafkaError, MalformedMessage) as error:
+                if isinstance(error, KafkaError) and error.code is ErrorCode.REQUEST_TIMED_OUT:
+                    timeout_s = min(2 * timeout_s, 30.0)  # a large snapshot takes its time
+                if not is_lost:
+                    log.warning("metadata_not_pulled", controller=peer.node_id, reason=str(error))
+                is_lost = True
+                if self._leader.node_id == peer.node_id:
+                    self._leader.set(-1)
+                await trio.sleep(RETRY_S)
+                continue
+            timeout_s = ANSWER_TIMEOUT_S
+            if is_lost:
+                log.info("metadata_pulled_again", controller=peer.node_id)
+                is_lost = False
+            self._leader.set(part.leader_id)
+            if part.last_offset > self._image.offset:
+                self._take_in(part)
+
+    def _take_in(self, part: messages.MetadataPart) -> None:
+        records = [decode_record(value) for value in part.records]
+        if part.is_snapshot:
+            after = MetadataDelta().replay_all(records).image(offset=part.last_offset, epoch=part.epoch)
+            records = list(records_between(self._image, after))
+            self._image = after
+        else:
+            delta = MetadataDelta(self._image).replay_all(records)
+            self._image = delta.image(offset=part.last_offset, epoch=part.epoch)
+        self._follower.on_committed(records, last_offset=part.last_offset, epoch=part.epoch)

@@ -1,0 +1,198 @@
+"""The broker's connections, as far as Python has to do with them.
+
+The native I/O thread accepts who connects, within the limits that are set here, serves Produce and Fetch, and puts
+everything else into one queue. `Network.run` waits for that queue, and hands on what is in it.
+"""
+
+from __future__ import annotations
+
+import functools
+import socket
+from collections.abc import Callable, Iterable, Mapping
+from time import monotonic_ns
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from ottla.broker.clock import now_ms, tell
+from ottla.broker.network.connection import Connection, Dispatch, Start
+from ottla.broker.observability.event_log import EventLog
+from ottla.common.config import BrokerConfig, InvalidConfig
+from ottla.common.endpoints import Endpoint
+
+if TYPE_CHECKING:
+    from ottla._native import DataPlane, Unverified
+    from ottla.broker.observability.metrics import Metrics
+    from ottla.broker.security.entrances import Entrance
+    from ottla.broker.together import Together
+
+log = EventLog("network")
+
+BACKLOG_MAX: Final = 1024
+REQUESTS_A_TURN: Final = 100
+"""Requests that are begun before other tasks may run."""
+
+HighWatermarkMoved = Callable[[str, int, int], None]
+"""Given topic, partition and high watermark."""
+
+
+class Network:
+    """Listeners and connections of one broker."""
+
+    def __init__(
+        self,
+        plane: DataPlane,
+        connections: dict[int, Connection],
+        *,
+        on_high_watermark: HighWatermarkMoved,
+        verify: Callable[[list[Unverified]], None],
+        on_closed: Callable[[int], None],
+        together: Together,
+        metrics: Metrics,
+    ) -> None:
+        """
+        Args:
+            connections: Where those that are open are kept, by the ids of their sessions.
+            on_high_watermark: Told of watched partitions whose high watermark moved, or whose appends failed.
+            verify: Has the transaction coordinator asked, and calls `DataPlane.verified`.
+            on_closed: Told the ids of sessions that are over.
+            together: Around all requests that came at once.
+        """
+        self._plane = plane
+        self._on_high_watermark = on_high_watermark
+        self._verify = verify
+        self._on_closed = on_closed
+        self._together = together
+        self._metrics = metrics
+        self._dispatch: Dispatch
+        self._start: Start
+        self._entrances: Mapping[str, Entrance]
+        self._connections = connections
+
+    async def run(self) -> None:
+        """Have the I/O thread serve, and hand on what it says, until cancelled. Raises: what the callbacks raise."""
+        self._plane.start(monotonic_ns())
+        tell(self._plane.set_ahead)
+        try:
+            while True:
+                await trio.lowlevel.wait_readable(self._plane.fileno())
+                self._hand_on()
+        finally:
+            tell(lambda _ahead_ms: None)
+
+    def serve(
+        self,
+        listening: Iterable[tuple[str, socket.socket]],
+        entrances: Mapping[str, Entrance],
+        dispatch: Dispatch,
+        start: Start,
+    ) -> None:
+        """Accept who connects to these sockets, each with its listener's name. The I/O thread closes them."""
+        self._dispatch = dispatch
+        self._start = start
+        self._entrances = entrances
+        for name, sock in listening:
+            self._plane.listen(sock.detach(), name, admission=entrances[name].admission, tls=entrances[name].tls)
+
+    def configure(self, config: BrokerConfig) -> None:
+        """Take limits that have changed. Connections that are open stay. Raises: InvalidConfig."""
+        self._plane.limit_connections(
+            connections_max=config.integer("max.connections"),
+            connections_per_second_max=config.integer("max.connection.creation.rate"),
+            connections_per_ip_max=config.integer("max.connections.per.ip"),
+            per_ip_overrides=_per_ip_overrides(config.text("max.connections.per.ip.overrides") or ""),
+            idle_ms_max=config.integer("connections.max.idle.ms"),
+        )
+
+    def close(self) -> None:
+        """End all connections."""
+        for session_id in list(self._connections):
+            self._plane.close_session(session_id)
+            self._close(session_id, None)
+
+    def _hand_on(self) -> None:
+        moved, opened, requests, unverified, closed, refused = self._plane.take(REQUESTS_A_TURN)
+        with self._together:
+            # In this order: what a request sees must be neither older than what its client was told, nor lost.
+            for topic, partition, high_watermark in moved:
+                self._on_high_watermark(topic, partition, high_watermark)
+            for session_id, listener_name, peer, local in opened:
+                self._metrics.connections_accepted += 1
+                entrance = self._entrances[listener_name]
+                self._connections[session_id] = Connection(
+                    self._plane,
+                    session_id,
+                    peer=peer,
+                    local=local,
+                    listener_name=listener_name,
+                    dispatch=self._dispatch,
+                    start=self._start,
+                    entrance=entrance,
+                )
+                if not entrance.quotas.admits(peer[0], now_ms()):
+                    self._plane.refuse(session_id, "connection_creation_rate")
+            for session_id, request in requests:
+                connection = self._connections.get(session_id)
+                if connection is not None:
+                    connection.on_request(request)
+        if unverified:
+            self._verify(unverified)
+        for session_id, reason in closed:
+            self._close(session_id, reason)
+        for refused_peer, reason in refused:
+            if refused_peer is None:
+                log.error("accept_failed", reason=reason)
+            else:
+                log.warning("connection_refused", peer=refused_peer, limit=reason)
+
+    def _close(self, session_id: int, reason: str | None) -> None:
+        connection = self._connections.pop(session_id, None)
+        if connection is not None:
+            connection.on_over(reason)
+            self._on_closed(session_id)
+
+
+def _per_ip_overrides(text: str) -> dict[str, int]:
+    """Return `host:number` pairs by address. Raises: InvalidConfig."""
+    overrides = {}
+    for part in filter(None, (part.strip() for part in text.split(","))):
+        host, _, number = part.rpartition(":")
+        if not number.isdecimal():
+            raise InvalidConfig(f"max.connections.per.ip.overrides has {part!r}, which is not host:number.")
+        for address in _addresses(host.strip().strip("[]")):
+            overrides[address] = int(number)
+    return overrides
+
+
+@functools.cache
+def _addresses(host: str) -> frozenset[str]:
+    """Those of a host, looked up once."""
+    try:
+        return frozenset(str(found[4][0]) for found in socket.getaddrinfo(host, None, proto=socket.IPPROTO_TCP))
+    except OSError as error:
+        raise InvalidConfig(f"max.connections.per.ip.overrides names {host}: {error.strerror}.") from error
+
+
+def open_listener(endpoint: Endpoint) -> socket.socket:
+    """Bind and listen; the socket does not block.
+
+    An empty host is every interface, by IPv6 and IPv4 where the machine has both; port 0 picks one.
+
+    Raises: OSError, with the address in it.
+    """
+    try:
+        if endpoint.host:
+            family = socket.AF_INET6 if ":" in endpoint.host else socket.AF_INET
+            sock = socket.create_server((endpoint.host, endpoint.port), family=family, backlog=BACKLOG_MAX)
+        else:
+            dual = socket.has_dualstack_ipv6()
+            sock = socket.create_server(
+                ("", endpoint.port),
+                family=socket.AF_INET6 if dual else socket.AF_INET,
+                dualstack_ipv6=dual,
+                backlog=BACKLOG_MAX,
+            )
+    except OSError as error:
+        raise OSError(error.errno, f"cannot listen on {endpoint}: {error.strerror or error}") from error
+    sock.setblocking(False)
+    return sock

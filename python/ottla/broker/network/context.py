@@ -1,0 +1,122 @@
+"""What a handler is given: the request's circumstances and the parts of the broker it may use."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Protocol
+
+import trio
+
+from ottla.protocol.versions import ApiKey
+
+if TYPE_CHECKING:
+    from ottla._native import DataPlane
+    from ottla.broker.coordinators.heartbeat_cache import Beating
+    from ottla.broker.coordinators.share_coordinator import ShareCoordinator
+    from ottla.broker.coordinators.share_fetches import ShareFetches
+    from ottla.broker.coordinators.share_groups import ShareGroups
+    from ottla.broker.coordinators.share_partitions import SharePartitions
+    from ottla.broker.coordinators.transaction_coordinator import TransactionCoordinator
+    from ottla.broker.coordinators.transaction_markers import TransactionMarkers
+    from ottla.broker.coordinators.transaction_verifier import AddPartitions
+    from ottla.broker.metadata.producer_ids import ProducerIds
+    from ottla.broker.metadata.publisher import MetadataPublisher
+    from ottla.broker.metadata.quorum_runtime import QuorumStatus
+    from ottla.broker.network.connection import Connection
+    from ottla.broker.observability.metrics import Metrics
+    from ottla.broker.security.access_control import AccessControl
+    from ottla.broker.security.client_quotas import ClientQuotas
+    from ottla.common.endpoints import Endpoint
+    from ottla.coordinator.shard import Instant
+    from ottla.metadata.image import PartitionRegistration
+
+
+class Controller(Protocol):
+    """Where requests that change metadata are decided (`controller_runtime`)."""
+
+    async def handle(self, request: Any) -> Any:
+        """Return the response to a request of the admin APIs, once what it rests on is committed and applied here.
+
+        Raises: KafkaError with NOT_CONTROLLER.
+        """
+
+
+@dataclass(slots=True, kw_only=True)
+class Broker:
+    """The parts of a running broker."""
+
+    node_id: int
+    cluster_id: str
+    plane: DataPlane
+    log_dirs: Sequence[str]
+    """In the data plane's order."""
+    offline_log_dirs: Collection[str]
+    """Those that could not be used when the broker started."""
+    disk_threads: Sequence[trio.CapacityLimiter]
+    """Threads for reading in each log directory: where one disk stalls, the others have theirs."""
+    space_threads: Sequence[trio.CapacityLimiter]
+    """A thread for asking each of them how full it is, which waits for nobody who reads there."""
+    metadata: MetadataPublisher
+    access: AccessControl
+    quotas: ClientQuotas
+    controller: Controller
+    quorum_status: Callable[[], QuorumStatus | Awaitable[QuorumStatus]]
+    coordinator: Any
+    producer_ids: ProducerIds
+    transactions: TransactionCoordinator
+    add_partitions: AddPartitions
+    """Asks the coordinator of a transaction, wherever it is."""
+    transaction_markers: TransactionMarkers
+    share_coordinator: ShareCoordinator
+    share_groups: ShareGroups
+    share_partitions: SharePartitions
+    share_fetches: ShareFetches
+    metrics: Metrics
+    listeners: dict[str, Endpoint]
+    """What is listened on, by listener name, with the ports that were bound."""
+    advertised: dict[str, Endpoint]
+    """What clients of a listener are told to connect to; a listener without entry, or one without host or port, tells
+    them what they connected to."""
+
+
+@dataclass(slots=True)
+class RequestContext:
+    """One request that Python owes."""
+
+    broker: Broker
+    connection: Connection
+    api: ApiKey
+    version: int
+    client_id: str | None
+    now: Instant
+    """When it came to its turn."""
+    throttle_ms: int = 0
+    """How long the client is to wait before it asks again."""
+    stands: Beating | None = None
+    """Whose heartbeat it is, where the data plane may answer the next ones that are like it."""
+
+    def endpoint_of(self, broker_id: int) -> tuple[str, int] | None:
+        """The address at which this client reaches a broker; None: it is not there, or not for clients like this."""
+        if broker_id == self.broker.node_id:
+            return self.advertised_endpoint()
+        registration = self.broker.metadata.image.brokers.get(broker_id)
+        if registration is None or registration.fenced:
+            return None
+        name = self.connection.listener_name
+        return next(((e.host, e.port) for e in registration.end_points if e.name == name), None)
+
+    def offline_replicas(self, partition: PartitionRegistration, *, is_away: bool) -> tuple[int, ...]:
+        """The replicas that nobody reaches. Args: is_away: This broker's is in a log directory that is not online."""
+        own, brokers = self.broker.node_id, self.broker.metadata.image.brokers
+        return tuple(
+            replica
+            for replica in partition.replicas
+            if (is_away if replica == own else (known := brokers.get(replica)) is None or known.fenced)
+        )
+
+    def advertised_endpoint(self) -> tuple[str, int]:
+        """The address at which this client reaches the broker."""
+        endpoint = self.broker.advertised.get(self.connection.listener_name)
+        host, port = self.connection.local
+        return (host, port) if endpoint is None else (endpoint.host or host, endpoint.port or port)

@@ -1,0 +1,57 @@
+"""The other brokers, for everything in this one that asks them or is asked for them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import trio
+
+from ottla.broker.coordinators.share_states_elsewhere import ShareStatesEverywhere
+from ottla.broker.coordinators.transactions_elsewhere import MarkersEverywhere, PartitionsOfTransactions
+from ottla.broker.network.broker_peers import BrokerPeers
+from ottla.broker.replicas.isr_changes import IsrChanges
+from ottla.common.config import BrokerConfig
+from ottla.metadata.image import MetadataImage
+
+if TYPE_CHECKING:
+    from ottla._native import DataPlane
+    from ottla.broker.coordinators.share_coordinator import ShareCoordinator
+    from ottla.broker.coordinators.transaction_coordinator import TransactionCoordinator
+    from ottla.broker.coordinators.transaction_markers import TransactionMarkers
+    from ottla.broker.network.context import Controller
+
+
+class Neighbours:
+    """Connections to the other brokers, and what stands for this broker's own parts where those are asked."""
+
+    def __init__(
+        self,
+        plane: DataPlane,
+        controller: Controller,
+        *,
+        node_id: int,
+        broker_epoch: Callable[[], int],
+        image: Callable[[], MetadataImage],
+        config: BrokerConfig,
+    ) -> None:
+        self._node_id = node_id
+        self._image = image
+        self._peers = BrokerPeers(image, listener_name=(config.text("inter.broker.listener.name") or "").upper())
+        self.isr_changes = IsrChanges(plane, controller, node_id=node_id, broker_epoch=broker_epoch, image=image)
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Keep connections, and have ISRs changed, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            await nursery.start(self._peers.run)
+            nursery.start_soon(self.isr_changes.run)
+            task_status.started()
+
+    def markers(self, here: TransactionMarkers) -> MarkersEverywhere:
+        return MarkersEverywhere(here, self._peers, node_id=self._node_id, image=self._image)
+
+    def partitions_of(self, here: TransactionCoordinator) -> PartitionsOfTransactions:
+        return PartitionsOfTransactions(here, self._peers, node_id=self._node_id)
+
+    def share_states(self, here: ShareCoordinator) -> ShareStatesEverywhere:
+        return ShareStatesEverywhere(here, self._peers, node_id=self._node_id)

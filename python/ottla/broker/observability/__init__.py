@@ -1,0 +1,1 @@
+"""What a broker tells its operators: the log, metrics and health pages."""

@@ -1,0 +1,143 @@
+"""Standard output and standard error of a process that serves: saying something never waits for who reads it.
+
+A pipe takes 64 KiB, a terminal may be stopped, a disk may be full: none of it may hold the broker up. What is written
+goes into a bounded queue, and a thread of its own passes it on. What does not fit is counted, and said as soon as the
+reader goes on.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import io
+import os
+import select
+import sys
+import threading
+import time
+from collections import deque
+from typing import Final
+
+from ottla.broker.observability.event_log import EventLog
+
+log = EventLog("output")
+
+QUEUED_BYTES_MAX: Final = 1 << 20
+WRITE_BYTES_MAX: Final = 1 << 16
+FINISHING_S: Final = 2.0
+"""How long the end of the process waits for the reader to take what is queued."""
+
+
+class Output(io.TextIOBase):
+    """A text stream over a descriptor whose writers never wait."""
+
+    def __init__(self, descriptor: int, *, queued_bytes_max: int = QUEUED_BYTES_MAX) -> None:
+        self._descriptor = descriptor
+        self._queued_bytes_max = queued_bytes_max
+        self._changed = threading.Condition()
+        self._line = ""
+        self._queue: deque[bytes] = deque()
+        self._queued_bytes = 0
+        """Of what is in the queue, and of what is being written."""
+        self._is_full = False
+        """Until all that is queued is written: so what is left out is missing in one place."""
+        self._dropped = 0
+        threading.Thread(target=self._run, name=f"ottla-output-{descriptor}", daemon=True).start()
+
+    encoding = "utf-8"
+
+    def writable(self) -> bool:
+        return True
+
+    def fileno(self) -> int:
+        return self._descriptor
+
+    def isatty(self) -> bool:
+        return os.isatty(self._descriptor)
+
+    def write(self, text: str) -> int:
+        """Queue whole lines; the beginning of one waits for its end."""
+        with self._changed:
+            lines, newline, self._line = (self._line + text).rpartition("\n")
+            if newline:
+                self._put((lines + newline).encode("utf-8", "backslashreplace"))
+        return len(text)
+
+    def _put(self, data: bytes) -> None:
+        if self._is_full or self._queued_bytes + len(data) > self._queued_bytes_max:
+            self._is_full = True
+            self._dropped += data.count(b"\n")
+            return
+        self._queue.append(data)
+        self._queued_bytes += len(data)
+        self._changed.notify_all()
+
+    def finish(self, deadline_s: float) -> None:
+        """Return when everything is written, or at a deadline by `time.monotonic`."""
+        with self._changed:
+            if self._line:
+                self._put(self._line.encode("utf-8", "backslashreplace"))
+                self._line = ""
+            while self._queued_bytes and (left_s := deadline_s - time.monotonic()) > 0:
+                self._changed.wait(left_s)
+
+    def _run(self) -> None:
+        while True:
+            with self._changed:
+                while not self._queue:
+                    self._changed.wait()
+                data = self._queue.popleft()
+                while self._queue and len(data) + len(self._queue[0]) <= WRITE_BYTES_MAX:
+                    data += self._queue.popleft()
+            is_written = self._pass_on(data)
+            with self._changed:
+                self._queued_bytes -= len(data)
+                if not is_written:
+                    self._dropped += data.count(b"\n")
+                if self._queued_bytes:
+                    continue
+                self._is_full = False
+                dropped = self._dropped if is_written else 0
+                self._dropped -= dropped
+                self._changed.notify_all()
+            if dropped:
+                log.warning("output_left_out", lines=dropped, descriptor=self._descriptor)
+
+    def _pass_on(self, data: bytes) -> bool:
+        """Write, however long it takes. False: it cannot be written (nobody reads any more, or the disk is full)."""
+        while data:
+            try:
+                data = data[os.write(self._descriptor, data) :]
+            except BlockingIOError:  # somebody else who has this pipe or terminal made it so
+                with contextlib.suppress(OSError):
+                    select.select([], [self._descriptor], [])
+            except OSError:
+                return False
+        return True
+
+
+_outputs: Final[list[Output]] = []
+
+
+def speak_without_waiting() -> None:
+    """Have all that this process says from now on go that way: prints, the log, tracebacks. Once a process."""
+    for descriptor in (0, 1, 2):
+        try:
+            os.fstat(descriptor)
+        except OSError:
+            # closed by who started this process: else the next file, a log segment perhaps, would get its number
+            os.open(os.devnull, os.O_RDWR)
+    for stream in (sys.stdout, sys.stderr):
+        if stream is not None:
+            with contextlib.suppress(OSError):
+                stream.flush()
+    _outputs[:] = [Output(1), Output(2)]
+    sys.stdout, sys.stderr = _outputs
+    atexit.register(finish_output)
+
+
+def finish_output() -> None:
+    """Wait until what was said is written, but not for ever."""
+    deadline_s = time.monotonic() + FINISHING_S
+    for output in _outputs:
+        output.finish(deadline_s)

@@ -1,0 +1,316 @@
+"""How a client proves who it is, by SASL: before it is served anything else, and again when its session ends.
+
+A connection of a listener with SASL has a `Gate` until its client is authenticated. There everything that the client
+sends is looked at: ApiVersions, SaslHandshake, and the tokens of the mechanism, as SaslAuthenticate or (after
+SaslHandshake 0) as frames without a header. Whoever fails is told no more than that, after a pause, and the log says
+why.
+
+Source of the rules: Kafka's `SaslServerAuthenticator`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Final, Protocol
+
+import trio
+
+from ottla.broker.clock import now_ms, wall_ms
+from ottla.broker.network.connection import Answer, Last, Refuse
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.security.access_control import TOKENS
+from ottla.broker.security.listener_security import ListenerSecurity
+from ottla.common.config import BrokerConfig
+from ottla.controller.token_control import ExpireTokensRequest
+from ottla.errors import ErrorCode, KafkaError
+from ottla.metadata.held_records import DelegationTokenRecord, UserScramCredentialRecord
+from ottla.metadata.image import MetadataImage
+from ottla.protocol.codec import decode_request
+from ottla.protocol.errors import MalformedMessage
+from ottla.protocol.header import encode_response_frame
+from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
+from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
+from ottla.protocol.versions import API_VERSIONS, ApiKey
+from ottla.security.oauth import OAUTHBEARER, OauthServer
+from ottla.security.plain import PLAIN, PlainServer, users_of
+from ottla.security.principals import user
+from ottla.security.scram import (
+    MECHANISMS,
+    AuthenticationFailed,
+    ScramCredential,
+    ScramServer,
+    unknown_credential,
+)
+from ottla.security.tokens import hmac_of, password_of, token_credential
+
+if TYPE_CHECKING:
+    from ottla._native import Request
+    from ottla.broker.network.connection import Connection
+    from ottla.broker.network.context import Controller
+    from ottla.broker.observability.metrics import Metrics
+    from ottla.broker.security.identity_provider import IdentityProvider
+
+log = EventLog("authentication")
+
+TOKEN: Final = -1
+"""In the place of an API key: the frame is a token without a header."""
+_EXCHANGE_MAX_S: Final = 30.0
+"""How long a client may take for all of it."""
+
+
+class _Answered(AuthenticationFailed):
+    """A failure of which the client is told."""
+
+    def __init__(self, answer: bytes, reason: str) -> None:
+        super().__init__(reason)
+        self.answer = answer
+
+
+class SaslServer(Protocol):
+    """The server's side of one mechanism's exchange."""
+
+    name: str
+    is_complete: bool
+
+    def respond(self, message: bytes, /) -> bytes:
+        """Take the client's next message, return the answer. Raises: AuthenticationFailed."""
+
+
+class Identity:
+    """Who a client has proved to be."""
+
+    __slots__ = ("by_token", "expires_wall_ms", "new_gate", "principal")
+
+    def __init__(self, principal: str, *, by_token: bool = False, expires_wall_ms: int | None = None) -> None:
+        self.principal = principal
+        self.new_gate: Callable[[], Gate]
+        """Makes the gate at which it is to prove that again."""
+        self.by_token = by_token
+        """By a delegation token, with which no other can be had."""
+        self.expires_wall_ms = expires_wall_ms
+        """When what it proved it with is over."""
+
+
+class Authentication:
+    """What the gates of all listeners share: the configuration, and the users of the published metadata."""
+
+    def __init__(
+        self, *, config: Callable[[], BrokerConfig], image: Callable[[], MetadataImage], metrics: Metrics
+    ) -> None:
+        self.config = config
+        self.image = image
+        self._secret = os.urandom(32)
+        """For what is said of names that nobody has."""
+        self.metrics = metrics
+        self.providers: dict[str, IdentityProvider] = {}
+        """By listener, where it takes their tokens."""
+
+    def add_listener(self, security: ListenerSecurity) -> IdentityProvider | None:
+        """Make ready for a listener's clients; returns what is to run for that."""
+        if not security.has_sasl or OAUTHBEARER not in security.mechanisms(self.config()):
+            return None
+        from ottla.broker.security.identity_provider import IdentityProvider
+
+        provider = self.providers[security.name] = IdentityProvider(security, self.config())
+        return provider
+
+    def server(self, security: ListenerSecurity, mechanism: str) -> SaslServer:
+        """Begin an exchange."""
+        config = self.config()
+        if mechanism == OAUTHBEARER:
+            provider = self.providers[security.name]
+            return OauthServer(lambda token: provider.check(token, now_s=wall_ms() // 1000))
+        if mechanism == PLAIN:
+            login = security.login(config, PLAIN)
+            return PlainServer({} if login is None else users_of(login.options))
+        return ScramServer(
+            mechanism, lambda name, is_token: self._credential(mechanism, name, is_token), nonce=_nonce()
+        )
+
+    def _credential(self, mechanism: str, name: str, is_token: bool) -> ScramCredential:
+        image = self.image()
+        if is_token:
+            token = image.held_of(DelegationTokenRecord).get(name)
+            secret = self.config().text("delegation.token.secret.key")
+            if isinstance(token, DelegationTokenRecord) and secret and token.expiration_timestamp > wall_ms():
+                return _token_credential(mechanism, name, secret)
+        else:
+            found = image.held_of(UserScramCredentialRecord).get((name, MECHANISMS[mechanism]))
+            if isinstance(found, UserScramCredentialRecord):
+                return ScramCredential(
+                    salt=found.salt,
+                    stored_key=found.stored_key,
+                    server_key=found.server_key,
+                    iterations=found.iterations,
+                )
+        return unknown_credential(mechanism, name, self._secret)
+
+    def identity(self, server: SaslServer) -> Identity:
+        """Who the client of a complete exchange is. Raises: AuthenticationFailed."""
+        if isinstance(server, ScramServer) and server.is_token:
+            token = self.image().held_of(DelegationTokenRecord).get(server.name)
+            if not isinstance(token, DelegationTokenRecord):
+                raise AuthenticationFailed("the delegation token has just gone")
+            return Identity(token.owner, by_token=True, expires_wall_ms=token.expiration_timestamp)
+        if isinstance(server, OauthServer):
+            return Identity(user(server.name), expires_wall_ms=server.expires_wall_ms)
+        return Identity(user(server.name))
+
+
+async def expire_tokens(controller: Controller, config: BrokerConfig, image: Callable[[], MetadataImage]) -> None:
+    """Have delegation tokens deleted that are over, where there are any."""
+    if not config.text("delegation.token.secret.key"):
+        return
+    while True:
+        await trio.sleep(config.integer("delegation.token.expiry.check.interval.ms") / 1000)
+        now = wall_ms()
+        if any(token.expiration_timestamp < now for token in image().held_by(DelegationTokenRecord)):
+            try:
+                await controller.handle(ExpireTokensRequest(wall_ms=now))
+            except KafkaError as error:
+                log.warning("tokens_not_expired", reason=str(error))
+
+
+@lru_cache(maxsize=1024)
+def _token_credential(mechanism: str, token_id: str, secret: str) -> ScramCredential:
+    """Costs some milliseconds, so each is made once."""
+    return token_credential(mechanism, token_id, password_of(hmac_of(token_id, secret)), secret)
+
+
+def _nonce() -> str:
+    return os.urandom(24).hex()
+
+
+class Gate:
+    """Keeps a client out until it is authenticated."""
+
+    def __init__(
+        self,
+        authentication: Authentication,
+        security: ListenerSecurity,
+        *,
+        previous: Identity | None = None,
+        mechanism: str = "",
+    ) -> None:
+        """
+        Args:
+            previous, mechanism: Of a client that is to prove again who it is (KIP-368), in the same way.
+        """
+        self._authentication = authentication
+        self._security = security
+        self._previous = previous
+        self.mechanism = mechanism
+        self._server: SaslServer | None = None
+        self._has_headers = True
+        self._asked_versions = False
+        # Whoever has to prove it again does so when he next has something to say.
+        self._began_ms = None if previous is not None else now_ms()
+
+    @property
+    def is_late(self) -> bool:
+        """Whether the client has taken too long."""
+        return self._began_ms is not None and now_ms() - self._began_ms > _EXCHANGE_MAX_S * 1000
+
+    async def answer(
+        self, connection: Connection, request: Request, answer_versions: Callable[[], Awaitable[Answer]]
+    ) -> Answer:
+        """Answer what the client has sent. Once it is authenticated, it is let in before the answer leaves.
+
+        Args:
+            answer_versions: Answers ApiVersions as for everybody.
+        """
+        _, key, version, correlation_id, _, body = request
+        if self._began_ms is None:
+            self._began_ms = now_ms()
+        try:
+            if key == TOKEN:
+                return self._on_token(connection, body)[0]
+            if self._server is not None:
+                return self._authenticate(connection, key, version, correlation_id, body)
+            if key == ApiKey.API_VERSIONS and not self._asked_versions and self._previous is None:
+                self._asked_versions = version <= API_VERSIONS[ApiKey.API_VERSIONS][1]
+                return await answer_versions()
+            if key == ApiKey.SASL_HANDSHAKE:
+                return self._shake_hands(connection, version, correlation_id, body)
+            raise AuthenticationFailed(f"a request with API key {key} came before authentication")
+        except (AuthenticationFailed, MalformedMessage) as failure:
+            await self._fail(connection, str(failure))
+            if isinstance(failure, _Answered):
+                return Last(failure.answer, "authentication failed")
+            return Refuse("authentication failed")
+
+    async def _fail(self, connection: Connection, reason: str) -> None:
+        """Log why, and have the client wait for it."""
+        self._authentication.metrics.failed_authentications += 1
+        log.warning(
+            "authentication_failed",
+            listener=self._security.name,
+            peer=f"{connection.peer[0]}:{connection.peer[1]}",
+            mechanism=self.mechanism or "none",
+            reason=reason,
+        )
+        await trio.sleep(self._authentication.config().integer("connection.failed.authentication.delay.ms") / 1000)
+
+    def _shake_hands(self, connection: Connection, version: int, correlation_id: int, body: bytes) -> bytes:
+        low, high = API_VERSIONS[ApiKey.SASL_HANDSHAKE]
+        if not low <= version <= high:
+            raise AuthenticationFailed(f"SaslHandshake version {version} is not supported")
+        message: SaslHandshakeRequest = decode_request(ApiKey.SASL_HANDSHAKE, version, body)
+        enabled = self._security.mechanisms(self._authentication.config())
+
+        def encoded(code: ErrorCode) -> bytes:
+            response = SaslHandshakeResponse(error_code=code, mechanisms=enabled)
+            return encode_response_frame(ApiKey.SASL_HANDSHAKE, version, response, correlation_id=correlation_id)
+
+        if message.mechanism not in enabled:
+            raise _Answered(encoded(ErrorCode.UNSUPPORTED_SASL_MECHANISM), f"mechanism {message.mechanism!r} is off")
+        if self._previous is not None and message.mechanism != self.mechanism:
+            raise AuthenticationFailed(f"{self.mechanism} was used before, and {message.mechanism} is to follow")
+        self.mechanism = message.mechanism
+        self._server = self._authentication.server(self._security, message.mechanism)
+        self._has_headers = version > 0
+        if not self._has_headers:
+            connection.admit(TOKENS)
+        return encoded(ErrorCode.NONE)
+
+    def _authenticate(self, connection: Connection, key: int, version: int, correlation_id: int, body: bytes) -> bytes:
+        def encoded(response: SaslAuthenticateResponse) -> bytes:
+            return encode_response_frame(ApiKey.SASL_AUTHENTICATE, version, response, correlation_id=correlation_id)
+
+        low, high = API_VERSIONS[ApiKey.SASL_AUTHENTICATE]
+        if key != ApiKey.SASL_AUTHENTICATE or not low <= version <= high:
+            raise AuthenticationFailed(f"a request with API key {key} and version {version} came between tokens")
+        message: SaslAuthenticateRequest = decode_request(ApiKey.SASL_AUTHENTICATE, version, body)
+        try:
+            token, lifetime_ms = self._on_token(connection, message.auth_bytes)
+        except AuthenticationFailed as failure:
+            text = f"Authentication failed: invalid credentials for SASL mechanism {self.mechanism}"
+            response = SaslAuthenticateResponse(error_code=ErrorCode.SASL_AUTHENTICATION_FAILED, error_message=text)
+            raise _Answered(encoded(response), str(failure)) from None
+        return encoded(SaslAuthenticateResponse(auth_bytes=token, session_lifetime_ms=lifetime_ms))
+
+    def _on_token(self, connection: Connection, token: bytes) -> tuple[bytes, int]:
+        """The mechanism's answer, and how long the session lasts (0: for ever, or it has not begun).
+
+        Raises: AuthenticationFailed.
+        """
+        assert self._server is not None
+        answer = self._server.respond(token)
+        if not self._server.is_complete:
+            return answer, 0
+        identity = self._authentication.identity(self._server)
+        if self._previous is not None and identity.principal != self._previous.principal:
+            raise AuthenticationFailed(f"{self._previous.principal} cannot become {identity.principal}")
+        config = self._authentication.config()
+        lifetimes_ms = [self._security.value(config, "connections.max.reauth.ms", self.mechanism)]
+        if identity.expires_wall_ms is not None:
+            lifetimes_ms.append(max(identity.expires_wall_ms - wall_ms(), 1))
+        lifetime_ms = min((ms for ms in lifetimes_ms if ms > 0), default=0)
+        identity.new_gate = partial(
+            Gate, self._authentication, self._security, previous=identity, mechanism=self.mechanism
+        )
+        connection.on_authenticated(identity, now_ms() + lifetime_ms if lifetime_ms else None)
+        log.debug("authenticated", listener=self._security.name, principal=identity.principal, peer=connection.peer[0])
+        return answer, lifetime_ms

@@ -1,0 +1,145 @@
+"""The quotas of clients: who is counted with whom, in the data plane for records, and here for what Python answers.
+
+Source: Kafka's `ClientQuotaManager`, `ClientRequestQuotaManager` and `ControllerMutationQuotaManager`.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Generator
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from ottla.common.config import BrokerConfig
+from ottla.metadata.held_records import ClientQuotaRecord
+from ottla.security.principals import split_principal
+from ottla.security.quotas import (
+    CONNECTION_CREATION_RATE,
+    CONSUMER_BYTE_RATE,
+    CONTROLLER_MUTATION_RATE,
+    PRODUCER_BYTE_RATE,
+    REQUEST_PERCENTAGE,
+    Meter,
+    Quotas,
+    Sharer,
+)
+
+if TYPE_CHECKING:
+    from ottla._native import DataPlane
+    from ottla.broker.metadata.publisher import Published
+
+T = TypeVar("T")
+
+_NONE: Final = 0
+"""In the place of a quota's number."""
+_METERS_MAX: Final = 100_000
+"""Clients that are counted at a time; beyond, all begin anew."""
+
+
+class ClientQuotas:
+    """What is set in the published metadata, and what clients have used."""
+
+    def __init__(self, plane: DataPlane, config: BrokerConfig) -> None:
+        self._plane = plane
+        self._windows = config.integer("quota.window.num")
+        self._window_ms = config.integer("quota.window.size.seconds") * 1000
+        self._records: Any = None
+        self._quotas = Quotas()
+        self._numbers: dict[Sharer, int] = {}
+        """Of those that the data plane counts."""
+        self._meters: dict[Sharer, Meter] = {}
+
+    def on_published(self, published: Published) -> None:
+        """Take changed quotas."""
+        records = published.image.held_of(ClientQuotaRecord)
+        if records is self._records or (self._records is None and not records):
+            return
+        self._records = records
+        self._quotas = Quotas(published.image.held_by(ClientQuotaRecord))
+        limits = []
+        for sharer, number in self._numbers.items():
+            found = self._quotas.find(*sharer)
+            if found is not None and found[0] == sharer:
+                limits.append((number, found[1]))
+        self._plane.set_quotas(limits, is_on=bool(self._quotas), windows=self._windows, window_ms=self._window_ms)
+
+    def admits(self, address: str, now_ms: int) -> bool:
+        """Count a new connection; False: its address opens too many in a second."""
+        limit = self._quotas.connections_per_second(address)
+        if limit is None:
+            return True
+        meter = self._meter(Sharer(CONNECTION_CREATION_RATE, address, ""))
+        if meter.wait_ms(limit, now_ms):
+            return False
+        meter.record(1, now_ms)
+        return True
+
+    def charge(self, session_id: int, principal: str, client_id: str) -> None:
+        """Have the data plane count a connection's records for whom they belong to."""
+        self._plane.charge_to(
+            session_id,
+            self._number(PRODUCER_BYTE_RATE, principal, client_id),
+            self._number(CONSUMER_BYTE_RATE, principal, client_id),
+        )
+
+    def _number(self, key: str, principal: str, client_id: str) -> int:
+        found = self._quotas.find(key, split_principal(principal)[1], client_id)
+        if found is None:
+            return _NONE
+        sharer, limit = found
+        number = self._numbers.setdefault(sharer, len(self._numbers) + 1)
+        self._plane.add_quota(number, limit)
+        return number
+
+    def on_request(self, principal: str, client_id: str | None, *, duration_us: int, now_ms: int) -> int:
+        """Count the time that a request took; returns for how many ms its client is to wait."""
+        return self._count(REQUEST_PERCENTAGE, principal, client_id, duration_us / 10_000, now_ms)
+
+    def on_mutations(self, principal: str, client_id: str | None, partitions: int, now_ms: int) -> int:
+        """Count partitions that are made or deleted; returns for how many ms the client is to wait."""
+        return self._count(CONTROLLER_MUTATION_RATE, principal, client_id, partitions, now_ms)
+
+    def _count(self, key: str, principal: str, client_id: str | None, amount: float, now_ms: int) -> int:
+        if not self._quotas:
+            return 0
+        found = self._quotas.find(key, split_principal(principal)[1], client_id or "")
+        if found is None:
+            return 0
+        sharer, limit = found
+        meter = self._meter(sharer)
+        if amount:
+            meter.record(amount, now_ms)
+        return meter.wait_ms(limit, now_ms)
+
+    def _meter(self, sharer: Sharer) -> Meter:
+        meter = self._meters.get(sharer)
+        if meter is None:
+            if len(self._meters) >= _METERS_MAX:
+                self._meters.clear()
+            meter = self._meters[sharer] = Meter(windows=self._windows, window_ms=self._window_ms)
+        return meter
+
+
+class Timed(Generic[T]):
+    """An awaitable that knows for how long it has worked, without what it has waited."""
+
+    def __init__(self, work: Awaitable[T]) -> None:
+        self._work = work
+        self.worked_ns = 0
+
+    def __await__(self) -> Generator[Any, Any, T]:
+        steps = self._work.__await__()
+        send, value = steps.send, None
+        while True:
+            began_ns = time.monotonic_ns()
+            try:
+                waits_for = send(value)
+            except StopIteration as done:
+                result: T = done.value
+                return result
+            finally:
+                self.worked_ns += time.monotonic_ns() - began_ns
+            try:
+                value = yield waits_for
+                send = steps.send
+            except BaseException as error:
+                send, value = steps.throw, error

@@ -1,0 +1,91 @@
+"""The keys of an identity provider: fetched at start, from time to time, and when a token is signed by a new one."""
+
+from __future__ import annotations
+
+import json
+import urllib.request
+from functools import partial
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+import trio
+
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.security.listener_security import ListenerSecurity
+from ottla.broker.worker import in_thread
+from ottla.common.config import BrokerConfig
+from ottla.security.oauth import Bearer, TokenRules, check_token, read_keys
+from ottla.security.scram import AuthenticationFailed
+
+log = EventLog("oauth")
+
+KEYS_URL: Final = "sasl.oauthbearer.jwks.endpoint.url"
+ISSUER: Final = "sasl.oauthbearer.expected.issuer"
+_DISCOVERY: Final = "/.well-known/openid-configuration"
+_TIMEOUT_S: Final = 10.0
+_BYTES_MAX: Final = 1024 * 1024
+_PAUSE_S: Final = 10.0
+"""Between two attempts that a token asks for."""
+
+
+class IdentityProvider:
+    """One listener's."""
+
+    def __init__(self, security: ListenerSecurity, config: BrokerConfig) -> None:
+        def value(key: str) -> Any:
+            return security.value(config, key, "OAUTHBEARER")
+
+        self._name = security.name
+        self._url: str | None = value(KEYS_URL)
+        self._refresh_s = value("sasl.oauthbearer.jwks.endpoint.refresh.ms") / 1000
+        self._retry_s = value("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms") / 1000
+        self._retry_max_s = value("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms") / 1000
+        self._rules = TokenRules(
+            audiences=value("sasl.oauthbearer.expected.audience"),
+            issuer=value(ISSUER),
+            subject_claim=value("sasl.oauthbearer.sub.claim.name"),
+            clock_skew_s=value("sasl.oauthbearer.clock.skew.seconds"),
+        )
+        self._keys: Any = None
+        self._is_wanted = trio.Event()
+
+    def check(self, token: str, *, now_s: int) -> Bearer:
+        """Raises: AuthenticationFailed."""
+        if self._keys is None:
+            raise AuthenticationFailed("the identity provider's keys are not known yet")
+        try:
+            return check_token(token, self._keys, self._rules, now_s=now_s)
+        except AuthenticationFailed:
+            self._is_wanted.set()  # it may be signed by a new key
+            raise
+
+    async def run(self) -> None:
+        """Keep the keys new until cancelled."""
+        retry_s = self._retry_s
+        while True:
+            self._is_wanted = trio.Event()
+            try:
+                data = await in_thread(partial(self._fetch))
+                self._keys = read_keys(data)
+                wait_s, retry_s = self._refresh_s, self._retry_s
+            except Exception as error:  # whatever the provider answers, the broker goes on
+                log.warning("keys_not_fetched", listener=self._name, reason=str(error))
+                wait_s, retry_s = retry_s, min(retry_s * 2, self._retry_max_s)
+            with trio.move_on_after(wait_s):
+                await trio.sleep(min(_PAUSE_S, wait_s))
+                await self._is_wanted.wait()
+
+    def _fetch(self) -> Any:
+        """SLOW. Raises: OSError, ValueError."""
+        url = self._url
+        if url is None:
+            url = _get(f"{(self._rules.issuer or '').rstrip('/')}{_DISCOVERY}")["jwks_uri"]
+        return _get(url)
+
+
+def _get(url: str) -> Any:
+    """Raises: OSError, ValueError."""
+    if urlsplit(url).scheme not in ("https", "http", "file"):
+        raise ValueError(f"{url} is no address of keys")
+    with urllib.request.urlopen(url, timeout=_TIMEOUT_S) as response:
+        return json.loads(response.read(_BYTES_MAX))

@@ -1,0 +1,158 @@
+"""Keys and certificates of listeners: read at start, and again when their files or the configuration change.
+
+Connections keep what they began with. Files that cannot be read any more change nothing, and the log says so.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from ottla._native import DataPlane, TlsSettings
+from ottla.broker.clock import wall_ms
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.observability.metrics import Metrics
+from ottla.broker.security.listener_security import ListenerSecurity
+from ottla.broker.worker import in_thread
+from ottla.common.config import BrokerConfig, InvalidConfig
+from ottla.security.key_store import InvalidKeyStore, KeyStore, expiry_of, read_pem, read_store, subject_of
+from ottla.security.principals import name_of_certificate, parse_certificate_rules, user
+
+log = EventLog("tls")
+
+CHECK_S: Final = 5.0
+EXPIRY_WARNING_MS: Final = 30 * 24 * 3600 * 1000
+"""A certificate that ends sooner is warned of, once a day."""
+_DAY_MS: Final = 24 * 3600 * 1000
+_KEYS: Final = (
+    "ssl.keystore.location",
+    "ssl.keystore.password",
+    "ssl.key.password",
+    "ssl.keystore.key",
+    "ssl.keystore.certificate.chain",
+    "ssl.truststore.location",
+    "ssl.truststore.password",
+    "ssl.truststore.certificates",
+    "ssl.client.auth",
+    "ssl.enabled.protocols",
+    "ssl.cipher.suites",
+    "ssl.principal.mapping.rules",
+)
+
+
+class ListenerTls:
+    """What one listener speaks TLS with."""
+
+    def __init__(self, security: ListenerSecurity, config: BrokerConfig) -> None:
+        """SLOW: reads files. Raises: InvalidConfig."""
+        self.security = security
+        self._warned_ms = 0
+        self._seen = self._look(config)
+        self.settings, self.expires_wall_ms = self._load(config)
+
+    @property
+    def names_clients(self) -> bool:
+        """Whether clients are asked for certificates, by which they are known."""
+        return bool(self._client_auth != "none")
+
+    def principal_of(self, certificate: bytes) -> str:
+        """Whom a client's certificate names. Raises: InvalidRules."""
+        return user(name_of_certificate(subject_of(certificate), self._rules))
+
+    def refresh(self, config: BrokerConfig) -> bool:
+        """Read all anew if anything has changed; returns whether there is something new. SLOW."""
+        before = self.settings
+        seen = self._look(config)
+        if seen != self._seen:
+            self._seen = seen
+            try:
+                self.settings, self.expires_wall_ms = self._load(config)
+            except InvalidConfig as error:
+                log.error("certificates_not_reloaded", listener=self.security.name, reason=str(error))
+            else:
+                log.info("certificates_reloaded", listener=self.security.name)
+        now = wall_ms()
+        if self.expires_wall_ms - now < EXPIRY_WARNING_MS and now - self._warned_ms > _DAY_MS:
+            self._warned_ms = now
+            days = (self.expires_wall_ms - now) // _DAY_MS
+            log.warning("certificate_expires", listener=self.security.name, days=days)
+        return self.settings is not before
+
+    def _values(self, config: BrokerConfig) -> dict[str, Any]:
+        return {key: self.security.value(config, key) for key in _KEYS}
+
+    def _look(self, config: BrokerConfig) -> tuple[object, ...]:
+        """What is configured, and which files there are."""
+        values = {key: self.security.text(config, key) for key in _KEYS}
+        files: list[tuple[int, int, int] | None] = []
+        for name in ("ssl.keystore.location", "ssl.truststore.location"):
+            try:
+                found = Path(values[name] or "").stat()
+                files.append((found.st_ino, found.st_size, found.st_mtime_ns))
+            except OSError:
+                files.append(None)
+        return (*values.items(), *files)
+
+    def _load(self, config: BrokerConfig) -> tuple[TlsSettings, int]:
+        """Raises: InvalidConfig."""
+        values = self._values(config)
+        try:
+            own = self._own(values)
+            if not own.key or not own.chain:
+                raise InvalidKeyStore("the key store has no key with a certificate")
+            trusted = self._trusted(values)
+            if values["ssl.client.auth"] != "none" and not trusted:
+                raise InvalidKeyStore("ssl.client.auth needs certificates that are trusted")
+            self._rules = parse_certificate_rules(values["ssl.principal.mapping.rules"])
+            self._client_auth = values["ssl.client.auth"]
+            settings = TlsSettings(
+                certificates=own.chain,
+                key=own.key,
+                trusted=trusted,
+                client_auth=values["ssl.client.auth"],
+                protocols=values["ssl.enabled.protocols"],
+                cipher_suites=values["ssl.cipher.suites"] or (),
+            )
+        except (ValueError, OSError) as error:  # InvalidKeyStore is one
+            raise InvalidConfig(f"Listener {self.security.name} cannot speak TLS: {error}.") from error
+        return settings, min(map(expiry_of, own.chain))
+
+    @staticmethod
+    def _own(values: Mapping[str, Any]) -> KeyStore:
+        if values["ssl.keystore.key"]:
+            text = f"{values['ssl.keystore.key']}\n{values['ssl.keystore.certificate.chain'] or ''}"
+            return read_pem(text.encode(), key_password=values["ssl.key.password"])
+        if not values["ssl.keystore.location"]:
+            raise InvalidKeyStore("neither ssl.keystore.location nor ssl.keystore.key is set")
+        return read_store(
+            Path(values["ssl.keystore.location"]).read_bytes(),
+            password=values["ssl.keystore.password"],
+            key_password=values["ssl.key.password"],
+        )
+
+    @staticmethod
+    def _trusted(values: Mapping[str, Any]) -> tuple[bytes, ...]:
+        if values["ssl.truststore.certificates"]:
+            store = read_pem(values["ssl.truststore.certificates"].encode())
+        elif values["ssl.truststore.location"]:
+            data = Path(values["ssl.truststore.location"]).read_bytes()
+            store = read_store(data, password=values["ssl.truststore.password"])
+        else:
+            return ()
+        return (*store.trusted, *store.chain)
+
+
+async def refresh_certificates(
+    plane: DataPlane, listeners: Mapping[str, ListenerTls], config: Callable[[], BrokerConfig], metrics: Metrics
+) -> None:
+    """Keep up with the files and the configuration."""
+    while True:
+        for name, tls in listeners.items():
+            if await in_thread(partial(tls.refresh, config())):
+                plane.set_tls(name, tls.settings)
+            metrics.certificates_expire_ms[name] = tls.expires_wall_ms
+        await trio.sleep(CHECK_S)

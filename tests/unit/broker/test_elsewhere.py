@@ -1,0 +1,181 @@
+"""What goes to other brokers, and what stays here."""
+
+from __future__ import annotations
+
+import uuid
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from ottla.broker.coordinators.share_states_elsewhere import ShareStatesEverywhere
+from ottla.broker.coordinators.transactions_elsewhere import MarkersEverywhere, PartitionsOfTransactions
+from ottla.broker.metadata import last_registration
+from ottla.broker.metadata.last_registration import LastRegistration
+from ottla.errors import ErrorCode, KafkaError
+from ottla.metadata.delta import MetadataDelta
+from ottla.metadata.records import PartitionRecord, TopicRecord
+from ottla.protocol.messages import read_share_group_state as reading
+from ottla.protocol.messages.add_partitions_to_txn import (
+    AddPartitionsToTxnPartitionResult,
+    AddPartitionsToTxnResponse,
+    AddPartitionsToTxnResult,
+    AddPartitionsToTxnTopicResult,
+)
+from ottla.protocol.messages.write_txn_markers import (
+    WritableTxnMarkerPartitionResult,
+    WritableTxnMarkerResult,
+    WritableTxnMarkerTopicResult,
+    WriteTxnMarkersResponse,
+)
+from ottla.protocol.versions import ApiKey
+
+TOPIC = uuid.UUID(int=5)
+IMAGE = (
+    MetadataDelta()
+    .replay_all(
+        [
+            TopicRecord(name="t", topic_id=TOPIC),
+            *(
+                PartitionRecord(
+                    partition_id=index,
+                    topic_id=TOPIC,
+                    replicas=(1, 2),
+                    isr=(1, 2),
+                    leader=leader,
+                    leader_epoch=0,
+                    partition_epoch=0,
+                )
+                for index, leader in enumerate((1, 2, -1))
+            ),
+        ]
+    )
+    .image(offset=1, epoch=1)
+)
+
+
+class Peers:
+    """Other brokers, which answer what they are told, or not at all."""
+
+    def __init__(self, response: Any) -> None:
+        self.response = response
+        self.asked: list[tuple[int, ApiKey, Any]] = []
+
+    async def request(self, broker_id: int, api: ApiKey, message: Any) -> Any:
+        self.asked.append((broker_id, api, message))
+        if isinstance(self.response, Exception):
+            raise self.response
+        return self.response
+
+
+class Markers:
+    async def write(self, *, partitions: list[tuple[str, int]], **_: Any) -> dict[tuple[str, int], ErrorCode]:
+        return dict.fromkeys(partitions, ErrorCode.NONE)
+
+
+@pytest.mark.parametrize(
+    ("said", "means"),
+    [
+        (ErrorCode.NONE, ErrorCode.NONE),
+        (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.NOT_LEADER_OR_FOLLOWER),
+        (None, ErrorCode.NETWORK_EXCEPTION),
+    ],
+)
+def test_markers_go_to_the_leaders_of_partitions(said: ErrorCode | None, means: ErrorCode) -> None:
+    response: Any = KafkaError(ErrorCode.NETWORK_EXCEPTION)
+    if said is not None:
+        result = WritableTxnMarkerPartitionResult(partition_index=1, error_code=said)
+        topic = WritableTxnMarkerTopicResult(name="t", partitions=(result,))
+        response = WriteTxnMarkersResponse(markers=(WritableTxnMarkerResult(producer_id=7, topics=(topic,)),))
+    peers: Any = Peers(response)
+    here: Any = Markers()
+    markers = MarkersEverywhere(here, peers, node_id=1, image=lambda: IMAGE)
+
+    async def write() -> Any:
+        return await markers.write(
+            partitions=[("t", 0), ("t", 1), ("t", 2)],
+            producer_id=7,
+            producer_epoch=1,
+            commit=True,
+            coordinator_epoch=3,
+            transaction_version=2,
+        )
+
+    assert trio.run(write) == {("t", 0): ErrorCode.NONE, ("t", 1): means, ("t", 2): ErrorCode.LEADER_NOT_AVAILABLE}
+    ((broker_id, api, request),) = peers.asked
+    assert (broker_id, api) == (2, ApiKey.WRITE_TXN_MARKERS)
+    assert [topic.partition_indexes for topic in request.markers[0].topics] == [(1,)]
+
+
+def test_a_coordinator_elsewhere_is_asked_about_partitions() -> None:
+    class Transactions:
+        def partition_for(self, _: str) -> int:
+            return 4
+
+        def leader_of(self, _: int) -> int:
+            return 2
+
+    result = AddPartitionsToTxnPartitionResult(partition_index=0, partition_error_code=ErrorCode.INVALID_TXN_STATE)
+    topic = AddPartitionsToTxnTopicResult(name="t", results_by_partition=(result,))
+    peers: Any = Peers(
+        AddPartitionsToTxnResponse(
+            results_by_transaction=(AddPartitionsToTxnResult(transactional_id="x", topic_results=(topic,)),)
+        )
+    )
+    here: Any = Transactions()
+    ask = PartitionsOfTransactions(here, peers, node_id=1)
+
+    async def verify() -> Any:
+        return await ask("x", 7, 0, [("t", 0)], verify_only=True)
+
+    assert trio.run(verify) == {("t", 0): ErrorCode.INVALID_TXN_STATE}
+    assert peers.asked[0][2].transactions[0].verify_only
+
+
+def test_share_states_come_together_from_their_coordinators() -> None:
+    def response(partition: int, offset: int) -> reading.ReadShareGroupStateResponse:
+        result = reading.PartitionResult(partition=partition, start_offset=offset)
+        return reading.ReadShareGroupStateResponse(
+            results=(reading.ReadStateResult(topic_id=TOPIC, partitions=(result,)),)
+        )
+
+    class States:
+        def partition_for(self, key: str) -> int:
+            return int(key.rpartition(":")[2])
+
+        def leader_of(self, partition: int) -> int:
+            return (1, 2)[partition]
+
+        async def read_share_group_state(self, request: Any) -> Any:
+            ((wanted,),) = [topic.partitions for topic in request.topics]
+            return response(wanted.partition, 10)
+
+    peers: Any = Peers(response(1, 20))
+    here: Any = States()
+    states = ShareStatesEverywhere(here, peers, node_id=1)
+    partitions = tuple(reading.PartitionData(partition=index) for index in (0, 1))
+    request = reading.ReadShareGroupStateRequest(
+        group_id="g", topics=(reading.ReadStateData(topic_id=TOPIC, partitions=partitions),)
+    )
+
+    async def read() -> Any:
+        return await states.read_share_group_state(request)
+
+    (topic,) = trio.run(read).results
+    assert {p.partition: p.start_offset for p in topic.partitions} == {0: 10, 1: 20}
+
+
+def test_a_broker_claims_to_have_lost_nothing_only_where_that_is_so(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert LastRegistration(str(tmp_path)).read() == -1
+    last = LastRegistration(str(tmp_path))
+    last.write(17, is_clean=False)
+    assert last.read() == 17, "killed, and the kernel kept what was written"
+    monkeypatch.setattr(last_registration, "_boot_id", lambda: "another")
+    assert last.read() == -1, "the machine went down"
+    last.end()
+    assert last.read() == 17
+    (tmp_path / last_registration.FILE).write_text("{")
+    assert last.read() == -1

@@ -1,0 +1,60 @@
+"""What a broker gets that follows the metadata from elsewhere."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+import trio.testing
+
+from ottla.broker.metadata import tail as metadata_tail
+from ottla.broker.metadata.messages import MetadataPart, decode_part, encode_part
+from ottla.broker.metadata.quorum_runtime import CommittedBatch
+from ottla.broker.metadata.tail import MetadataTail
+
+
+def batch(base_offset: int, *records: bytes) -> CommittedBatch:
+    last = base_offset + max(len(records), 1) - 1
+    return CommittedBatch(base_offset=base_offset, last_offset=last, epoch=1, timestamp_ms=0, records=records)
+
+
+def make_tail() -> MetadataTail:
+    return MetadataTail(lambda: [b"all"], lambda: 3)
+
+
+def test_a_reader_gets_what_it_has_not_and_waits_for_more() -> None:
+    trio.run(read_on)
+
+
+async def read_on() -> None:
+    tail = make_tail()
+    tail.on_committed([batch(0), batch(1, b"a", b"b"), batch(3, b"c")])
+    first = await tail.read(-1, wait_max_ms=0)
+    assert (first.records, first.last_offset, first.is_snapshot, first.leader_id) == ([b"a", b"b", b"c"], 3, False, 3)
+    assert (await tail.read(2, wait_max_ms=0)).records == [b"c"]
+    got: list[MetadataPart] = []
+
+    async def read() -> None:
+        got.append(await tail.read(3, wait_max_ms=10_000))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(read)
+        await trio.testing.wait_all_tasks_blocked()
+        assert not got
+        tail.on_committed([batch(4, b"d")])
+    assert got[0].records == [b"d"]
+
+
+def test_who_missed_too_much_gets_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(metadata_tail, "KEPT_BYTES_MAX", 10)
+    trio.run(read_too_late)
+
+
+async def read_too_late() -> None:
+    tail = make_tail()
+    tail.on_committed([batch(0, b"x" * 8), batch(1, b"y" * 8)])
+    part = await tail.read(-1, wait_max_ms=0)
+    assert (part.is_snapshot, part.records, part.last_offset) == (True, [b"all"], 1)
+    assert not (await tail.read(0, wait_max_ms=0)).is_snapshot
+    tail.on_snapshot(20, 2)
+    assert (await tail.read(1, wait_max_ms=0)).is_snapshot
+    assert decode_part(encode_part(part)) == part
