@@ -15,9 +15,15 @@ from ottla.testing.embedded import START_TIMEOUT_S, STOP_TIMEOUT_S
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of loopback that nobody had just now."""
+    """Free ports of loopback, for servers that set SO_REUSEADDR.
+
+    Each is left with a connection in TIME_WAIT, so for a minute the kernel gives it to no other socket by itself.
+    """
     with contextlib.ExitStack() as held:
         sockets = [held.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        for each in sockets:
+            with socket.create_connection(each.getsockname()):
+                each.accept()[0].close()
         return [int(each.getsockname()[1]) for each in sockets]
 
 

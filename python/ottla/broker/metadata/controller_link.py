@@ -92,7 +92,7 @@ class ControllerLink:
         deadline_s = trio.current_time() + PATIENCE_S
         while True:
             changed = self._leader.changed
-            found = await self._attempt(changed, here, there)
+            found = await self._attempt(here, there)
             if not isinstance(found, KafkaError):
                 return found
             if found.code not in _TRIED_AGAIN or trio.current_time() > deadline_s:
@@ -100,17 +100,16 @@ class ControllerLink:
             with trio.move_on_after(RETRY_S):
                 await changed.wait()
 
-    async def _attempt(
-        self, changed: trio.Event, here: Callable[[], Awaitable[T]], there: Callable[[Peer], Awaitable[T]]
-    ) -> T | KafkaError:
-        """Ask whoever leads now, and no longer than it leads."""
+    async def _attempt(self, here: Callable[[], Awaitable[T]], there: Callable[[Peer], Awaitable[T]]) -> T | KafkaError:
+        """Ask one controller, until it answers or another one is known to lead."""
         found: T | KafkaError = KafkaError(ErrorCode.NOT_CONTROLLER, "There is no active controller.")
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_cancel_when, changed, nursery.cancel_scope)
             try:
                 if self._leader.node_id == self._node_id:
+                    nursery.start_soon(self._cancel_when_replaced, self._node_id, nursery.cancel_scope)
                     found = await here()
                 elif (peer := self._peer()) is not None:
+                    nursery.start_soon(self._cancel_when_replaced, peer.node_id, nursery.cancel_scope)
                     found = await there(peer)
             except MalformedMessage as error:
                 found = KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(error))
@@ -129,7 +128,8 @@ class ControllerLink:
         self._next += 1
         return list(self._peers.values())[self._next % len(self._peers)]
 
-
-async def _cancel_when(event: trio.Event, scope: trio.CancelScope) -> None:
-    await event.wait()
-    scope.cancel()
+    async def _cancel_when_replaced(self, asked_id: int, scope: trio.CancelScope) -> None:
+        """News that names the asked controller, or none, cancels nothing: the request would be carried out twice."""
+        while self._leader.node_id in (-1, asked_id):
+            await self._leader.changed.wait()
+        scope.cancel()
