@@ -175,6 +175,19 @@ def test_instances_answer_for_each_other(lab: Lab) -> None:
             assert json.load(response)[0]["value"][0] == 1
 
 
+def test_the_status_shows_topology_tasks_and_counts(lab: Lab) -> None:
+    lines, counts, address = lab.topic("lines"), lab.topic("counts"), f"127.0.0.1:{free_port()}"
+    lab.write(lines, "a b a", "c")
+    with Streams(word_count(lines, counts), lab.config(application_server=address)):
+        lab.totals(counts, {"a": 2, "b": 1, "c": 1})
+        with urllib.request.urlopen(f"http://{address}/status") as response:
+            status = json.load(response)
+    source, *_, sink = status["subtopologies"][0]["nodes"]
+    assert (status["state"], status["instances"], source["topics"]) == ("RUNNING", [address], [lines])
+    assert {task["id"] for task in status["tasks"]} == {"0_0", "0_1", "1_0", "1_1"}
+    assert [sum(task["records"].get(node["name"], 0) for task in status["tasks"]) for node in (source, sink)] == [2, 4]
+
+
 def test_a_paused_application_processes_nothing(lab: Lab) -> None:
     lines, counts = lab.topic("lines"), lab.topic("counts")
     with Streams(word_count(lines, counts), lab.config()) as streams:

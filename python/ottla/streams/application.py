@@ -20,6 +20,7 @@ from ottla.streams.runtime.environment import Environment, Restoration
 from ottla.streams.runtime.global_thread import GlobalThread
 from ottla.streams.runtime.interactive import Interactive, QueryServer
 from ottla.streams.runtime.settings import RuntimeSettings
+from ottla.streams.runtime.status import status
 from ottla.streams.runtime.thread import State, StreamThread
 from ottla.streams.topology import Topology
 
@@ -96,7 +97,9 @@ class Streams:
             self._set_state("REBALANCING")
             self._interactive = Interactive(self._environment, self._query_here)
             if self.settings.application_server:
-                self._server = QueryServer(self.settings.application_server, self._interactive, self._query_here)
+                self._server = QueryServer(
+                    self.settings.application_server, self._interactive, self._query_here, self.status
+                )
             if self.topology.global_stores:
                 self._global = GlobalThread(self._environment, self._on_error)
                 self._global.start()
@@ -229,6 +232,10 @@ class Streams:
     @property
     def is_paused(self) -> bool:
         return self._environment is not None and self._environment.is_paused
+
+    def status(self) -> dict[str, Any]:
+        """Topology, tasks, counts and restore progress of this instance, as `GET /status` serves them."""
+        return status(self.environment, self._state, list(self._threads))
 
     def query(self, store: str, query: Query, *, partition: int | None = None, standby: bool = False) -> list[Row]:
         """Ask a store, here or on the instances that have what is asked for: rows of keys and values.

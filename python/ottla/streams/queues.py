@@ -54,7 +54,19 @@ class Unreadable(Protocol):
 class RecordQueue:
     """The records of one partition. Only the first is read with the serdes, when its turn is near."""
 
-    __slots__ = ("_extractor", "_head", "_key", "_partition", "_raw", "_topic", "_unreadable", "_value", "node", "time")
+    __slots__ = (
+        "_extractor",
+        "_head",
+        "_key",
+        "_partition",
+        "_raw",
+        "_topic",
+        "_unreadable",
+        "_value",
+        "added",
+        "node",
+        "time",
+    )
 
     def __init__(
         self,
@@ -66,6 +78,7 @@ class RecordQueue:
         unreadable: Unreadable,
     ) -> None:
         self.node = node
+        self.added = 0
         self.time = NO_TIMESTAMP
         """The latest timestamp that was taken out."""
         self._topic = topic
@@ -92,6 +105,7 @@ class RecordQueue:
         return self._head[3].offset
 
     def add(self, records: Sequence[InputRecord]) -> None:
+        self.added += len(records)
         self._raw.extend(records)
         self._read_head()
 

@@ -57,9 +57,10 @@ class _Stopped(Exception):
 class _SinkNode(Node):
     """Writes to a topic."""
 
-    __slots__ = ("_exact", "_partitioner", "_serialize_key", "_serialize_value", "_spec", "_task", "_topic")
+    __slots__ = ("_exact", "_partitioner", "_serialize_key", "_serialize_value", "_spec", "_task", "_topic", "count")
 
     def __init__(self, spec: SinkSpec, task: Task, topic: str | None) -> None:
+        self.count = 0
         self._spec = spec
         self._task = task
         self._topic = topic
@@ -88,6 +89,7 @@ class _SinkNode(Node):
         except Exception as error:
             task.judge(task.config.production_handler, self.name, error)
             return
+        self.count += 1
         for partition in partitions:
             task.output.append(OutputRecord(topic, partition, key_data, value_data, timestamp, headers))
         if self._exact:
@@ -369,6 +371,13 @@ class Task:
     def waiting(self) -> dict[str, tuple[int, int]]:
         """How many records of each topic wait, and the offset of the first."""
         return {topic: (len(queue), queue.first_offset()) for topic, queue in self._queues.items() if queue}
+
+    def record_counts(self) -> dict[str, int]:
+        """How many records each source has read and each sink has written, by the node's name."""
+        counts = {name: node.count for name, node in self._nodes.items() if isinstance(node, _SinkNode)}
+        for queue in self._queues.values():
+            counts[queue.node.name] = counts.get(queue.node.name, 0) + queue.added - len(queue)
+        return counts
 
     def times(self) -> dict[str, int]:
         """What time has come to, for topics and for nodes with a time of their own: for `recall` after a move."""

@@ -3,6 +3,7 @@
 POST /stores/NAME?partition=N        a query between instances, as `ottla.streams.queries` writes it
 GET /stores/NAME/KEY                 the value of a key as JSON, for people and other programs
 GET /stores/NAME?first=A&last=B      a range as JSON
+GET /status                          topology, tasks, counts and restore progress as JSON
 """
 
 from __future__ import annotations
@@ -113,10 +114,10 @@ class _Nobody:
 class QueryServer:
     """Serves the stores of an instance at its `application.server`."""
 
-    def __init__(self, address: str, interactive: Interactive, local: Local) -> None:
+    def __init__(self, address: str, interactive: Interactive, local: Local, status: Callable[[], object]) -> None:
         """Raises OSError, ValueError for an address that is not host:port."""
         host, _, port = address.rpartition(":")
-        self._server = ThreadingHTTPServer((host.strip("[]"), int(port)), _handler(interactive, local))
+        self._server = ThreadingHTTPServer((host.strip("[]"), int(port)), _handler(interactive, local, status))
         self._server.daemon_threads = True
         self._thread = threading.Thread(target=self._server.serve_forever, name="ottla-streams-queries", daemon=True)
         self._thread.start()
@@ -127,7 +128,7 @@ class QueryServer:
         self._thread.join()
 
 
-def _handler(interactive: Interactive, local: Local) -> type[BaseHTTPRequestHandler]:
+def _handler(interactive: Interactive, local: Local, status: Callable[[], object]) -> type[BaseHTTPRequestHandler]:
     class Handler(BaseHTTPRequestHandler):
         timeout = TIMEOUT_S
 
@@ -150,6 +151,9 @@ def _handler(interactive: Interactive, local: Local) -> type[BaseHTTPRequestHand
             self._respond(respond)
 
         def do_GET(self) -> None:
+            if urlsplit(self.path).path == "/status":
+                self._say(200, json.dumps(status()).encode())
+                return
             name, key, options = self._place()
 
             def respond() -> bytes:
