@@ -136,7 +136,6 @@ def test_dead_letters_are_kept_and_sent_again(servers: str, tmp_path: Path) -> N
 def test_exactly_once_source_through_kills(servers: str, tmp_path: Path) -> None:
     """The worker and its task are killed again and again: readers of committed records see each line once."""
     source, count = tmp_path / "in.txt", 3_000
-    source.write_text("".join(f"{number}\n" for number in range(count)))
     settings = {"group_id": "once", "config_storage_topic": "once-configs", "exactly_once_source_support": "enabled"}
     found: list[bytes | None] = []
 
@@ -151,6 +150,8 @@ def test_exactly_once_source_through_kills(servers: str, tmp_path: Path) -> None
     ) as consumer:
         consumer.subscribe("once")
         for attempt in range(3):
+            with source.open("a") as file:  # each worker has lines to write, however fast the last one was
+                file.writelines(f"{number}\n" for number in range(attempt * count // 3, (attempt + 1) * count // 3))
             with distributed(servers, tmp_path / str(attempt), **settings) as worker:
                 if attempt == 0:
                     make_source(worker, source, "once", batch_size="50")

@@ -50,8 +50,12 @@ class Journal(ABC):
         """Read all that is there. Raises KafkaError, OSError."""
 
     @abstractmethod
-    async def catch_up(self) -> None:
-        """Return when all is read that was written before, whoever wrote it. Raises KafkaError."""
+    async def catch_up(self, *, past_transactions: bool = False) -> None:
+        """Return when this worker has read all earlier records. Raises KafkaError.
+
+        Args:
+            past_transactions: Also wait for open transactions to end: they hide the offsets committed behind them.
+        """
 
     @abstractmethod
     async def write_configs(self, records: Sequence[JournalRecord]) -> None:
@@ -81,7 +85,7 @@ class LocalJournal(Journal):
                 text = f"{self._file} holds no offsets: {error}; move it away to begin anew"
                 raise KafkaError(ErrorCode.CORRUPT_MESSAGE, text) from error
 
-    async def catch_up(self) -> None:
+    async def catch_up(self, *, past_transactions: bool = False) -> None:
         """Nobody else writes."""
 
     async def write_configs(self, records: Sequence[JournalRecord]) -> None:
@@ -156,15 +160,16 @@ class TopicJournal(Journal):
         while self._is_behind(ends):
             await self._read_some()
 
-    async def _ends(self) -> Mapping[TopicPartition, int]:
-        found = await self._admin.offsets.list_offsets(dict.fromkeys(self._partitions, LATEST), read_committed=True)
+    async def _ends(self, *, read_committed: bool = True) -> Mapping[TopicPartition, int]:
+        asked = dict.fromkeys(self._partitions, LATEST)
+        found = await self._admin.offsets.list_offsets(asked, read_committed=read_committed)
         return {partition: end.offset for partition, end in found.items()}
 
     def _is_behind(self, ends: Mapping[TopicPartition, int]) -> bool:
         return any((self._consumer.position(partition) or 0) < end for partition, end in ends.items())
 
-    async def catch_up(self) -> None:
-        ends = await self._ends()
+    async def catch_up(self, *, past_transactions: bool = False) -> None:
+        ends = await self._ends(read_committed=not past_transactions)
         while self._is_behind(ends):
             await self._polled.wait()
 

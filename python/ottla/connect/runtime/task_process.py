@@ -8,9 +8,12 @@ from __future__ import annotations
 
 import logging
 import os
+import select
 import signal
 import socket
 import sys
+import threading
+import time
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack
 from typing import Any, Final
@@ -26,6 +29,8 @@ from ottla.connect.runtime.task_topics import TopicCreation
 from ottla.connect.runtime.tolerance import Tolerance
 
 PROGRESS_INTERVAL_S: Final = 1.0
+GOODBYE_TIMEOUT_S: Final = 4.0
+"""A sink has this long to leave its consumer group after its worker has died."""
 
 
 class WorkerLink:
@@ -178,7 +183,17 @@ def set_levels(loggers: Mapping[str, str]) -> None:
         set_level(name, level)
 
 
+def end_with_worker(descriptor: int) -> None:
+    """Block until the worker is gone, then end the process, even if the task hangs or has not started yet."""
+    poller = select.poll()
+    poller.register(descriptor, select.POLLHUP)
+    poller.poll()
+    time.sleep(GOODBYE_TIMEOUT_S)
+    os._exit(1)
+
+
 if __name__ == "__main__":
+    threading.Thread(target=end_with_worker, args=[int(sys.argv[1])], daemon=True).start()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the whole group; the worker says when to stop
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s", level=logging.INFO)
     trio.run(main, socket.socket(fileno=int(sys.argv[1])))

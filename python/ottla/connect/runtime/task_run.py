@@ -82,9 +82,8 @@ class TaskRun:
 
     async def _tell_stop(self) -> None:
         self._wake.set()
-        if self._channel is not None:
-            self._process_scope.deadline = trio.current_time() + self._graceful_timeout_ms / 1000
-            await self.send({"stop": True})
+        self._process_scope.deadline = trio.current_time() + self._graceful_timeout_ms / 1000
+        await self.send({"stop": True})
 
     async def run(self) -> None:
         try:
@@ -99,7 +98,8 @@ class TaskRun:
                 pause_ms = self._restarts.on_failure(now_ms())
                 again = "" if pause_ms is None else f"; it starts again in {pause_ms / 1000:g} s"
                 log.error("%s has failed%s: %s", self.task, again, trace.split("\n", 1)[0])
-                await self._report(self.task, State.FAILED, trace)
+                with trio.CancelScope() as self._process_scope:
+                    await self._report(self.task, State.FAILED, trace)
                 with trio.move_on_after(float("inf") if pause_ms is None else pause_ms / 1000):
                     await self._wake.wait()
         finally:
@@ -115,7 +115,10 @@ class TaskRun:
             return described(error)
         if not self.is_failed:
             # After a failure it stays FAILED until it has done something, so that nobody sees it come and go.
-            await self._report(self.task, State.RUNNING, None)
+            with trio.CancelScope() as self._process_scope:
+                await self._report(self.task, State.RUNNING, None)
+        if self._is_stopping:
+            return None
         ours, theirs = socket.socketpair()
         with theirs:
             process = await trio.lowlevel.open_process(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Collection
 from importlib.metadata import version as version_of
 from typing import Any, Final
 
@@ -52,6 +53,9 @@ class Worker:
         self._task_configs: dict[TaskId, Config] = {}
         self._started: dict[str, tuple[int, TargetState]] = {}
         """Connectors of this worker: which record of their configuration they run with, and in which state."""
+        self._reported: dict[str | TaskId, Status] = {}
+        """The last status that this worker wrote for each of its connectors and tasks."""
+        self._reporting = trio.Lock()
         self._starting: dict[str, trio.CancelScope] = {}
         self._loggers: dict[str, str] = {}
         self._cluster_loggers: dict[str, str] = {}
@@ -68,6 +72,7 @@ class Worker:
         """Raises KafkaError, OSError where the journal cannot be written."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
+            self.journal.configs.restarts.clear()  # these were meant for earlier workers
             try:
                 while not stop.is_set():
                     changed, self._nudge = self.journal.changed, trio.Event()
@@ -88,6 +93,8 @@ class Worker:
     def on_members(self, members: Members | None, generation: int) -> None:
         """The group has changed."""
         self.members, self.generation = members, generation
+        if members is not None:
+            self.journal.statuses.keep_claims_of(members.urls)
         self._nudge.set()
 
     @staticmethod
@@ -118,16 +125,20 @@ class Worker:
             if name in configs.connectors and configs.target(name) is not TargetState.STOPPED
             for number, config in enumerate(made)
         }
-        workers = {self.worker_id} if self.is_alone else self.members.urls.keys() if self.members else ()
-        self._assignment = assignment_of(self.worker_id, workers, configs.connectors, tasks)
+        self._assignment = assignment_of(self.worker_id, self._workers(), configs.connectors, tasks)
         return tasks
 
-    def _is_free(self, task: TaskId) -> bool:
-        """Whether no other worker runs a task. One that has just lost it stops it first, and then says so."""
-        status = self.journal.statuses.tasks.get(task)
-        if status is None or status.worker_id == self.worker_id or self.members is None:
-            return True
-        return status.worker_id not in self.members.urls or status.state in (State.UNASSIGNED, State.PAUSED)
+    def _workers(self) -> Collection[str]:
+        return {self.worker_id} if self.is_alone else self.members.urls if self.members else ()
+
+    def _holder(self, task: TaskId) -> str | None:
+        return self.journal.statuses.holder(task, self._workers())
+
+    async def _claim(self, task: TaskId) -> bool:
+        """Whether this worker may run the task. If two workers claim it at once, the status topic's order decides."""
+        if self._holder(task) is None:
+            await self._report(task, State.RUNNING, None)
+        return self._holder(task) == self.worker_id
 
     async def _reconcile(self) -> None:
         configs = self.journal.configs
@@ -140,35 +151,50 @@ class Worker:
         running = {t for t in self.tasks if configs.target(t.connector) is TargetState.STARTED}
         ending = [t for t in self.tasks if t not in running or wanted.get(t) != self._task_configs[t]]
         await self._stop_tasks(ending)
-        for task in ending:
-            if task in everything and task not in wanted:
+        if not self._workers():
+            return  # cut off from the group: the others report from now on
+        await self._remove_statuses()
+        for task, claims in list(self.journal.statuses.claims.items()):
+            # This also releases the claims of a killed worker that had the same address.
+            if self.worker_id in claims and task not in wanted:
                 await self._report(task, State.UNASSIGNED, None)
-        for task in [t for t in self._known_tasks() if t not in everything]:
-            await self._write_status(task, None)
         for task, config in wanted.items():
             target = configs.target(task.connector)
             if target is TargetState.STARTED and task not in self.tasks:
-                if self._is_free(task):
+                if await self._claim(task):
                     self._start_task(task, config)
             elif target is TargetState.PAUSED and self._state_of(task) not in (State.PAUSED, State.FAILED):
                 await self._report(task, State.PAUSED, None)
         await self._reconcile_connectors()
+        await self._repair_statuses()
         restarts, configs.restarts = configs.restarts, []
         for restart in restarts:
             await self.restart(restart.connector, include_tasks=restart.include_tasks, only_failed=restart.only_failed)
 
-    def _known_tasks(self) -> list[TaskId]:
-        """Tasks with a status that this worker has to see to: its own, or those of connectors that are gone."""
-        configs = self.journal.configs
-        return [
+    def _obsolete(self) -> list[str | TaskId]:
+        """Connectors and tasks that have a status, no longer exist, and run nowhere."""
+        configs, statuses = self.journal.configs, self.journal.statuses
+        tasks = [
             task
-            for task, status in self.journal.statuses.tasks.items()
-            if status.worker_id == self.worker_id
-            or task.connector not in configs.connectors
-            or self._owns(task.connector)
-            if task.task >= len(configs.tasks.get(task.connector, ()))
+            for task in statuses.tasks
+            if task not in self.tasks and self._holder(task) in (None, self.worker_id)
+            if task.connector not in configs.connectors
+            or task.task >= len(configs.tasks.get(task.connector, ()))
             or configs.target(task.connector) is TargetState.STOPPED
         ]
+        return [*tasks, *(name for name in statuses.connectors if name not in configs.connectors)]
+
+    async def _remove_statuses(self) -> None:
+        if suspects := self._obsolete():
+            await self.journal.catch_up()  # a new connector's status may arrive before its configuration
+            await self._write_statuses([status_record(whose, None) for whose in self._obsolete() if whose in suspects])
+
+    async def _repair_statuses(self) -> None:
+        """Write a status again where the late record of a former owner has replaced it."""
+        async with self._reporting:
+            self._reported = {w: s for w, s in self._reported.items() if w in self.tasks or w in self._started}
+            if lost := [status_record(w, s) for w, s in self._reported.items() if self._state_of(w) is not s.state]:
+                await self._write_statuses(lost)
 
     def _state_of(self, whose: str | TaskId) -> State | None:
         statuses = self.journal.statuses
@@ -183,8 +209,6 @@ class Worker:
             del self._started[name]
             if scope := self._starting.pop(name, None):
                 scope.cancel()
-        for name in [n for n in self.journal.statuses.connectors if n not in configs.connectors]:
-            await self._write_status(name, None)
         for name in configs.connectors:
             now = configs.revisions[name], configs.target(name)
             if self._owns(name) and self._started.get(name) != now:
@@ -205,7 +229,8 @@ class Worker:
     async def _make_tasks(self, name: str, scope: trio.CancelScope) -> None:
         """Start a connector: ask it for its tasks, and write them down if they are others than before."""
         with scope:
-            config = self.journal.configs.connectors[name]
+            if (config := self.journal.configs.connectors.get(name)) is None:
+                return
             try:
                 with trio.fail_after(START_TIMEOUT_S):
                     made = await trio.to_thread.run_sync(
@@ -216,7 +241,8 @@ class Worker:
                 await self._report(name, State.FAILED, described(error))
                 return
             await self._report(name, State.RUNNING, None)
-            while made != self.journal.configs.tasks.get(name):
+            configs = self.journal.configs
+            while name in configs.connectors and made != configs.tasks.get(name):
                 try:
                     await self.journal.write_configs(task_records(name, made))
                 except KafkaError as error:
@@ -293,7 +319,7 @@ class Worker:
         question = "read_offsets" if "read_offsets" in message else "write_offsets"
         try:
             if question == "read_offsets":
-                await self.journal.catch_up()
+                await self.journal.catch_up(past_transactions=True)
                 return {"answer": question, "offsets": self.journal.offsets.of(task.connector)}
             offsets = message[question]["offsets"]
             await self.journal.write_offsets([offset_record(task.connector, p, o) for p, o in offsets])
@@ -317,10 +343,9 @@ class Worker:
             trace=trace,
             version=self._version(whose.connector if isinstance(whose, TaskId) else whose),
         )
-        await self._write_status(whose, status)
-
-    async def _write_status(self, whose: str | TaskId, status: Status | None) -> None:
-        await self._write_statuses([status_record(whose, status)])
+        async with self._reporting:
+            self._reported[whose] = status
+            await self._write_statuses([status_record(whose, status)])
 
     async def _write_statuses(self, records: list[JournalRecord]) -> None:
         """Return when they are written, however long the brokers are away."""

@@ -1,8 +1,7 @@
 """PURE. Which worker has which connectors and tasks.
 
-Each worker reckons it for itself, from the group's members and the config topic, and comes to the same: nobody hands
-out work, and a new
-connector starts no rebalance. Whoever gets something that another one still runs waits until that one says UNASSIGNED.
+Each worker computes the same assignment from the group's members and the config topic, so a new connector starts no
+rebalance. Workers read that topic at different times, so they also claim each task in the status topic (`Statuses`).
 """
 
 from __future__ import annotations

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final
@@ -47,6 +48,8 @@ class Statuses:
     def __init__(self) -> None:
         self.connectors: dict[str, Status] = {}
         self.tasks: dict[TaskId, Status] = {}
+        self.claims: dict[TaskId, list[str]] = {}
+        """The workers that have claimed a task and not released it, oldest claim first. The first live one runs it."""
         self.topics: dict[str, dict[str, int]] = {}
         """By connector, each topic with the time (Unix, in ms) at which it was seen first."""
 
@@ -59,12 +62,31 @@ class Statuses:
             _keep(self.connectors, name.removeprefix(CONNECTOR), content)
         elif name.startswith(TASK) and (task := task_id(name.removeprefix(TASK))):
             _keep(self.tasks, task, content)
+            self._on_claim(task)
         elif name.startswith(TOPIC):
             topic, _, connector = name.removeprefix(TOPIC).partition(":connector-")
             if content is None:
                 self.topics.get(connector, {}).pop(topic, None)
             elif isinstance(seen := content.get("topic"), dict):
                 self.topics.setdefault(connector, {})[topic] = seen.get("discoverTimestamp") or 0
+
+    def _on_claim(self, task: TaskId) -> None:
+        status, claims = self.tasks.get(task), self.claims.setdefault(task, [])
+        if status is None:
+            del self.claims[task]
+        elif status.state in (State.UNASSIGNED, State.PAUSED):
+            claims[:] = [worker for worker in claims if worker != status.worker_id]
+        elif status.worker_id not in claims:
+            claims.append(status.worker_id)
+
+    def holder(self, task: TaskId, workers: Collection[str]) -> str | None:
+        """The one of these workers that may run the task; None: the task is free."""
+        return next((worker for worker in self.claims.get(task, ()) if worker in workers), None)
+
+    def keep_claims_of(self, workers: Collection[str]) -> None:
+        """Drop the claims of workers that have left the group."""
+        for claims in self.claims.values():
+            claims[:] = [worker for worker in claims if worker in workers]
 
     def tasks_of(self, connector: str) -> list[tuple[TaskId, Status]]:
         return sorted((task, status) for task, status in self.tasks.items() if task.connector == connector)
