@@ -1,0 +1,93 @@
+"""Nodes on hosts of their own: each has a network namespace and a small disk. They need `run.isolated`."""
+
+from __future__ import annotations
+
+import errno
+import itertools
+import os
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+
+def sh(script: str) -> None:
+    subprocess.run(["sh", "-ec", script], check=True)
+
+
+def address(node_id: int) -> str:
+    return f"10.77.0.{node_id}"
+
+
+class Host:
+    """One node, started by the command that docs/operations.md gives."""
+
+    def __init__(self, node_id: int, directory: Path, *, voters: int) -> None:
+        self.node_id = node_id
+        self.disk = directory / f"disk-{node_id}"
+        self.log = directory / f"node-{node_id}.log"
+        self.disk.mkdir()
+        sh(f"""
+            mount -t tmpfs -o size=256m disk {self.disk}
+            ip netns add n{node_id}
+            ip link add v{node_id} up master switch type veth peer eth0 netns n{node_id}
+            ip -n n{node_id} address add {address(node_id)}/24 dev eth0
+            ip -n n{node_id} link set eth0 up
+            ip -n n{node_id} link set lo up
+        """)
+        quorum = ",".join(f"{i}@{address(i)}:9093" for i in range(1, voters + 1))
+        self._command = f"""
+            ip netns exec n{node_id} {Path(sys.executable).with_name("ottla")} serve --node-id {node_id}
+            --host {address(node_id)} --port 9092 --quorum-voters {quorum} --data-dir {self.disk}/data
+            {"--controller-port 9093" if node_id <= voters else "--roles broker"}
+            --set min.insync.replicas=2 --set replica.lag.time.max.ms=5000
+            --set leader.imbalance.check.interval.seconds=5
+        """.split()
+        self.start()
+
+    def start(self) -> None:
+        with self.log.open("ab") as log:
+            self.process = subprocess.Popen(self._command, stdout=log, stderr=log)
+
+    @contextmanager
+    def full_disk(self) -> Iterator[None]:
+        """The disk has no free block. A node that ends for that is started again, as a supervisor would."""
+        filler = self.disk / "filler"
+        with filler.open("wb") as file:
+            size, step = 0, 1 << 28
+            while step >= 4096:
+                try:
+                    os.posix_fallocate(file.fileno(), size, step)
+                    size += step
+                except OSError as error:
+                    if error.errno != errno.ENOSPC:
+                        raise
+                    step //= 2
+        yield
+        filler.unlink()
+        try:
+            self.process.wait(timeout=3)
+        except subprocess.TimeoutExpired:
+            return
+        self.start()
+
+
+def start_hosts(directory: Path, *, brokers: int, voters: int) -> list[Host]:
+    """Join hosts by a switch, which the clients of this process's namespace reach too."""
+    sh(f"""
+        mount -t tmpfs run /run
+        ip link set lo up
+        ip link add switch up address 02:00:00:00:00:01 type bridge
+        ip address add {address(100)}/24 dev switch
+    """)
+    return [Host(node_id, directory, voters=voters) for node_id in range(1, brokers + 1)]
+
+
+@contextmanager
+def cut(senders: Sequence[Host], receivers: Sequence[Host]) -> Iterator[None]:
+    """Packets of one direction are lost in silence: they go to a hardware address that no host has."""
+    links = [(f"ip -n n{a.node_id} neigh", address(b.node_id)) for a, b in itertools.product(senders, receivers)]
+    sh("\n".join(f"{neigh} replace {to} lladdr 02:00:00:00:00:02 dev eth0" for neigh, to in links))
+    yield
+    sh("\n".join(f"{neigh} del {to} dev eth0" for neigh, to in links))
