@@ -228,6 +228,8 @@ class DataPlane(ReplicatedPlane):
     def partition(self, topic: str, partition: int) -> Partition | None:
         """A partition that is served. QUICK."""
 
+    def set_partition_count(self, topic: str, topic_id: bytes, count: int) -> None:
+        """QUICK. A topic's size in the cluster (0: deleted). Partitions elsewhere answer NOT_LEADER_OR_FOLLOWER."""
     def set_unavailable(self, partitions: Sequence[tuple[str, int, bytes]]) -> None:
         """Name all (topic, partition, topic id) that should be served and could not be opened. QUICK.
 

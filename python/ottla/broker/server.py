@@ -44,6 +44,7 @@ from ottla.broker.observability.metrics import Metrics, render
 from ottla.broker.replicas.data_dirs import DataDirs, known_identity, lock_directory, open_data_dirs, same_directory
 from ottla.broker.replicas.directories import DirectoryAssignments, OfflineReplicas
 from ottla.broker.replicas.held_partitions import HeldPartitions
+from ottla.broker.replicas.leaders import PartitionLeaders
 from ottla.broker.replicas.log_maintenance import MaintenanceSettings, log_warnings, maintain_logs, tell_of_recoveries
 from ottla.broker.replicas.plane_lifecycle import close_plane, open_plane
 from ottla.broker.replicas.strays import set_strays_aside
@@ -362,9 +363,11 @@ class Server:
 
         share_settings = ShareSettingsTable(config, lambda: publisher.image)
         share_states = share_coordinator if others is None else others.share_states(share_coordinator)
-        share_partitions = SharePartitions(plane, share_states, image=lambda: publisher.image)
+        share_partitions = SharePartitions(plane, share_states, node_id=identity.node_id, image=lambda: publisher.image)
+        peers = None if others is None else others.peers
+        leaders = PartitionLeaders(plane, peers, node_id=identity.node_id, image=lambda: publisher.image)
         share_groups = ShareGroups(
-            plane,
+            leaders,
             coordinator,
             share_states,
             image=lambda: publisher.image,
@@ -382,7 +385,7 @@ class Server:
         )
 
         dead_letters = DeadLetters(
-            plane,
+            leaders,
             share_settings,
             image=lambda: publisher.image,
             config=lambda: publisher.broker_config,
@@ -398,7 +401,7 @@ class Server:
             if topic in runtimes:
                 runtimes[topic].on_partition_moved(partition, high_watermark)
             share_partitions.on_high_watermark(topic, partition)
-            dead_letters.on_high_watermark(topic, partition)
+            leaders.on_high_watermark(topic, partition)
             markers.on_high_watermark(topic, partition)
 
         add_partitions = transactions.add_partitions if others is None else others.partitions_of(transactions)
@@ -549,7 +552,7 @@ class Server:
 
     def _begin(self, handlers: trio.Nursery, handle: Any, *arguments: object) -> None:
         """Nothing is begun any more while those that are at work are cancelled: the nursery is about to close."""
-        if not self._stop.is_set():
+        if not handlers.cancel_scope.cancel_called:
             handlers.start_soon(handle, *arguments)
 
     def _open_http(self, broker: Broker, nursery: trio.Nursery, resources: contextlib.ExitStack) -> Endpoint | None:

@@ -11,6 +11,7 @@ import trio
 
 from ottla.transport.connection import FrameStream
 from ottla.transport.frames import RequestFrame, parse_request
+from ottla.transport.peer import UNANSWERED_MS_MAX
 
 REQUESTS_MAX: Final = 1_000
 """Requests of one connection that are being answered; beyond that it is given up."""
@@ -41,10 +42,22 @@ async def serve_nodes(
     limiter = trio.CapacityLimiter(connections_max)
 
     async def handle(stream: trio.SocketStream) -> None:
+        _keep_alive(stream)
         async with limiter:
             await _serve_one(stream, serve, on_closed)
 
     await trio.serve_listeners(handle, [listener])
+
+
+def _keep_alive(stream: trio.SocketStream) -> None:
+    """Have the kernel end a connection that the caller has forgotten, as after a power failure or a cut network.
+
+    The listener only answers, so it would never notice, and would refuse the node's next start as a second one.
+    """
+    stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in {"TCP_KEEPIDLE": 2, "TCP_KEEPINTVL": 1, "TCP_USER_TIMEOUT": UNANSWERED_MS_MAX}.items():
+        if hasattr(socket, name):
+            stream.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 async def _serve_one(stream: trio.SocketStream, serve: Serve, on_closed: Callable[[Caller], None]) -> None:

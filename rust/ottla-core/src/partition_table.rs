@@ -22,6 +22,8 @@ pub const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
 pub const UNKNOWN_TOPIC_ID: i16 = 100;
 /// Error code of a lookup that found a partition whose log could not be opened.
 pub const KAFKA_STORAGE_ERROR: i16 = 56;
+/// Error code of a lookup that found a partition of other brokers.
+const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 
 /// A partition that this broker serves; `T` is what its user attaches to it.
 #[derive(Debug)]
@@ -50,6 +52,8 @@ pub struct PartitionTable<T> {
     names: HashMap<TopicId, Arc<str>>,
     /// Partitions that are led here and have no log: by name and by id.
     unavailable: HashSet<(TopicKey, i32)>,
+    /// How many partitions each topic of the cluster has: by name and by id.
+    partition_counts: HashMap<TopicKey, i32>,
 }
 
 impl<T> Default for PartitionTable<T> {
@@ -59,6 +63,7 @@ impl<T> Default for PartitionTable<T> {
             topics: HashMap::new(),
             names: HashMap::new(),
             unavailable: HashSet::new(),
+            partition_counts: HashMap::new(),
         }
     }
 }
@@ -138,7 +143,22 @@ impl<T> PartitionTable<T> {
             None => Err(UNKNOWN_TOPIC_ID),
         };
         let is_unavailable = || !self.unavailable.is_empty() && self.unavailable.contains(&(topic.clone(), partition));
-        found.map_err(|code| if is_unavailable() { KAFKA_STORAGE_ERROR } else { code })
+        found.map_err(|code| match self.partition_counts.get(topic) {
+            _ if is_unavailable() => KAFKA_STORAGE_ERROR,
+            Some(&count) if (0..count).contains(&partition) => NOT_LEADER_OR_FOLLOWER,
+            Some(_) => UNKNOWN_TOPIC_OR_PARTITION,
+            None => code,
+        })
+    }
+
+    /// Note how many partitions a topic has in the cluster; 0: it is deleted.
+    pub fn set_partition_count(&mut self, topic: &str, id: TopicId, count: i32) {
+        for key in [self.key_by_name(topic), TopicKey::Id(id)] {
+            match count {
+                0 => self.partition_counts.remove(&key),
+                _ => self.partition_counts.insert(key, count),
+            };
+        }
     }
 
     /// Name all partitions that are led here and whose logs could not be opened.

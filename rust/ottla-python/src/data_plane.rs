@@ -342,6 +342,12 @@ impl DataPlane {
         locked(py, &self.plane, |all| all.core.set_unavailable(partitions));
     }
 
+    fn set_partition_count(&self, py: Python<'_>, topic: &str, topic_id: [u8; 16], count: i32) {
+        locked(py, &self.plane, |all| {
+            all.core.set_partition_count(topic, TopicId(topic_id), count);
+        });
+    }
+
     fn partitions(&self, py: Python<'_>) -> Vec<(String, i32)> {
         locked(py, &self.plane, |all| {
             let named = all.core.partitions().map(|(_, entry)| &entry.topic_partition);

@@ -10,7 +10,7 @@ from typing import Any
 
 import trio
 
-from ottla.broker.coordinators.runtime import CoordinatorRuntime, Cut
+from ottla.broker.coordinators.runtime import CoordinatorRuntime, LostTail
 from ottla.broker.handlers import handler_of, respond
 from ottla.broker.together import Together
 from ottla.common.topics import CONSUMER_OFFSETS
@@ -63,7 +63,7 @@ class FakeLog:
     batches: list[FakeBatch] | None = None
     """Read instead of `records`."""
     read_delay_s: float = 0
-    lost: Cut | None = None
+    lost: LostTail | None = None
     batch_sizes: list[int] = field(default_factory=list)
     """How many records each append brought."""
 
@@ -92,9 +92,9 @@ class FakeLog:
     def lose(self, end_offset: int, *, is_reloaded: bool = False) -> None:
         """Lose what lies behind, before anybody is told."""
         del self.records[end_offset:]
-        self.lost = Cut(end_offset, is_reloaded)
+        self.lost = LostTail(end_offset, is_reloaded)
 
-    def take_lost_tail(self) -> Cut | None:
+    def take_lost_tail(self) -> LostTail | None:
         lost, self.lost = self.lost, None
         return lost
 

@@ -103,7 +103,7 @@ class World:
         self.writes: list[write_share_group_state.PartitionData] = []
         self.may_answer = trio.Event()
         self.may_answer.set()
-        self.partitions = SharePartitions(cast(Any, self), cast(Any, self), image=lambda: self.image)
+        self.partitions = SharePartitions(cast(Any, self), cast(Any, self), node_id=1, image=lambda: self.image)
 
     def partition(self, topic: str, index: int) -> FakeNative | None:
         assert (topic, index) == ("t", 0)

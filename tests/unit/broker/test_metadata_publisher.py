@@ -80,6 +80,9 @@ class NotedPlane:
     def follow(self, topic: str, partition: int, *, leader_id: int, leader_epoch: int, **_: Any) -> None:
         self.calls.append(("follow", topic, partition, leader_id, leader_epoch))
 
+    def set_partition_count(self, topic: str, topic_id: bytes, count: int) -> None:
+        """tests/integration/test_cluster_queues.py shows what clients see of it."""
+
     def set_peers(self, peers: dict[int, tuple[str, int, int]]) -> None:
         self.calls.append(("peers", peers))
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from ottla._native import DataPlane, Partition, RecordBatch, build_batch, decode_batches
-from ottla.broker.coordinators.runtime import Cut
+from ottla.broker.coordinators.runtime import LostTail
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.worker import in_thread
 from ottla.coordinator.partitioning import partition_of
@@ -74,9 +74,9 @@ class NativePartitionLog:
         found = self._partition.offsets()
         return found.log_start_offset, found.high_watermark, found.log_end_offset
 
-    def take_lost_tail(self) -> Cut | None:
+    def take_lost_tail(self) -> LostTail | None:
         cut = self._partition.take_lost_tail()
-        return None if cut is None else Cut(*cut)
+        return None if cut is None else LostTail(*cut)
 
 
 class CoordinatedTopic:

@@ -22,6 +22,7 @@ from ottla.broker.coordinators.share_settings import ShareSettingsTable
 from ottla.broker.metadata.publisher import Published
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import ShareCounters
+from ottla.broker.replicas.leaders import PartitionLeaders
 from ottla.broker.worker import in_thread
 from ottla.common.config import BrokerConfig, ResourceType
 from ottla.common.dead_letters import DEAD_LETTERS_ENABLED, dead_letter_fault
@@ -33,7 +34,7 @@ from ottla.share.dead_letters import Content, DeadLetter, Source
 from ottla.share.records import Run
 
 if TYPE_CHECKING:
-    from ottla._native import DataPlane, Partition, PendingAppend
+    from ottla._native import Partition
     from ottla.broker.coordinators.share_partitions import LedSharePartition
 
 log = EventLog("dead_letters")
@@ -42,7 +43,6 @@ LETTERS_MAX: Final = 500
 """So many are written at once."""
 READ_BYTES: Final = 1 << 20
 """As much is read at once of the records whose content dead letters repeat."""
-COMMIT_TIMEOUT_S: Final = 30.0
 RETRY_MIN_S: Final = 1.0
 RETRY_MAX_S: Final = 30.0
 _DIVISIBLE: Final = frozenset({ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.INVALID_RECORD})
@@ -54,7 +54,7 @@ class DeadLetters:
 
     def __init__(
         self,
-        plane: DataPlane,
+        leaders: PartitionLeaders,
         settings: ShareSettingsTable,
         *,
         image: Callable[[], MetadataImage],
@@ -68,20 +68,13 @@ class DeadLetters:
             config: The broker's configuration now.
             create_topics: The controller's.
         """
-        self._plane = plane
+        self._leaders = leaders
         self._settings = settings
         self._image = image
         self._config = config
         self._create_topics = create_topics
         self._counters = counters
-        self._moved: dict[tuple[str, int], trio.Event] = {}
         self._changed = trio.Event()
-
-    def on_high_watermark(self, topic: str, partition: int) -> None:
-        """A watched partition has moved, or appends to it were lost."""
-        moved = self._moved.pop((topic, partition), None)
-        if moved is not None:
-            moved.set()
 
     def on_published(self, published: Published) -> None:
         """The metadata changed: what failed may work now."""
@@ -129,16 +122,12 @@ class DeadLetters:
             return
         topic = await self._topic(settings.dead_letter_topic)
         index = source.target(len(topic.partitions))
-        target = self._plane.partition(topic.name, index)
-        if target is None:
-            raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{topic.name}-{index} is not served")
         contents: dict[int, Content] = {}
         if settings.copies_dead_letters:
             contents = await in_thread(partial(_contents, led.native, runs))
         now = wall_ms()
         letters = [letter for run in runs for letter in source.letters(run, contents, wall_ms=now)]
-        for pending in _append(target, letters):
-            await self._committed((topic.name, index), target, pending)
+        await self._append(topic.name, index, letters)
         self._counters.dead_letters += len(letters)
 
     async def _topic(self, name: str) -> TopicImage:
@@ -169,17 +158,25 @@ class DeadLetters:
         log.info("topic_created", topic=name)
         return topic
 
-    async def _committed(self, at: tuple[str, int], target: Partition, pending: PendingAppend) -> None:
-        """Return when an append will not be lost any more. Raises: KafkaError."""
-        target.watch()
+    async def _append(self, topic: str, index: int, letters: Sequence[DeadLetter]) -> None:
+        """Commit dead letters, in several batches if one would be too large. Raises: KafkaError.
+
+        A letter that is too large by itself goes without the record's key and value.
+        """
         try:
-            with trio.move_on_after(COMMIT_TIMEOUT_S):
-                while not pending.is_committed():
-                    await self._moved.setdefault(at, trio.Event()).wait()
-                return
-            raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{at[0]}-{at[1]} has not committed them")
-        finally:
-            target.watch(False)
+            await self._leaders.produce(topic, index, build_batch(letters))
+        except KafkaError as error:
+            if error.code not in _DIVISIBLE:
+                raise
+            key, value, timestamp_ms, headers = letters[0]
+            if half := len(letters) // 2:
+                await self._append(topic, index, letters[:half])
+                await self._append(topic, index, letters[half:])
+            elif key is None and value is None:
+                raise
+            else:
+                log.warning("dead_letter_without_content", topic=topic, reason=str(error), headers=dict(headers))
+                await self._append(topic, index, [(None, None, timestamp_ms, headers)])
 
 
 def _first(runs: Sequence[Run]) -> list[Run]:
@@ -192,26 +189,6 @@ def _first(runs: Sequence[Run]) -> list[Run]:
         found.append(run.cut(run.first_offset, last_offset))
         left -= found[-1].size
     return found
-
-
-def _append(target: Partition, letters: Sequence[DeadLetter]) -> list[PendingAppend]:
-    """Append dead letters, in several batches if one would be too large. Raises: KafkaError.
-
-    One that is too large with what it repeats does without.
-    """
-    try:
-        return [target.append_records(build_batch(letters), wall_ms())]
-    except KafkaError as error:
-        if error.code not in _DIVISIBLE:
-            raise
-        if len(letters) > 1:
-            half = len(letters) // 2
-            return _append(target, letters[:half]) + _append(target, letters[half:])
-        key, value, timestamp_ms, headers = letters[0]
-        if key is None and value is None:
-            raise
-        log.warning("dead_letter_without_content", topic=target.topic, reason=str(error), headers=dict(headers))
-        return _append(target, [(None, None, timestamp_ms, headers)])
 
 
 def _contents(native: Partition, runs: Sequence[Run]) -> dict[int, Content]:

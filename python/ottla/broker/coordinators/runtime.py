@@ -78,11 +78,11 @@ class PartitionLog(Protocol):
     def offsets(self) -> tuple[int, int, int]:
         """(log start offset, high watermark, log end offset)."""
 
-    def take_lost_tail(self) -> Cut | None:
+    def take_lost_tail(self) -> LostTail | None:
         """What was lost of the log since the last call. Until that is asked for, every append raises KafkaError."""
 
 
-class Cut(NamedTuple):
+class LostTail(NamedTuple):
     """What of a log was lost to a failed write."""
 
     offset: int
@@ -238,6 +238,9 @@ class CoordinatorRuntime(Generic[M]):
         with served.scope:
             while True:
                 try:
+                    # A partition that waits for its followers must not keep other partitions from loading.
+                    while (offsets := served.log.offsets())[1] < offsets[2]:
+                        await served.moved.wait()
                     async with self._loads:
                         started_ms = self._clock().now_ms
                         await self._replay_log(served)

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 import trio
 
-from ottla._native import DataPlane
 from ottla.broker.coordinators.group_coordinator import GroupCoordinator
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.replicas.leaders import PartitionLeaders
 from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.shard import Reply
 from ottla.errors import ErrorCode, KafkaError
@@ -68,7 +68,7 @@ class ShareGroups:
 
     def __init__(
         self,
-        plane: DataPlane,
+        leaders: PartitionLeaders,
         groups: GroupCoordinator,
         states: ShareCoordinator | ShareStatesEverywhere,
         *,
@@ -81,7 +81,7 @@ class ShareGroups:
             on_moved: Told of a group and topics in which its states were begun anew or forgotten.
         """
         self._on_moved = on_moved
-        self._plane = plane
+        self._leaders = leaders
         self._groups = groups
         self._states = states
         self._image = image
@@ -281,25 +281,23 @@ class ShareGroups:
         for result in response.results:
             assert result.topic_id is not None
             name = image.topics[result.topic_id].name
-            partitions = tuple(self._described(name, partition) for partition in result.partitions)
+            partitions = tuple([await self._described(name, partition) for partition in result.partitions])
             topics.append(
                 DescribeShareGroupOffsetsResponseTopic(topic_name=name, topic_id=result.topic_id, partitions=partitions)
             )
         return DescribeShareGroupOffsetsResponseGroup(group_id=asked.group_id, topics=(*topics, *unknown))
 
-    def _described(self, topic: str, result: PartitionResult) -> DescribeShareGroupOffsetsResponsePartition:
+    async def _described(self, topic: str, result: PartitionResult) -> DescribeShareGroupOffsetsResponsePartition:
         found = DescribeShareGroupOffsetsResponsePartition(partition_index=result.partition, start_offset=-1)
         if result.error_code is not ErrorCode.NONE:
             return found
         found = replace(found, start_offset=result.start_offset, leader_epoch=result.leader_epoch)
         if result.start_offset == -1 or result.delivery_complete_count == -1:
             return found
-        native = self._plane.partition(topic, result.partition)
-        if native is None:
-            return DescribeShareGroupOffsetsResponsePartition(
-                partition_index=result.partition, error_code=ErrorCode.NOT_LEADER_OR_FOLLOWER
-            )
-        end = native.offsets().high_watermark
+        try:
+            end = await self._leaders.high_watermark(topic, result.partition)
+        except KafkaError as error:
+            return DescribeShareGroupOffsetsResponsePartition(partition_index=result.partition, error_code=error.code)
         return replace(found, lag=end - result.start_offset - result.delivery_complete_count)
 
 

@@ -44,6 +44,7 @@ _FOR_A_WHILE: Final = frozenset(
     {
         ErrorCode.COORDINATOR_NOT_AVAILABLE,
         ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+        ErrorCode.NETWORK_EXCEPTION,
         ErrorCode.NOT_COORDINATOR,
         ErrorCode.REQUEST_TIMED_OUT,
     }
@@ -184,6 +185,7 @@ class SharePartitions:
         plane: DataPlane,
         states: ShareCoordinator | ShareStatesEverywhere,
         *,
+        node_id: int,
         image: Callable[[], MetadataImage],
     ) -> None:
         """
@@ -193,6 +195,7 @@ class SharePartitions:
         """
         self._plane = plane
         self._states = states
+        self._node_id = node_id
         self._image = image
         self.has_readers: Callable[[str], bool] = lambda _group_id: True
         """Whether anybody fetches for a group; whoever serves fetches says so."""
@@ -257,13 +260,16 @@ class SharePartitions:
             led.wake()
 
     def on_published(self, published: Published) -> None:
-        """Follow the metadata: topics that are gone, and how many partitions there are."""
+        """Follow the metadata: topics that are gone, leaderships that ended, and how many partitions there are."""
         if published.delta.base.topics is published.image.topics:
             return
         self.partition_count = sum(len(topic.partitions) for topic in published.image.topics.values())
         gone = published.delta.base.topics.keys() - published.image.topics.keys()
         if gone:
             self.forget((key for key in self._known() if key.topic_id in gone), ErrorCode.UNKNOWN_TOPIC_ID)
+        before, after = published.delta.base, published.image
+        moved = (key for key in self._known() if _leader_epoch(before, key) != _leader_epoch(after, key))
+        self.forget(moved, ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
     def lock_begins(self, led: LedSharePartition) -> None:
         """A lock may end before all others: the timer must know."""
@@ -366,7 +372,8 @@ class SharePartitions:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_ID)
         if not 0 <= key.partition < len(topic.partitions):
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-        native = self._plane.partition(topic.name, key.partition)
+        is_led = topic.partitions[key.partition].leader == self._node_id
+        native = self._plane.partition(topic.name, key.partition) if is_led else None
         # One of the same name may have taken its place already, of which the metadata does not tell yet.
         if native is None or native.topic_id != key.topic_id.bytes:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
@@ -398,7 +405,7 @@ class SharePartitions:
                     partition=led.key.partition,
                     error=error.name,
                 )
-                if error not in _FOR_A_WHILE:
+                if error not in _FOR_A_WHILE and led.error is None:
                     self.forget((led.key,), error)
             write = led.machine.next_write()
         if led.error is None and not self.has_readers(led.key.group_id):
@@ -466,6 +473,12 @@ class SharePartitions:
             log.error("share_state_write_failed", group=led.key.group_id, topic=led.topic, error=error)
             return ErrorCode.UNKNOWN_SERVER_ERROR
         return response.results[0].partitions[0].error_code
+
+
+def _leader_epoch(image: MetadataImage, key: ShareKey) -> int | None:
+    topic = image.topics.get(key.topic_id)
+    partition = None if topic is None else topic.partitions.get(key.partition)
+    return None if partition is None else partition.leader_epoch
 
 
 def _first_offset(native: Partition, start: int) -> int:

@@ -46,15 +46,26 @@ async def read_state(
         if end_offset == _UNKNOWN:
             # It had not a single record of that time or before, and none was appended since.
             end_offset = native.offsets().log_end_offset
-        await _cut(states, key, end_offset, leader_epoch=leader_epoch)
+        try:
+            # A read in the writer's epoch changes nothing, so the next leader still cuts if this one dies here.
+            state = await _read(states, key, max(written_by, 0))
+        except KafkaError as error:
+            if error.code is not ErrorCode.FENCED_LEADER_EPOCH:
+                raise
+            state = await _read(states, key, leader_epoch)
+        await _cut(states, key, state, end_offset, leader_epoch=leader_epoch)
     return await _read(states, key, leader_epoch)
 
 
 async def _cut(
-    states: ShareCoordinator | ShareStatesEverywhere, key: ShareKey, end_offset: int, *, leader_epoch: int
+    states: ShareCoordinator | ShareStatesEverywhere,
+    key: ShareKey,
+    state: PartitionResult,
+    end_offset: int,
+    *,
+    leader_epoch: int,
 ) -> None:
     """Have a state forget what it says of offsets from an end on."""
-    state = await _read(states, key, NO_EPOCH)
     if state.start_offset <= end_offset and all(batch.last_offset < end_offset for batch in state.state_batches):
         return
     start_offset = min(state.start_offset, end_offset)

@@ -228,9 +228,10 @@ class TransactionCoordinator:
                 self._nursery.start_soon(self._carry_out, partition, ending)
 
     async def _carry_out(self, partition: int, ending: Ending) -> None:
+        epoch = self.topic.leader_epoch(partition)
         try:
             await self._take_turn()
-            is_written = await self._write_markers(partition, ending)
+            is_written = epoch is not None and await self._write_markers(partition, ending, epoch)
             await self._take_turn()
         finally:
             self._being_ended.discard(ending)
@@ -245,18 +246,18 @@ class TransactionCoordinator:
         async with self._turn:
             pass
 
-    async def _write_markers(self, partition: int, ending: Ending) -> bool:
+    async def _write_markers(self, partition: int, ending: Ending, epoch: int) -> bool:
         """Write the markers of a transaction; returns when each of its partitions has one or can do without.
 
-        Returns: False: it is left to whoever coordinates it now.
+        Returns: False if the coordinator's epoch has ended. Another coordinator may have completed the transaction
+        since, and a marker with a newer epoch would then end the producer's next one.
         """
         left = set(ending.partitions)
         told: Mapping[TopicPartition, ErrorCode] = {}
         pause_ms = RETRY_MS_MIN
         while left:
-            epoch = self.topic.leader_epoch(partition)
-            if epoch is None:
-                return False  # that one finds the decision in the log
+            if self.topic.leader_epoch(partition) != epoch:
+                return False
             results = await self._markers.write(
                 producer_id=ending.producer_id,
                 producer_epoch=ending.producer_epoch,

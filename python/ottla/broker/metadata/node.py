@@ -222,7 +222,14 @@ class ClusterNode:
         self, publisher: MetadataFollower, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         """Tell a publisher of the metadata. Started means: all that was committed before this call is known to it."""
-        offset = await self._link.committed_offset()
+        while True:
+            try:
+                offset = await self._link.committed_offset()
+                break
+            except KafkaError as error:
+                if not error.retriable:
+                    raise
+                log.warning("waiting_for_controllers", reason=str(error))
         self._relay.attach(publisher)
         await self._relay.wait_received(offset)
         task_status.started()

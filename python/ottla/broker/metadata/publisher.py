@@ -346,6 +346,7 @@ class MetadataPublisher:
         for topic in reconfigured:
             self._configure(image, topic)
         self.image = image
+        self._tell_partition_counts(delta)
         self._tell_unavailable()
         self._tell(delta)
         deleting = _Work(doomed=self._doomed(topic for topic in removed if topic.name not in image.topic_ids))
@@ -436,6 +437,16 @@ class MetadataPublisher:
                 peers[broker_id] = (endpoint.host, endpoint.port, epoch)
         self._plane.set_peers(peers)
 
+    def _tell_partition_counts(self, delta: MetadataDelta) -> None:
+        """Let the data plane tell a partition of other brokers from one that does not exist."""
+        if self._is_alone:
+            return
+        for topic in delta.removed_topics.values():
+            self._plane.set_partition_count(topic.name, topic.topic_id.bytes, 0)
+        for topic_id in delta.changed_partitions:
+            topic = self.image.topics[topic_id]
+            self._plane.set_partition_count(topic.name, topic_id.bytes, len(topic.partitions))
+
     def _moved_away(self, image: MetadataImage, delta: MetadataDelta) -> list[tuple[str, int]]:
         """The partitions that are served here and have no replica here any more."""
         return [
@@ -452,6 +463,8 @@ class MetadataPublisher:
         """What to answer for a partition that the data plane does not serve."""
         if (topic, partition) in self._unavailable:
             return ErrorCode.KAFKA_STORAGE_ERROR
+        if self.image.partition(topic, partition) is not None:
+            return ErrorCode.NOT_LEADER_OR_FOLLOWER
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
     def _tell_unavailable(self) -> None:

@@ -1,7 +1,12 @@
-"""Connections to the other brokers, by the addresses that the metadata has: one each, made when it is first needed."""
+"""Connections to the other brokers, by the addresses that the metadata has.
+
+A broker serves the requests of a connection one after the other, and a marker may wait long for its followers. So each
+request has a connection to itself, out of a small pool.
+"""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -15,6 +20,9 @@ from ottla.protocol.versions import ApiKey
 from ottla.transport.peer import Address, Peer
 
 ANSWER_TIMEOUT_S: Final = 30.0
+CONNECTIONS_MAX: Final = 16
+"""To one broker; more requests wait."""
+FENCED_CHECK_S: Final = 0.5
 
 
 class BrokerPeers:
@@ -24,7 +32,8 @@ class BrokerPeers:
         """Args: listener_name: Through which brokers speak with each other; the first one where a broker lacks it."""
         self._image = image
         self._listener_name = listener_name
-        self._peers: dict[int, Peer] = {}
+        self._idle: dict[int, list[Peer]] = defaultdict(list)
+        self._limits: dict[int, trio.Semaphore] = defaultdict(lambda: trio.Semaphore(CONNECTIONS_MAX))
         self._nursery: trio.Nursery | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -43,13 +52,44 @@ class BrokerPeers:
 
     async def request(self, broker_id: int, api: ApiKey, message: Any, *, timeout_s: float = ANSWER_TIMEOUT_S) -> Any:
         """Return a broker's response. Raises: KafkaError (NETWORK_EXCEPTION, REQUEST_TIMED_OUT, ...)."""
-        peer = self._peers.get(broker_id)
-        if peer is None:
-            if self._nursery is None:
-                raise KafkaError(ErrorCode.NETWORK_EXCEPTION, "This broker is about to stop.")
-            peer = self._peers[broker_id] = Peer(broker_id, partial(self._address, broker_id))
-            self._nursery.start_soon(peer.run)
+        answer: Any = KafkaError(ErrorCode.NETWORK_EXCEPTION, f"Broker {broker_id} is fenced.")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._cancel_when_fenced, broker_id, nursery.cancel_scope)
+            try:
+                async with self._limits[broker_id]:
+                    answer = await self._request(broker_id, api, message, timeout_s)
+            except MalformedMessage as error:
+                answer = KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, f"broker {broker_id}: {error}")
+            except KafkaError as error:
+                answer = error
+            nursery.cancel_scope.cancel()
+        if isinstance(answer, KafkaError):
+            raise answer
+        return answer
+
+    async def _cancel_when_fenced(self, broker_id: int, scope: trio.CancelScope) -> None:
+        """A frozen broker keeps its connections open, while others have long taken over its partitions."""
+        while True:
+            await trio.sleep(FENCED_CHECK_S)
+            broker = self._image().brokers.get(broker_id)
+            if broker is None or broker.fenced:
+                scope.cancel()
+
+    async def _request(self, broker_id: int, api: ApiKey, message: Any, timeout_s: float) -> Any:
+        idle = self._idle[broker_id]
+        peer = idle.pop() if idle else self._new_peer(broker_id)
         try:
             return await peer.request(api, message, timeout_s=timeout_s)
-        except MalformedMessage as error:
-            raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, f"broker {broker_id}: {error}") from error
+        except BaseException:
+            if peer.connection is not None:
+                peer.connection.close("a request was given up")  # the next one would wait behind it
+            raise
+        finally:
+            idle.append(peer)
+
+    def _new_peer(self, broker_id: int) -> Peer:
+        if self._nursery is None:
+            raise KafkaError(ErrorCode.NETWORK_EXCEPTION, "This broker is not connected to others yet.")
+        peer = Peer(broker_id, partial(self._address, broker_id))
+        self._nursery.start_soon(peer.run)
+        return peer

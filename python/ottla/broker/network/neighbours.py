@@ -37,21 +37,21 @@ class Neighbours:
     ) -> None:
         self._node_id = node_id
         self._image = image
-        self._peers = BrokerPeers(image, listener_name=(config.text("inter.broker.listener.name") or "").upper())
+        self.peers = BrokerPeers(image, listener_name=(config.text("inter.broker.listener.name") or "").upper())
         self.isr_changes = IsrChanges(plane, controller, node_id=node_id, broker_epoch=broker_epoch, image=image)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep connections, and have ISRs changed, until cancelled."""
         async with trio.open_nursery() as nursery:
-            await nursery.start(self._peers.run)
+            await nursery.start(self.peers.run)
             nursery.start_soon(self.isr_changes.run)
             task_status.started()
 
     def markers(self, here: TransactionMarkers) -> MarkersEverywhere:
-        return MarkersEverywhere(here, self._peers, node_id=self._node_id, image=self._image)
+        return MarkersEverywhere(here, self.peers, node_id=self._node_id, image=self._image)
 
     def partitions_of(self, here: TransactionCoordinator) -> PartitionsOfTransactions:
-        return PartitionsOfTransactions(here, self._peers, node_id=self._node_id)
+        return PartitionsOfTransactions(here, self.peers, node_id=self._node_id)
 
     def share_states(self, here: ShareCoordinator) -> ShareStatesEverywhere:
-        return ShareStatesEverywhere(here, self._peers, node_id=self._node_id)
+        return ShareStatesEverywhere(here, self.peers, node_id=self._node_id)

@@ -362,6 +362,11 @@ impl DataPlane {
         self.table.set_unavailable(partitions);
     }
 
+    /// Note how many partitions a topic has in the cluster (0: it is deleted), so that clients look for their leaders.
+    pub fn set_partition_count(&mut self, topic: &str, id: TopicId, count: i32) {
+        self.table.set_partition_count(topic, id, count);
+    }
+
     /// The partition of a name.
     pub fn find(&self, topic: &str, partition: i32) -> Option<(PartitionId, &Entry<ServedPartition>)> {
         let id = self.table.find(topic, partition)?;

@@ -141,6 +141,12 @@ impl Followers {
         &self.all
     }
 
+    /// The followers whose brokers are not fenced.
+    pub fn alive(&self) -> impl Iterator<Item = &Follower> {
+        let is_alive = |follower: &&Follower| self.context.broker_epochs.get(follower.node_id) != UNKNOWN_BROKER_EPOCH;
+        self.all.iter().filter(is_alive)
+    }
+
     /// Whether that broker is a follower.
     pub fn contains(&self, node_id: i32) -> bool {
         self.all.iter().any(|follower| follower.node_id == node_id)

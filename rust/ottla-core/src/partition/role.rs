@@ -188,11 +188,10 @@ impl Partition {
         lock(&self.state).leader.is_leader
     }
 
-    /// The least offset at which a log of the partition starts: what was deleted below is gone everywhere (of a follower that
-    /// has not fetched yet, nobody knows). QUICK.
+    /// The least log start offset of the live replicas; -1 while one of them has not fetched yet. QUICK.
     pub fn low_watermark(&self) -> i64 {
         let state = lock(&self.state);
-        let followers = state.followers.iter().flat_map(super::followers::Followers::list);
+        let followers = state.followers.iter().flat_map(Followers::alive);
         let starts = followers.map(|follower| follower.log_start_offset);
         starts.fold(state.log.log_start_offset, i64::min)
     }
