@@ -67,9 +67,8 @@ compat: $(NATIVE) compat-tools
 	  $(SLOWEST) $(PYTEST_ARGS) tests/compat
 	$(BIN)/python -m tests.compat.report
 
-# Connectors against the real servers, which are installed first.
+# Connectors against the real servers. Each file of tests installs and starts its own system, and ends it.
 connect: $(NATIVE)
-	tests/systems/install.sh
 	$(BIN)/python -m pytest -m systems $(SLOWEST) $(PYTEST_ARGS) tests/systems
 
 bench: compat-tools

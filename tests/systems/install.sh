@@ -1,36 +1,66 @@
 #!/usr/bin/env bash
-# Install the real systems that tests/systems starts: packages of Debian (as root), and jars into .tools/systems.
-# install.sh [NAME...]: mariadb, opensearch; without a name all of them. Does nothing that is already done.
+# Install the real systems that tests/systems starts: Debian's packages (as root), and conda-forge's packages and jars
+# into .tools/systems. install.sh NAME... skips work that is done. Each server of the tests calls it for itself.
+# A folder NAME with a pom.xml needs no recipe here.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 here=tests/systems
 tools=$PWD/.tools/systems
 mkdir -p "$tools"
+PATH=$PATH:/usr/sbin
 
 package() { # COMMAND PACKAGE...
   command -v "$1" >/dev/null && return
   shift
-  apt-get update -qq
-  DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@"
+  # Another apt may hold the lock of the lists or of the downloads, and apt does not wait for those.
+  for pause in 5 15 45 0; do
+    apt-get update -qq && DEBIAN_FRONTEND=noninteractive \
+      apt-get install -y -qq --no-install-recommends -o DPkg::Lock::Timeout=600 "$@" && return
+    sleep $pause
+  done
+  return 1
 }
 
-jars() { # NAME: dependencies of NAME/pom.xml and the classes beside it
+conda() { # NAME PACKAGE...
+  local prefix=$tools/$1
+  shift
+  [ -e "$prefix/.done" ] && return
+  command -v micromamba >/dev/null || { echo "$1 comes from conda-forge: install micromamba" >&2; return 1; }
+  rm -rf "$prefix"
+  micromamba create -q -y -p "$prefix" --override-channels -c conda-forge "$@"
+  touch "$prefix/.done"
+}
+
+jars() { # NAME: the dependencies of NAME/pom.xml, and the classes beside it
   package javac default-jdk-headless
   package mvn maven
-  local stamp=$tools/$1/.done
-  [ "$stamp" -nt "$here/$1/pom.xml" ] && [ "$stamp" -nt "$here/$1/Server.java" ] && return
+  local sources sum stamp=$tools/$1/.done
+  mapfile -t sources < <(find "$here/$1" -name '*.java' | sort)
+  sum=$(cat "$here/$1/pom.xml" "${sources[@]}" | cksum)
+  [ "$(cat "$stamp" 2>/dev/null)" = "$sum" ] && return
   rm -rf "${tools:?}/$1"
   mkdir -p "$tools/$1/classes"
-  mvn -q -B -f "$here/$1/pom.xml" dependency:copy-dependencies -DoutputDirectory="$tools/$1/lib"
-  javac -nowarn -d "$tools/$1/classes" -cp "$tools/$1/lib/*" "$here/$1"/*.java
-  touch "$stamp"
+  MAVEN_OPTS="${MAVEN_OPTS:-} -XX:TieredStopAtLevel=1 -XX:+UseSerialGC" \
+    mvn -q -B -f "$here/$1/pom.xml" dependency:copy-dependencies -DoutputDirectory="$tools/$1/lib"
+  [ ${#sources[@]} -eq 0 ] || javac -nowarn -proc:none -d "$tools/$1/classes" -cp "$tools/$1/lib/*" "${sources[@]}"
+  echo "$sum" >"$stamp"
 }
 
-[ $# -gt 0 ] || set -- mariadb opensearch
 for name in "$@"; do
+  exec 9>"$tools/$name.lock"
+  flock 9
   case $name in
     mariadb) package mariadbd mariadb-server ;;
-    opensearch) jars opensearch ;;
-    *) echo "there is no recipe for $name" >&2; exit 2 ;;
-  esac
+    mongodb) conda mongodb mongodb=8.0 ;;
+    mysql) conda mysql mysql-server=9.6 ;;
+    nginx) package nginx nginx ;;
+    postgresql) compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || package postgres postgresql ;;
+    prometheus) package prometheus prometheus ;;
+    redis) package redis-server redis-server ;;
+    rsyslog) package rsyslogd rsyslog ;;
+    *)
+      [ -e "$here/$name/pom.xml" ] || { echo "there is no recipe for $name" >&2; exit 2; }
+      jars "$name"
+      ;;
+  esac 9>&-
 done

@@ -3,23 +3,46 @@
 from __future__ import annotations
 
 import json
+import random
 import shutil
 import socket
 import subprocess
 import time
 import urllib.request
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Any, Self
 
+import psutil
 import pymysql
 
 TOOLS = Path(__file__).parents[2] / ".tools/systems"
 
 
-def free_port(first: int = 0, last: int = 0) -> int:
-    """A port that nobody uses now, in a range where the server allows only that."""
-    for port in range(first, last + 1):
+JAVA = ("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
+
+
+@cache
+def install(name: str) -> Path:
+    """Install a system unless it is there. Returns its folder, if it comes from Maven or conda-forge."""
+    subprocess.run([Path(__file__).with_name("install.sh"), name], check=True)
+    return TOOLS / name
+
+
+def classpath(name: str) -> str:
+    return f"{install(name)}/classes:{install(name)}/lib/*"
+
+
+def program(name: str) -> str:
+    """Debian keeps servers outside the PATH of ordinary users."""
+    return shutil.which(name) or f"/usr/sbin/{name}"
+
+
+def free_port(first: int = 20_000, last: int = 32_000) -> int:
+    """A free port. It lies below the ephemeral ones, so that no client takes it while its server is down."""
+    for port in random.SystemRandom().sample(range(first, last + 1), last + 1 - first):
         with socket.socket() as tried:
             try:
                 tried.bind(("127.0.0.1", port))
@@ -34,10 +57,22 @@ class Server:
 
     def __init__(self, directory: Path, port: int, command: Sequence[str]) -> None:
         self.directory, self.port, self._command = directory, port, command
+        directory.mkdir(parents=True, exist_ok=True)
         self._process: subprocess.Popen[bytes] | None = None
 
     def is_ready(self) -> bool:
-        raise NotImplementedError
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self.port)) == 0
+
+    def __enter__(self) -> Self:
+        try:
+            return self.start()
+        except BaseException:
+            self.kill()
+            raise
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
 
     def start(self) -> Self:
         with (self.directory / "server.log").open("ab") as log:
@@ -51,29 +86,39 @@ class Server:
         return self
 
     def kill(self) -> None:
-        if self._process is not None:
-            self._process.kill()
-            self._process.wait()
+        """`kill -9` for the server and its children."""
+        if self._process is None or self._process.poll() is not None:
+            return
+        server = psutil.Process(self._process.pid)
+        server.suspend()
+        for child in server.children(recursive=True):
+            with suppress(psutil.NoSuchProcess):
+                child.kill()
+                while child.status() != psutil.STATUS_ZOMBIE:
+                    time.sleep(0.01)
+        self._process.kill()
+        self._process.wait()
 
 
 class MariaDb(Server):
     """User root, without a password; a binary log as a default installation would write it, but in rows."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *more: str) -> None:
         shutil.rmtree(directory, ignore_errors=True)
         (directory / "data").mkdir(parents=True)
-        port = free_port(33060, 33999)
+        install("mariadb")
+        port = free_port()
         subprocess.run(
             ["mariadb-install-db", "--no-defaults", f"--datadir={directory}/data", "--skip-test-db", "--user=root",
              "--auth-root-authentication-method=normal"],
             check=True, capture_output=True,
         )  # fmt: skip
         options = [
-            "--no-defaults", "--user=root", f"--datadir={directory}/data", f"--socket={directory}/socket",
+            "--no-defaults", "--user=root", f"--datadir={directory}/data", "--socket=socket",
             f"--port={port}", "--bind-address=127.0.0.1", "--log-bin=bin", "--binlog-format=ROW", "--server-id=1",
             "--innodb-buffer-pool-size=32M", "--innodb-flush-log-at-trx-commit=1", "--sync-binlog=1",
         ]  # fmt: skip
-        super().__init__(directory, port, ["mariadbd", *options])
+        super().__init__(directory, port, [program("mariadbd"), *options, *more])
 
     def is_ready(self) -> bool:
         try:
@@ -95,14 +140,29 @@ class MariaDb(Server):
             connection.close()
 
 
+class MySql(MariaDb):
+    """Oracle's MySQL, with GTIDs."""
+
+    def __init__(self, directory: Path, *more: str) -> None:
+        port = free_port()
+        command = [f"{install('mysql')}/bin/mysqld", "--no-defaults", "--user=root", f"--datadir={directory}/data"]
+        options = [
+            "--socket=socket", f"--port={port}", "--bind-address=127.0.0.1", "--mysqlx=OFF", "--log-bin=bin",
+            "--gtid-mode=ON", "--enforce-gtid-consistency=ON", "--performance-schema=OFF",
+        ]  # fmt: skip
+        Server.__init__(self, directory, port, [*command, *options, *more])
+        subprocess.run([*command, "--initialize-insecure"], check=True, capture_output=True)
+
+
 class OpenSearch(Server):
     def __init__(self, directory: Path) -> None:
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(parents=True)
         port = free_port(9202, 9299)
-        classpath = f"{TOOLS}/opensearch/classes:{TOOLS}/opensearch/lib/*"
         super().__init__(
-            directory, port, ["java", "-Xmx400m", "-cp", classpath, "Server", str(directory / "data"), str(port)]
+            directory,
+            port,
+            [*JAVA, "-Xmx400m", "-cp", classpath("opensearch"), "Server", str(directory / "data"), str(port)],
         )
         self.url = f"http://127.0.0.1:{port}"
 

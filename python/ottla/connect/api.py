@@ -116,6 +116,7 @@ class SourceRecord(ConnectRecord):
     `source_partition` names what is read (a file, a table), `source_offset` says where to go on behind this record.
     They are committed once the
     record is written, and are there again as `context.offset(source_partition)`. An offset of `None` is not kept.
+    Offsets are committed for a whole `poll` at a time, so its records may share the last one.
     """
 
     source_partition: Json = field(default_factory=dict)
@@ -161,6 +162,15 @@ class SourceContext(TaskContext, Protocol):
         log: that is committed before its first record is written. Else a death before the first commit would have it
         begin somewhere else, and lose what came between.
         """
+
+    def advance(self, partition: Json, offset: Json) -> None:
+        """For a `poll` that returns no records: the source has moved on to this offset. It is committed behind the
+        records of earlier polls.
+        """
+
+    @property
+    def is_preview(self) -> bool:
+        """Whether the records are only shown. The task must then leave nothing behind at the source."""
 
 
 class SinkContext(TaskContext, Protocol):

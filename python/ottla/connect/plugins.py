@@ -112,6 +112,8 @@ def _transforms() -> Iterator[Plugin]:
         yield Plugin("transformation", f"{KAFKA}transforms.{name}", f"ottla.connect.transform.{module}:{name}")
     place = "ottla.connect.transform.debezium:ExtractNewRecordState"
     yield Plugin("transformation", "io.debezium.transforms.ExtractNewRecordState", place)
+    place = "ottla.connect.transform.documents:ExtractNewDocumentState"
+    yield Plugin("transformation", "io.debezium.connector.mongodb.transforms.ExtractNewDocumentState", place)
     for name in ("PythonTransform", "SqlTransform"):
         yield Plugin("transformation", f"ottla.{name}", f"ottla.connect.transform.own:{name}")
     for name in _PREDICATES:
@@ -129,6 +131,16 @@ _CONNECTORS: Final[Sequence[tuple[Kind, str, str, tuple[str, ...]]]] = (
     ("sink", "ottla.EmailSink", "email:EmailSink", ()),
     ("sink", "ottla.FilesSink", "files:FilesSink", ()),
     ("source", "io.debezium.connector.mysql.MySqlConnector", "mysql:MySqlConnector", ()),
+    ("source", "io.debezium.connector.mongodb.MongoDbConnector", "mongodb:MongoDbConnector", ()),
+    ("source", "com.redis.kafka.connect.RedisStreamSourceConnector", "redis:RedisStreamSource", ()),
+    ("source", "io.debezium.connector.postgresql.PostgresConnector", "postgresql:PostgresConnector", ("PostgreSql",)),
+    ("sink", "ottla.SqlSink", "sql_sink:SqlSink", ("PostgresSink", "MySqlSink")),
+    (
+        "sink",
+        "io.confluent.connect.jdbc.JdbcSinkConnector",
+        "sql_sink:JdbcSink",
+        ("io.aiven.connect.jdbc.JdbcSinkConnector",),
+    ),
     ("source", "io.debezium.connector.mariadb.MariaDbConnector", "mysql:MariaDbConnector", ()),
     (
         "sink",

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from ottla.connect.connectors.mysql.columns import Column
-from ottla.connect.connectors.mysql.envelope import Change, Table, TableId, records_of
+from ottla.connect.connectors.changes.envelope import Change, Table, TableId, records_of
+from ottla.connect.connectors.mysql.columns import SOURCE, Column
 from ottla.connect.connectors.mysql.snapshot import Position, Progress, Snapshot
 
 A, B = TableId("shop", "a"), TableId("shop", "b")
 COLUMNS = (Column("id", "int", "int(11)", False), Column("name", "varchar", "varchar(9)", True, "utf8mb4"))
-TABLE = Table(A, COLUMNS, ("id",), "db")
+TABLE = Table(A, COLUMNS, ("id",), "db", SOURCE)
 
 
 def at(offset: int) -> Position:

@@ -62,6 +62,7 @@ class _Rows:
 
 async def _of_source(parts: Parts, rows: _Rows) -> None:
     context, calls = source.Context(parts.name, 0), Calls()
+    context.is_preview = True
     task: Any = parts.connector.task_type(parts.config, context)  # type: ignore[arg-type]
     try:
         await calls(task.start)

@@ -43,6 +43,8 @@ class Context:
         self.progress: tuple[int, int | None, str] | None = None
         self._offsets: dict[str, tuple[Json, Json]] = {}
         self.beginnings: Offsets = []
+        self.advanced: Offsets = []
+        self.is_preview = False
 
     def report_progress(self, done: int, total: int | None = None, *, what: str = "records") -> None:
         self.progress = done, total, what
@@ -55,6 +57,9 @@ class Context:
 
     def begin_at(self, partition: Json, offset: Json) -> None:
         self.beginnings.append((partition, offset))
+
+    def advance(self, partition: Json, offset: Json) -> None:
+        self.advanced.append((partition, offset))
 
     def on_offsets(self, offsets: Offsets) -> None:
         self._offsets |= {partition_key(partition): (partition, offset) for partition, offset in offsets}
@@ -129,7 +134,7 @@ class SourceRunner:
         self._context.on_offsets(await self._worker.read_offsets())
         try:
             await self._calls(self._task.start)
-            await self._keep_beginnings()
+            await self._keep(self._context.beginnings)
             await self._healthy()
             if self._offsets_topic is not None:
                 await self._run_in_transactions()
@@ -139,14 +144,24 @@ class SourceRunner:
             with trio.CancelScope(shield=True), trio.move_on_after(2):
                 await self._calls(self._task.stop)
 
-    async def _keep_beginnings(self) -> None:
-        if not self._context.beginnings:
+    async def _advance(self) -> None:
+        """Commit the offsets that moved without a record."""
+        offsets, self._context.advanced = self._context.advanced, []
+        if offsets and self._offsets_topic is None:
+            self._sent.append(_Sent((), offsets, None, []))
+            self._news.set()
+        elif offsets:
+            await self._keep(offsets)
+            await self._calls(self._task.on_committed, offsets)
+
+    async def _keep(self, offsets: Offsets) -> None:
+        if not offsets:
             return
         if self._offsets_topic is None:
-            await self._worker.write_offsets(self._context.beginnings)
+            await self._worker.write_offsets(offsets)
             return
         async with self._producer.transaction():
-            for partition, offset in self._context.beginnings:
+            for partition, offset in offsets:
                 key, value = offset_record(self._context.connector, partition, offset)
                 await self._producer.send(self._offsets_topic, value, key=key)
 
@@ -167,6 +182,7 @@ class SourceRunner:
         records: Sequence[SourceRecord] = await self._retries(once, self._pause) or ()
         if records:
             self._context.on_offsets(last_offsets(records))
+            self._context.advanced.clear()
         elif trio.current_time() - entered < 0.001:
             await self._pause(0.05)  # a task that does not wait would keep a CPU busy with nothing
         return records
@@ -204,6 +220,7 @@ class SourceRunner:
             while not self._stop.is_set():
                 records = await self._poll()
                 if not records:
+                    await self._advance()
                     continue
                 produced, kept = await self._convert(records)
                 deliveries = await self._producer.send_many(produced) if produced else None
@@ -275,6 +292,7 @@ class SourceRunner:
             records = await self._poll()
             if records:
                 await self._transaction(records)
+            await self._advance()
 
     async def _transaction(self, records: Sequence[SourceRecord]) -> None:
         """Write these records, and what comes within the interval, with their offsets: all or nothing."""

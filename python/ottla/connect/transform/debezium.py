@@ -69,7 +69,7 @@ class ExtractNewRecordState(Transform[ExtractNewRecordStateConfig]):
         envelope = record.value
         if not isinstance(envelope, dict) or not {"op", "after"} <= envelope.keys():
             return record
-        return self._extracted(record, envelope, mode)
+        return None if envelope["op"] == "t" else self._extracted(record, envelope, mode)
 
     def _extracted(self, record: R, envelope: dict[str, Any], mode: str) -> R | None:
         schema, is_deleted = record.value_schema, envelope["op"] == "d"

@@ -24,9 +24,10 @@ from pymysqlreplication.gtid import Gtid, GtidSet
 from pymysqlreplication.row_event import DeleteRowsEvent, RowsEvent, TableMapEvent, UpdateRowsEvent, WriteRowsEvent
 
 from ottla.connect.api import ConnectError
+from ottla.connect.connectors.changes.envelope import Operation, Row, TableId
+from ottla.connect.connectors.mysql.columns import Table
 from ottla.connect.connectors.mysql.config import MySqlConfig
 from ottla.connect.connectors.mysql.database import connection_settings, explain
-from ottla.connect.connectors.mysql.envelope import Operation, Row, Table, TableId
 from ottla.connect.connectors.mysql.snapshot import Position
 
 _HEARTBEAT_S: Final = 0.5

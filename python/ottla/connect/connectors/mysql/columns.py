@@ -9,18 +9,17 @@ from __future__ import annotations
 import json
 import re
 import struct
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
-from datetime import UTC, date, datetime, timedelta
-from decimal import Context, Decimal
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime
+from decimal import Decimal
 from functools import cached_property
-from typing import Any, Final, Literal
+from typing import Any, Final
 
 from ottla.connect.api import (
     BOOLEAN,
     BYTES,
     DATE,
-    DECIMAL,
     FLOAT32,
     FLOAT64,
     INT16,
@@ -32,14 +31,21 @@ from ottla.connect.api import (
     SchemaType,
     optional,
 )
+from ottla.connect.connectors.changes import envelope
+from ottla.connect.connectors.changes.envelope import Converter, source_schema
+from ottla.connect.connectors.changes.types import JSON, ZONED, Modes, named
 
-DecimalMode = Literal["precise", "double", "string"]
-TimeMode = Literal["adaptive_time_microseconds", "connect", "isostring"]
-Converter = Callable[[Any], Any]
-
-_EPOCH: Final = date(1970, 1, 1).toordinal()
-_EPOCH_TIME: Final = datetime(1970, 1, 1)
-_MICROSECOND: Final = timedelta(microseconds=1)
+SOURCE: Final = source_schema(
+    "mysql",
+    table=optional(STRING),
+    server_id=INT64,
+    gtid=optional(STRING),
+    file=STRING,
+    pos=INT64,
+    row=INT32,
+    thread=optional(INT64),
+    query=optional(STRING),
+)
 _INTEGERS: Final[Mapping[str, tuple[Schema, Schema]]] = {  # signed, unsigned
     "tinyint": (INT16, INT16),
     "smallint": (INT16, INT32),
@@ -51,18 +57,6 @@ _TEXTS: Final = frozenset({"char", "varchar", "tinytext", "text", "mediumtext", 
 _BINARIES: Final = frozenset({"binary", "varbinary", "tinyblob", "blob", "mediumblob", "longblob"})
 
 
-def _named(schema: Schema, name: str, **parameters: str) -> Schema:
-    return replace(schema, name=name, version=1, parameters=parameters)
-
-
-@dataclass(frozen=True)
-class Modes:
-    """How numbers and times are written: `decimal.handling.mode` and `time.precision.mode`."""
-
-    decimal: DecimalMode = "precise"
-    time: TimeMode = "adaptive_time_microseconds"
-
-
 @dataclass(frozen=True)
 class Column:
     """A column as `information_schema.columns` describes it: `column_type` is its whole type, `enum('a','b')`."""
@@ -72,7 +66,7 @@ class Column:
     column_type: str
     nullable: bool
     charset: str | None = None
-    modes: Modes = Modes()
+    modes: Modes = field(default_factory=Modes)
 
     @property
     def unsigned(self) -> bool:
@@ -123,7 +117,7 @@ class Column:
         if kind in _BINARIES:
             return BYTES, _bytes
         if kind == "decimal":
-            return self._decimal()
+            return self.modes.decimal_type(*(*self._arguments, 0)[:2])
         if kind == "float":
             return FLOAT32, _single
         if kind == "double":
@@ -133,54 +127,30 @@ class Column:
             if bits == 1:
                 return BOOLEAN, lambda value: _bits(value) != 0
             size = (bits + 7) // 8
-            return _named(BYTES, "io.debezium.data.Bits", length=str(bits)), lambda v: _bits(v).to_bytes(size, "little")
+            return named(BYTES, "data.Bits", length=str(bits)), lambda v: _bits(v).to_bytes(size, "little")
         if kind in ("date", "datetime", "timestamp", "time", "year"):
             return self._time()
         if kind == "json":
-            return _named(STRING, "io.debezium.data.Json"), _json
+            return JSON, _json
         if kind == "enum":
-            return _named(STRING, "io.debezium.data.Enum", allowed=",".join(self.members)), str
+            return named(STRING, "data.Enum", allowed=",".join(self.members)), str
         if kind == "set":
             order = {member: index for index, member in enumerate(self.members)}
-            schema = _named(STRING, "io.debezium.data.EnumSet", allowed=",".join(self.members))
+            schema = named(STRING, "data.EnumSet", allowed=",".join(self.members))
             return schema, lambda v: v if isinstance(v, str) else ",".join(sorted(v, key=lambda m: order.get(m, 0)))
         return BYTES, _bytes  # geometries, and what is to come: as the server has them
 
-    def _decimal(self) -> tuple[Schema, Converter | None]:
-        if self.modes.decimal == "double":
-            return FLOAT64, float
-        if self.modes.decimal == "string":
-            return STRING, str
-        precision, scale = (*self._arguments, 0)[:2]
-        schema = DECIMAL(scale)
-        return replace(
-            schema, parameters={"scale": str(scale), "connect.decimal.precision": str(precision)}
-        ), _decimal_of(scale)
-
     def _time(self) -> tuple[Schema, Converter | None]:
-        kind, mode = self.data_type, self.modes.time
-        if kind == "year":
-            return _named(INT32, "io.debezium.time.Year"), int
-        if kind == "timestamp":
-            if mode == "connect":
-                return TIMESTAMP, lambda value: value.replace(tzinfo=UTC)
-            return _named(STRING, "io.debezium.time.ZonedTimestamp"), lambda value: _iso(value) + "Z"
-        if mode == "isostring":
-            name = {"date": "IsoDate", "datetime": "IsoTimestamp", "time": "IsoTime"}[kind]
-            return _named(STRING, "io.debezium.time." + name), lambda value: _iso_any(value) + "Z"
-        if kind == "date":
-            if mode == "connect":
-                return DATE, None
-            return _named(INT32, "io.debezium.time.Date"), lambda value: value.toordinal() - _EPOCH
-        if kind == "time":
-            return _named(INT64, "io.debezium.time.MicroTime"), lambda value: value // _MICROSECOND
-        if mode == "connect":
-            return TIMESTAMP, lambda value: value.replace(tzinfo=UTC)
-        if (self._arguments or (0,))[0] <= 3:
-            return _named(INT64, "io.debezium.time.Timestamp"), (
-                lambda value: (value - _EPOCH_TIME) // _MICROSECOND // 1000
-            )
-        return _named(INT64, "io.debezium.time.MicroTimestamp"), (lambda value: (value - _EPOCH_TIME) // _MICROSECOND)
+        match self.data_type:
+            case "year":
+                return named(INT32, "time.Year"), int
+            case "timestamp":
+                return ZONED
+            case "date":
+                return self.modes.date_type()
+            case "time":
+                return self.modes.time_type(6)
+        return self.modes.timestamp_type((self._arguments or (0,))[0])
 
     def key_text(self, value: Any) -> Any:
         """A value of a key, as a query returns it, in a form that JSON can hold; see `key_value`."""
@@ -193,6 +163,9 @@ class Column:
         if self.data_type in _BINARIES or self.data_type == "bit":
             return bytes.fromhex(text)
         return Decimal(text) if self.data_type == "decimal" else text
+
+
+Table = envelope.Table[Column]
 
 
 def quote(name: str) -> str:
@@ -232,19 +205,3 @@ def _json(value: Any) -> str:
 
 def _json_text(value: Any) -> Any:
     return value.decode() if isinstance(value, bytes) else str(value)
-
-
-def _decimal_of(scale: int) -> Converter:
-    unit = Decimal(1).scaleb(-scale)
-    return lambda value: Decimal(value).quantize(unit, context=Context(prec=100))
-
-
-def _iso(value: datetime) -> str:
-    text = value.isoformat()
-    return text.rstrip("0") if value.microsecond else text
-
-
-def _iso_any(value: Any) -> str:
-    if isinstance(value, timedelta):
-        return _iso(_EPOCH_TIME + value).partition("T")[2]
-    return _iso(value) if isinstance(value, datetime) else str(value.isoformat())

@@ -10,9 +10,9 @@ import pymysql
 from pymysql.cursors import SSCursor
 
 from ottla.connect.api import ConfigError, ConnectError
-from ottla.connect.connectors.mysql.columns import Column, quote
+from ottla.connect.connectors.changes.envelope import Row, TableId
+from ottla.connect.connectors.mysql.columns import SOURCE, Column, Table, quote
 from ottla.connect.connectors.mysql.config import MySqlConfig
-from ottla.connect.connectors.mysql.envelope import Row, Table, TableId
 from ottla.connect.connectors.mysql.snapshot import Chunk, Position
 
 _NEEDED: Final = {  # variable: value, what it is for
@@ -36,16 +36,18 @@ def connection_settings(config: MySqlConfig) -> dict[str, Any]:
         "connect_timeout": 10,
         "autocommit": True,
     }
-    mode = config.database_ssl_mode
-    if mode in ("required", "verify_ca", "verify_identity"):
-        context = ssl.create_default_context(cafile=config.database_ssl_ca)
-        context.check_hostname = mode == "verify_identity"
-        if mode == "required":
-            context.verify_mode = ssl.CERT_NONE
-        settings["ssl"] = context
-    elif mode == "disabled":
-        settings["ssl_disabled"] = True
-    return settings
+    return settings | tls_settings(config.database_ssl_mode, config.database_ssl_ca)
+
+
+def tls_settings(mode: str, ca_file: str | None) -> dict[str, Any]:
+    """PyMySQL's arguments for one of MySQL's SSL modes. An unknown mode verifies everything."""
+    if mode in ("disabled", "preferred"):
+        return {"ssl_disabled": mode == "disabled"}
+    context = ssl.create_default_context(cafile=ca_file)
+    context.check_hostname = mode not in ("required", "verify_ca")
+    if mode == "required":
+        context.verify_mode = ssl.CERT_NONE
+    return {"ssl": context}
 
 
 def explain(config: MySqlConfig, error: pymysql.MySQLError) -> Exception:
@@ -159,7 +161,7 @@ class Database:
             indexes.setdefault(index, []).append((column, nullable != "YES" and part is None))
         key = next((tuple(n for n, _ in parts) for parts in indexes.values() if all(ok for _, ok in parts)), ())
         wanted = tuple(c for c in columns if c.name in key or self._config.wants_column(table, c.name))
-        return Table(table, wanted, key, self._config.topic_prefix, layout=columns)
+        return Table(table, wanted, key, self._config.topic_prefix, SOURCE, layout=columns)
 
     def read(self, table: Table, chunk: Chunk, limit: int) -> list[Row]:
         """The rows behind the chunk's key, in the order of keys."""

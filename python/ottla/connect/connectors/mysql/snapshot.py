@@ -15,7 +15,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from ottla.connect.connectors.mysql.envelope import Row, Table, TableId
+from ottla.connect.connectors.changes.envelope import Row, TableId
+from ottla.connect.connectors.mysql.columns import Table
 
 _REMEMBERED: Final = 100_000
 Key = tuple[Any, ...]

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from ottla.connect.api import INT64, STRING, ConnectError, SourceRecord, SourceTask, array, optional, struct
+from ottla.connect.connectors.changes.envelope import Change, Row, TableId, records_of
 from ottla.connect.connectors.mysql.binary_log import (
     BinaryLog,
     Committed,
@@ -17,9 +18,9 @@ from ottla.connect.connectors.mysql.binary_log import (
     StatementLogged,
     TablesChanged,
 )
+from ottla.connect.connectors.mysql.columns import SOURCE, Table
 from ottla.connect.connectors.mysql.config import MySqlConfig
 from ottla.connect.connectors.mysql.database import Database
-from ottla.connect.connectors.mysql.envelope import SOURCE, Change, Row, Table, TableId, records_of
 from ottla.connect.connectors.mysql.snapshot import Position, Progress, Snapshot
 
 _NO_SNAPSHOT = ("no_data", "never", "schema_only")

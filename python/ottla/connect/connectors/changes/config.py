@@ -1,0 +1,93 @@
+"""PURE. Settings that the sources of change data share, by Debezium's names."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from functools import cache
+from typing import Annotated
+
+from ottla.connect.api import Json, Setting
+from ottla.connect.connectors.changes.envelope import TableId
+from ottla.connect.connectors.changes.types import Modes
+
+
+@cache
+def _pattern(text: str) -> re.Pattern[str]:
+    return re.compile("|".join(f"(?:{part.strip()})" for part in text.split(",")), re.IGNORECASE)
+
+
+def _check_names(text: str) -> str | None:
+    try:
+        _pattern(text)
+    except re.error as error:
+        return f"Not a list of regular expressions: {error}"
+    return None
+
+
+def names(what: str) -> Setting:
+    """The setting of an include or exclude list."""
+    how = "Regular expressions with commas between them, each for a whole name."
+    return Setting(f"{what}. {how}", group="Tables", check=_check_names)
+
+
+def is_listed(name: str, include: str | None, exclude: str | None) -> bool:
+    if include and not _pattern(include).fullmatch(name):
+        return False
+    return not (exclude and _pattern(exclude).fullmatch(name))
+
+
+@dataclass(frozen=True, kw_only=True)
+class ChangesConfig:
+    topic_prefix: Annotated[str, Setting("A name for this server. Topics are called PREFIX.DATABASE.TABLE.")]
+    snapshot_mode: Annotated[
+        str,
+        Setting(
+            "initial: read all rows once, then changes. initial_only: stop after that. no_data (never, schema_only): "
+            "changes only. when_needed: read all rows again where the server's log no longer goes back far enough. "
+            "always: at each start.",
+            choices=("initial", "initial_only", "no_data", "never", "schema_only", "when_needed", "always"),
+        ),
+    ] = "initial"
+    max_batch_size: Annotated[int, Setting("At most about so many records a poll.", minimum=1)] = 2048
+    tombstones_on_delete: Annotated[bool, Setting("Write a tombstone behind each deletion.")] = True
+
+    @property
+    def partition(self) -> Json:
+        return {"server": self.topic_prefix}
+
+    @property
+    def takes_snapshot(self) -> bool:
+        return self.snapshot_mode not in ("no_data", "never", "schema_only")
+
+
+@dataclass(frozen=True, kw_only=True)
+class TablesConfig(ChangesConfig):
+    table_include_list: Annotated[str | None, names("The tables to read, as SCHEMA.TABLE")] = None
+    table_exclude_list: Annotated[str | None, names("The tables to leave out, as SCHEMA.TABLE")] = None
+    column_include_list: Annotated[str | None, names("The columns to read, as SCHEMA.TABLE.COLUMN")] = None
+    column_exclude_list: Annotated[str | None, names("The columns to leave out, as SCHEMA.TABLE.COLUMN")] = None
+    skipped_operations: Annotated[
+        tuple[str, ...],
+        Setting("Changes to leave out: create, update, delete, truncate.", choices=("c", "u", "d", "t", "none")),
+    ] = ("t",)
+    decimal_handling_mode: Annotated[
+        str, Setting("How decimals are written.", choices=("precise", "double", "string"))
+    ] = "precise"
+    time_precision_mode: Annotated[
+        str,
+        Setting(
+            "How dates and times are written: by Debezium's types, by Connect's, or as text.",
+            choices=("adaptive", "adaptive_time_microseconds", "connect", "isostring"),
+        ),
+    ] = "adaptive"
+
+    @property
+    def modes(self) -> Modes:
+        return Modes(self.decimal_handling_mode, self.time_precision_mode)
+
+    def wants(self, table: TableId) -> bool:
+        return is_listed(str(table), self.table_include_list, self.table_exclude_list)
+
+    def wants_column(self, table: TableId, column: str) -> bool:
+        return is_listed(f"{table}.{column}", self.column_include_list, self.column_exclude_list)

@@ -1,0 +1,125 @@
+"""The shape of a source of change data: first a snapshot, then the database's log."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Generator, Iterable, Sequence
+from contextlib import AbstractContextManager, ExitStack
+from typing import Any, Final, TypeVar
+
+from ottla.connect.api import Json, SourceContext, SourceRecord, SourceTask
+from ottla.connect.connectors.changes.config import ChangesConfig, TablesConfig
+from ottla.connect.connectors.changes.envelope import Change, Row, Table, TableId, records_of, snapshot_records
+
+log = logging.getLogger("ottla.connect.changes")
+
+C = TypeVar("C", bound=ChangesConfig)
+T = TypeVar("T", bound=TablesConfig)
+Batches = Generator[Sequence[SourceRecord], None, None]
+
+WAIT_S: Final = 0.5
+"""A poll waits so long for a change."""
+ADVANCE_INTERVAL_S: Final = 5.0
+LOST: Final = "Changes may be lost. Set snapshot.mode=when_needed to read everything again"
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+class ChangesTask(SourceTask[C]):
+    """Subclasses keep `offset` behind the last batch that they yielded. It has `snapshot` until that is complete."""
+
+    def __init__(self, config: C, context: SourceContext) -> None:
+        super().__init__(config, context)
+        self.resources = ExitStack()
+        self.offset: Json = {}
+        self.follows = config.snapshot_mode != "initial_only"
+        self.rows_expected = self._rows_read = 0
+        self._batches = self._run()
+        self._advance_at_s = 0.0
+
+    def explained(self) -> AbstractContextManager[None]:
+        """Turn the driver's errors into ones that name the setting and the way out."""
+        raise NotImplementedError
+
+    def connect(self, offset: Json) -> Json:
+        """Connect, and return `offset`, or where to begin if that is empty or has to be given up."""
+        raise NotImplementedError
+
+    def snapshot(self) -> Batches:
+        """Yield the rows behind `offset`."""
+        raise NotImplementedError
+
+    def changes(self) -> Batches:
+        """Yield the changes behind `offset` for ever; an empty batch after `WAIT_S` without one."""
+        raise NotImplementedError
+
+    def tables_left(self, tables: Iterable[TableId]) -> dict[TableId, str | None]:
+        """The tables that the snapshot has yet to read, in order, each with the `snapshot_key` to go on behind."""
+        reached, key = self.offset["snapshot"], self.offset.get("snapshot_key")
+        left = [table for table in sorted(tables, key=str) if reached is True or str(table) >= reached]
+        if not left:
+            log.warning("the snapshot finds nothing to read: check the include lists and the user's grants")
+        return {table: key if str(table) == reached else None for table in left}
+
+    def count_rows(self, count: int) -> None:
+        self._rows_read += count
+        self.context.report_progress(self._rows_read, max(self._rows_read, self.rows_expected), what="rows")
+
+    def start(self) -> None:
+        committed = self.context.offset(self.config.partition)
+        with self.explained():
+            self.offset = self._told = self.connect({} if self.config.snapshot_mode == "always" else committed)
+        if self.offset != committed:
+            self.context.begin_at(self.config.partition, self.offset)
+
+    def _run(self) -> Batches:
+        if self.offset.get("snapshot"):
+            held: Sequence[SourceRecord] = ()
+            for records in self.snapshot():  # one batch behind, so that the last one can say that it is the last
+                if held:
+                    yield held
+                held = records
+            self.offset = {name: value for name, value in self.offset.items() if not name.startswith("snapshot")}
+            for record in held:
+                record.source_offset = self.offset
+            self.rows_expected = 0
+            self.count_rows(0)
+            yield held
+        while not self.follows:
+            time.sleep(WAIT_S)
+            yield []
+        yield from self.changes()
+
+    def poll(self) -> Sequence[SourceRecord]:
+        with self.explained():
+            records = next(self._batches)
+        if not records and self.offset != self._told and time.monotonic() >= self._advance_at_s:
+            # The log moves on while only other tables change. The offset follows, or it would fall off the log's end.
+            self._told, self._advance_at_s = self.offset, time.monotonic() + ADVANCE_INTERVAL_S
+            self.context.advance(self.config.partition, self.offset)
+        return records
+
+    def stop(self) -> None:
+        with self.resources:
+            self._batches.close()
+
+
+class TablesTask(ChangesTask[T]):
+    """A source whose records are rows."""
+
+    def on_rows(self, table: Table[Any], rows: Sequence[Row], source: Json, last_key: str) -> list[SourceRecord]:
+        """The records of a snapshot's batch. `tables_left` returns `last_key` after a restart."""
+        self.offset = {**self.offset, "snapshot": str(table.id), "snapshot_key": last_key}
+        self.count_rows(len(rows))
+        return snapshot_records(table, rows, source, self.offset)
+
+    def on_change(self, change: Change) -> Sequence[SourceRecord]:
+        """The records of a change. `offset` is already behind it."""
+        if change.operation not in self.config.skipped_operations:
+            return records_of(change, now_ms=now_ms(), offset=self.offset, tombstones=self.config.tombstones_on_delete)
+        if change.operation == "t":
+            log.warning("%s was truncated; skipped.operations=none would write that to its topic", change.table.id)
+        return ()

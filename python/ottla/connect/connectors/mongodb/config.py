@@ -1,0 +1,59 @@
+"""PURE. The configuration of the MongoDB connector, by Debezium's names."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from ottla.connect.api import Json, Secret, Setting
+from ottla.connect.connectors.changes.config import ChangesConfig, is_listed, names
+from ottla.connect.connectors.changes.envelope import TableId
+
+
+@dataclass(frozen=True, kw_only=True)
+class MongoDbConfig(ChangesConfig):
+    mongodb_connection_string: Annotated[Secret, Setting("mongodb://HOST:PORT/?replicaSet=NAME; TLS is set here too.")]
+    mongodb_user: Annotated[str | None, Setting("A user with the role readAnyDatabase.")] = None
+    mongodb_password: Annotated[Secret | None, Setting("The user's password.")] = None
+    mongodb_authsource: Annotated[str | None, Setting("The database that holds the user.")] = None
+    mongodb_ssl_enabled: Annotated[bool, Setting("Connect with TLS.")] = False
+    mongodb_server_selection_timeout_ms: Annotated[int, Setting("How long to wait for a primary.", minimum=1)] = 10_000
+    database_include_list: Annotated[str | None, names("The databases to read")] = None
+    database_exclude_list: Annotated[str | None, names("The databases to leave out")] = None
+    collection_include_list: Annotated[str | None, names("The collections to read, as DATABASE.COLLECTION")] = None
+    collection_exclude_list: Annotated[str | None, names("The collections to leave out")] = None
+    capture_target: Annotated[str | None, Setting("Watch only this database; the role read on it is enough.")] = None
+    capture_mode: Annotated[
+        str,
+        Setting(
+            "update_full: an update comes with the whole document. with_pre_image: changes come with the old one.",
+            choices=(
+                "change_streams",
+                "change_streams_update_full",
+                "change_streams_with_pre_image",
+                "change_streams_update_full_with_pre_image",
+            ),
+        ),
+    ] = "change_streams_update_full"
+    capture_mode_full_update_type: Annotated[
+        str,
+        Setting(
+            "lookup: the document as it is when the update is read. post_image: as the update left it.",
+            choices=("lookup", "post_image"),
+        ),
+    ] = "lookup"
+
+    @property
+    def partition(self) -> Json:
+        return {"server_id": self.topic_prefix}
+
+    def wants_database(self, name: str) -> bool:
+        is_system = name in ("admin", "config", "local")
+        return not is_system and is_listed(name, self.database_include_list, self.database_exclude_list)
+
+    def wants(self, collection: TableId) -> bool:
+        return (
+            self.wants_database(collection.database)
+            and not collection.table.startswith("system.")
+            and is_listed(str(collection), self.collection_include_list, self.collection_exclude_list)
+        )

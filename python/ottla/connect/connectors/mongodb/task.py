@@ -1,0 +1,150 @@
+"""The task of the MongoDB connector. All of it blocks."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import islice
+from typing import Any, Final
+
+import bson
+from pymongo import MongoClient, errors
+from pymongo.change_stream import ChangeStream
+
+from ottla.connect.api import ConfigError, ConnectError, Json, SourceRecord
+from ottla.connect.connectors.changes.envelope import TableId
+from ottla.connect.connectors.changes.task import LOST, WAIT_S, Batches, ChangesTask, now_ms
+from ottla.connect.connectors.mongodb.config import MongoDbConfig
+from ottla.connect.connectors.mongodb.events import OPERATIONS, records_of
+
+log = logging.getLogger("ottla.connect.mongodb")
+
+_HISTORY_LOST: Final = (280, 286)
+_ADDRESS: Final = "mongodb.connection.string"
+_REMEDIES: Final = {
+    13: ("mongodb.user", "mongodb.user needs the role readAnyDatabase, or read on the database in capture.target"),
+    18: ("mongodb.password", "MongoDB refuses mongodb.user and mongodb.password; check mongodb.authsource too"),
+    47: ("capture.mode", "capture.mode needs changeStreamPreAndPostImages on the collection: set it with collMod"),
+    40573: (_ADDRESS, f"{_ADDRESS} names a server without an oplog: start it with --replSet and run rs.initiate()"),
+}
+
+
+@contextmanager
+def explained() -> Iterator[None]:
+    try:
+        yield
+    except errors.OperationFailure as error:
+        said = (error.details or {}).get("errmsg", error)
+        if error.code in _REMEDIES:
+            name, remedy = _REMEDIES[error.code]
+            raise ConfigError(name, f"{remedy}. The server says: {said}") from error
+        if error.code in _HISTORY_LOST:
+            raise ConnectError(f"The oplog no longer holds this connector's position. {LOST}: {said}") from error
+        raise ConnectError(f"MongoDB says: {said}") from error
+    except errors.ConnectionFailure as error:
+        raise ConnectError(f"No primary answers at {_ADDRESS}: {str(error).partition(', Topology')[0]}") from error
+
+
+def open_client(config: MongoDbConfig) -> MongoClient[Any]:
+    options: dict[str, Any] = {
+        "username": config.mongodb_user,
+        "password": config.mongodb_password and config.mongodb_password.reveal(),
+        "authSource": config.mongodb_authsource,
+        "tls": config.mongodb_ssl_enabled,
+        "serverSelectionTimeoutMS": config.mongodb_server_selection_timeout_ms,
+        "socketTimeoutMS": 120_000,
+        "readConcernLevel": "majority",
+        "datetime_conversion": "DATETIME_AUTO",  # else a date beyond the year 9999 stops the stream for good
+    }
+    try:
+        return MongoClient(config.mongodb_connection_string.reveal(), **{k: v for k, v in options.items() if v})
+    except (errors.ConfigurationError, ValueError):  # the driver's message may quote the password
+        raise ConfigError(_ADDRESS, f"{_ADDRESS} must look like mongodb://HOST:PORT/?replicaSet=NAME") from None
+
+
+def watch(client: MongoClient[Any], config: MongoDbConfig, token: str | None) -> ChangeStream[Any]:
+    """Open the change stream behind a resume token, or at the present."""
+    full = "updateLookup" if config.capture_mode_full_update_type == "lookup" else "required"
+    return (client[config.capture_target] if config.capture_target else client).watch(
+        full_document=full if "update_full" in config.capture_mode else None,
+        full_document_before_change="whenAvailable" if "pre_image" in config.capture_mode else None,
+        start_after={"_data": token} if token else None,
+        max_await_time_ms=100,
+    )
+
+
+class MongoDbTask(ChangesTask[MongoDbConfig]):
+    """Offsets are {resume_token}, and {snapshot, snapshot_key}: the collection and the `_id` that were read last."""
+
+    explained = staticmethod(explained)
+
+    def connect(self, offset: Json) -> Json:
+        self._client = self.resources.enter_context(open_client(self.config))
+        try:
+            with watch(self._client, self.config, offset.get("resume_token")) as stream:
+                stream.try_next()  # the first read finds a lost position, and makes sure of a token
+                token: Any = stream.resume_token
+        except errors.OperationFailure as error:
+            if not offset or error.code not in _HISTORY_LOST or self.config.snapshot_mode != "when_needed":
+                raise
+            log.warning("the oplog no longer holds the position: reading all documents again")
+            return self.connect({})
+        return offset or {"resume_token": token["_data"], "snapshot": self.config.takes_snapshot}
+
+    def _collections(self) -> list[TableId]:
+        config, client = self.config, self._client
+        databases = [config.capture_target] if config.capture_target else client.list_database_names()
+        found = (
+            TableId(database, name)
+            for database in filter(config.wants_database, databases)
+            for name in client[database].list_collection_names(filter={"type": "collection"})
+        )
+        return list(filter(config.wants, found))
+
+    def snapshot(self) -> Batches:
+        client, left = self._client, self.tables_left(self._collections())
+        self.rows_expected = sum(client[database][name].estimated_document_count() for database, name in left)
+        with client.start_session(causal_consistency=True) as session:
+            client.admin.command("ping", session=session)  # later reads include every write before the resume token
+            for found, last in left.items():
+                collection = client[found.database][found.table]
+                with collection.find(session=session).hint([("_id", 1)]).sort("_id") as cursor:
+                    if last:  # `$gt` would match only the ids that have the type of this one
+                        cursor.min(list(bson.decode(bytes.fromhex(last), client.codec_options).items()))
+                    while documents := list(islice(cursor, self.config.max_batch_size)):
+                        self.count_rows(len(documents))
+                        yield self._read(found, documents, last)
+
+    def _read(self, collection: TableId, documents: list[Json], last: str | None) -> list[SourceRecord]:
+        records, shared = [], {"operationType": "read", "ns": {"db": collection.database, "coll": collection.table}}
+        for document in documents:
+            if (key := bson.encode({"_id": document["_id"]}).hex()) != last:
+                self.offset = {**self.offset, "snapshot": str(collection), "snapshot_key": key}
+                event = {**shared, "documentKey": document, "fullDocument": document}
+                records += records_of(self.config, event, self.offset, now_ms=now_ms())
+        return records
+
+    def changes(self) -> Batches:
+        while True:  # dropping the watched database ends a stream
+            with watch(self._client, self.config, self.offset["resume_token"]) as stream:
+                while stream.alive:
+                    yield self._next(stream)
+
+    def _next(self, stream: Any) -> list[SourceRecord]:
+        records: list[SourceRecord] = []
+        until = time.monotonic() + WAIT_S
+        while stream.alive and len(records) < self.config.max_batch_size and time.monotonic() < until:
+            event = stream.try_next()
+            self.offset = {"resume_token": stream.resume_token["_data"]}
+            if event is None:
+                break
+            places = [TableId(event[at]["db"], event[at].get("coll", "")) for at in ("ns", "to") if at in event]
+            if not any(map(self.config.wants, places)):
+                continue
+            if event["operationType"] in OPERATIONS:
+                records += records_of(self.config, event, self.offset, now_ms=now_ms())
+            else:
+                log.warning("%s of %s: the topics do not show this", event["operationType"], places[0])
+        return records

@@ -1,0 +1,62 @@
+"""A replication connection. psycopg has no interface for one, so this uses its wrapper of libpq."""
+
+from __future__ import annotations
+
+import select
+import struct
+import time
+from typing import Any, Final
+
+import psycopg
+from psycopg import errors, pq
+
+from ottla.connect.api import ConnectError
+
+_STATUS_INTERVAL_S: Final = 5
+
+
+class Replication:
+    """The "Streaming Replication Protocol" of PostgreSQL's manual. Positions (LSNs) are integers."""
+
+    def __init__(self, connection: psycopg.Connection[Any], slot: str) -> None:
+        self._connection, self._libpq, self._slot = connection, connection.pgconn, slot
+        self._received, self._status_at_s = 0, 0.0
+        self.is_streaming = False
+
+    def create_slot(self) -> tuple[int, str]:
+        """Returns the slot's position, and the name of a snapshot at exactly that position."""
+        row = self._connection.execute(f'CREATE_REPLICATION_SLOT "{self._slot}" LOGICAL pgoutput').fetchall()[0]
+        high, low = row[1].split("/")
+        return int(high, 16) << 32 | int(low, 16), row[2]
+
+    def start(self, lsn: int, publication: str) -> None:
+        command = f'START_REPLICATION SLOT "{self._slot}" LOGICAL {lsn >> 32:X}/{lsn & 0xFFFFFFFF:X} '
+        result = self._libpq.exec_(f"{command}(proto_version '1', publication_names '{publication}')".encode())
+        if result.status != pq.ExecStatus.COPY_BOTH:
+            raise errors.error_from_result(result)
+        self.is_streaming = True
+
+    def read(self, wait_s: float) -> tuple[int, bytes] | None:
+        """The next message and its position. An empty message says how far the server has read. None: silence."""
+        if time.monotonic() >= self._status_at_s:
+            self.confirm(0)
+        while (found := self._libpq.get_copy_data(1))[0] == 0:
+            if not select.select([self._libpq.socket], [], [], wait_s)[0]:
+                return None
+            self._libpq.consume_input()
+        if found[0] < 0:
+            if (result := self._libpq.get_result()) and result.status == pq.ExecStatus.FATAL_ERROR:
+                raise errors.error_from_result(result)
+            raise ConnectError("PostgreSQL has ended the replication: it is shutting down")
+        data = bytes(found[1])
+        lsn = int.from_bytes(data[1:9])
+        self._received = max(self._received, lsn)
+        if data[:1] == b"k" and data[17]:
+            self.confirm(0)
+        return lsn, data[25:]
+
+    def confirm(self, lsn: int) -> None:
+        """Let the server remove its log up to `lsn`. 0 is a sign of life, and does not hold up a server's shutdown."""
+        self._libpq.put_copy_data(struct.pack(">cQQQq?", b"r", self._received, lsn, lsn, 0, False))
+        self._libpq.flush()
+        self._status_at_s = time.monotonic() + _STATUS_INTERVAL_S

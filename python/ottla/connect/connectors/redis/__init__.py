@@ -1,0 +1,162 @@
+"""Redis streams as a source, with the settings and records of Redis's own connector. Extra `ottla[redis]`."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Annotated, Any
+
+import redis
+
+from ottla.connect.api import (
+    BYTES,
+    STRING,
+    ConfigError,
+    ConnectError,
+    Connector,
+    Secret,
+    Setting,
+    SourceRecord,
+    SourceTask,
+    map_of,
+    struct,
+)
+from ottla.connect.connectors.changes.envelope import topic_name
+from ottla.connect.connectors.redis.position import Position, Stream, beginning, behind, loss
+
+log = logging.getLogger("ottla.connect.redis")
+
+
+def _check_start(text: str) -> str | None:
+    return None if re.fullmatch(r"\$|\d+-\d+", text) else "Expected an id such as 0-0, or $"
+
+
+@dataclass(frozen=True, kw_only=True)
+class RedisConfig:
+    redis_uri: Annotated[Secret, Setting("redis://HOST:PORT/DATABASE, or rediss:// for TLS.")]
+    redis_username: Annotated[str | None, Setting("A user who may read the streams.")] = None
+    redis_password: Annotated[Secret | None, Setting("The password.")] = None
+    redis_stream_name: Annotated[tuple[str, ...], Setting("The streams to read. Tasks share them.")]
+    redis_stream_offset: Annotated[str, Setting("The id to begin behind; $: the end.", check=_check_start)] = "0-0"
+    topic: Annotated[str, Setting("The topic to write to; ${stream} is the stream's name.")] = "${stream}"
+    batch_size: Annotated[int, Setting("So many entries of a stream at a time.", minimum=1)] = 500
+    body_format: Annotated[str, Setting("What the values of entries are.", choices=("string", "bytes"))] = "string"
+    on_data_loss: Annotated[
+        str, Setting("What to do when unread entries were trimmed away.", choices=("fail", "warn"))
+    ] = "fail"
+
+
+@contextmanager
+def _explained() -> Iterator[None]:
+    try:
+        yield
+    except redis.AuthenticationError as error:
+        raise ConfigError("redis.password", f"Redis refuses redis.username and redis.password: {error}") from error
+    except redis.exceptions.NoPermissionError as error:
+        grant = "ACL SETUSER NAME ~STREAM +xread +xrange +xinfo +multi +exec"
+        raise ConfigError("redis.username", f"redis.username needs {grant}: {error}") from error
+    except redis.RedisError as error:
+        raise ConnectError(f"The Redis at redis.uri cannot be read: {error}") from error
+
+
+def _connect(config: RedisConfig) -> Any:
+    password = config.redis_password and config.redis_password.reveal()
+    try:
+        return redis.Redis.from_url(
+            config.redis_uri.reveal(), username=config.redis_username, password=password, socket_timeout=30, protocol=2
+        )
+    except ValueError:  # the driver's message may quote the password
+        raise ConfigError("redis.uri", "redis.uri must look like redis://HOST:PORT/DATABASE") from None
+
+
+def _read(client: Any, name: str, after: str, count: int) -> tuple[Stream, list[Any]]:
+    """The state of a stream and its next entries, as of one moment."""
+    info, entries = client.pipeline().xinfo_stream(name).xrange(name, "(" + after, count=count).execute(False)
+    if isinstance(entries, Exception):
+        raise ConfigError("redis.stream.name", f"{name} in redis.stream.name is not a stream: {entries}")
+    if isinstance(info, Exception):
+        return Stream(), []
+    if "entries-added" not in info:
+        raise ConfigError("redis.uri", "redis.uri must name Redis 7 or later: older servers hide trimmed entries")
+    first = info["first-entry"][0].decode() if info["length"] else None
+    return Stream(info["entries-added"], info["length"], first, info["last-generated-id"].decode()), entries
+
+
+def _text(data: bytes) -> str | bytes:
+    """Bytes that are no UTF-8 stay bytes: the converter refuses that record, and `errors.tolerance` decides."""
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return data
+
+
+class RedisTask(SourceTask[RedisConfig]):
+    """Reads without a consumer group: the offsets, {id, entries} for each {stream}, are the whole state."""
+
+    def start(self) -> None:
+        self._client = _connect(self.config)
+        body = map_of(STRING, STRING if self.config.body_format == "string" else BYTES)
+        self._schema = struct(
+            {"id": STRING, "body": body, "stream": STRING}, name="com.redis.kafka.connect.stream.Value"
+        )
+        self._positions: dict[str, Position] = {}
+        for name in self.config.redis_stream_name:
+            with _explained():
+                stream, _ = _read(self._client, name, "0-0", 1)
+            offset = self.context.offset({"stream": name})
+            if "entries" not in offset:
+                offset = beginning(stream, offset.get("id", self.config.redis_stream_offset))._asdict()
+                self.context.begin_at({"stream": name}, offset)
+            self._positions[name] = Position(offset["id"], offset["entries"])
+
+    def poll(self) -> list[SourceRecord]:
+        with _explained():
+            self._client.xread({name: at.id for name, at in self._positions.items()}, count=1, block=500)
+            return [record for name in self._positions for record in self._next(name)]
+
+    def _next(self, name: str) -> Iterator[SourceRecord]:
+        config, position = self.config, self._positions[name]
+        stream, entries = _read(self._client, name, position.id, config.batch_size)
+        if lost := loss(position, stream):
+            if config.on_data_loss == "fail":
+                raise ConnectError(f"Stream {name}: {lost}. Set on.data.loss=warn to go on with what it has now.")
+            log.warning("stream %s: %s", name, lost)
+            position, entries = beginning(stream, "0-0"), []
+        topic, partition = topic_name(config.topic.replace("${stream}", name)), {"stream": name}
+        for entry_id, fields in entries:
+            position = behind(position, entry_id.decode(), stream)
+            body = {_text(k): _text(v) if config.body_format == "string" else v for k, v in fields.items()}
+            yield SourceRecord(
+                topic=topic,
+                key=position.id,
+                key_schema=STRING,
+                value={"id": position.id, "body": body, "stream": name},
+                value_schema=self._schema,
+                source_partition=partition,
+                source_offset=position._asdict(),
+            )
+        self._positions[name] = position
+
+    def stop(self) -> None:
+        if hasattr(self, "_client"):
+            self._client.close()
+
+
+class RedisStreamSource(Connector[RedisConfig]):
+    """Reads the entries of Redis streams."""
+
+    config_type = RedisConfig
+    task_type = RedisTask
+    exactly_once = True
+
+    def validate(self) -> None:
+        with _explained(), _connect(self.config) as client:
+            for name in self.config.redis_stream_name:
+                _read(client, name, "0-0", 1)
+
+    def task_configs(self, tasks_max: int) -> Sequence[Mapping[str, str]]:
+        names = self.config.redis_stream_name
+        return [{"redis.stream.name": ",".join(names[task::tasks_max])} for task in range(min(tasks_max, len(names)))]

@@ -1,0 +1,175 @@
+"""Topics into tables of PostgreSQL, MySQL or MariaDB. Extras `ottla[postgresql]` and `ottla[mysql]`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from decimal import Decimal
+from itertools import groupby
+
+from ottla.connect.api import (
+    ConfigError,
+    ConnectError,
+    Connector,
+    DataError,
+    RetriableError,
+    SinkRecord,
+    SinkTask,
+    TopicPartition,
+)
+from ottla.connect.connectors.sql_sink.config import JdbcConfig, UpsertConfig
+from ottla.connect.connectors.sql_sink.rows import Cell, Write, write_of
+from ottla.connect.connectors.sql_sink.target import Target
+
+
+def _partition(record: SinkRecord) -> TopicPartition:
+    return TopicPartition(record.original_topic, record.original_partition)
+
+
+class SqlSinkTask(SinkTask[JdbcConfig]):
+    """Each `put` is one transaction."""
+
+    def start(self) -> None:
+        self._target = Target(self.config)
+        self._columns: dict[str, dict[str, bool]] = {}
+        self._guarded: set[TopicPartition] = set()
+        """The partitions that have a row in `offsets.table`."""
+        self._is_pending = False
+
+    def stop(self) -> None:
+        if hasattr(self, "_target"):
+            self._target.close()
+
+    def open(self, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, int] | None:
+        if not self.config.offsets_table:
+            return None
+        self.flush()
+        if self._target.columns(self.config.offsets_table) is None:
+            self._target.execute(self._target.dialect.create(self._offset_row(TopicPartition("", 0), 0)))
+        self._write([self._offset_row(partition, None) for partition in partitions])
+        self._guarded.update(partitions)
+        return {partition: offset for partition in partitions if (offset := self._lock_offset(partition))}
+
+    def _offset_row(self, partition: TopicPartition, offset: int | None) -> Write:
+        key = {
+            "connector": Cell("string", self.context.connector),
+            "topic": Cell("string", partition.topic),
+            "topic_partition": Cell("int32", partition.partition),
+        }
+        values = {} if offset is None else {"next_offset": Cell("int64", offset)}
+        return Write(self.config.offsets_table or "", "UPSERT", key, values)
+
+    def _lock_offset(self, partition: TopicPartition) -> int:
+        """The lock keeps a task that has lost the partition, and does not know yet, from writing the same records."""
+        row = self._offset_row(partition, None)
+        sql = f"SELECT next_offset FROM {self._target.dialect.table(row.table)} "
+        sql += "WHERE connector = %s AND topic = %s AND topic_partition = %s FOR UPDATE"
+        return next((offset or 0 for (offset,) in self._target.execute(sql, *row.parameters)), 0)
+
+    def put(self, records: Sequence[SinkRecord]) -> None:
+        self.flush()
+        if not records:
+            return
+        writes, refused = [], []
+        for record in records:  # before BEGIN, since MySQL commits at each CREATE and ALTER
+            try:
+                if self._prepare(write := write_of(self.config, record)):
+                    writes.append((record, write))
+            except DataError as error:
+                refused.append((record, error))
+        ends = {at: record.offset + 1 for record in records if (at := _partition(record)) in self._guarded}
+        self._target.execute("BEGIN")
+        try:
+            stored = {partition: self._lock_offset(partition) for partition in sorted(ends)}
+            refused += self._attempt([(r, write) for r, write in writes if r.offset >= stored.get(_partition(r), 0)])
+            self._write([self._offset_row(at, end) for at, end in ends.items() if end > stored[at]])
+        except RetriableError:
+            self._target.execute("ROLLBACK")
+            raise
+        self._is_pending = True
+        for record, cause in refused:
+            self.context.report(record, cause)
+        if not refused:  # else the next call commits: it comes only if the refused records were tolerated
+            self.flush()
+
+    def flush(self) -> None:
+        if self._is_pending:
+            try:
+                self._target.execute("COMMIT")
+            except RetriableError as error:  # the records are gone from here, so the task has to read them again
+                raise ConnectError(str(error)) from error
+            self._is_pending = False
+
+    def _attempt(self, writes: Sequence[tuple[SinkRecord, Write]]) -> list[tuple[SinkRecord, DataError]]:
+        """Write in order, and return the records that the database refuses. Halving the batch finds them."""
+        self._target.execute("SAVEPOINT batch")
+        try:
+            self._write([write for _, write in writes])
+        except DataError as error:
+            self._target.execute("ROLLBACK TO SAVEPOINT batch")
+            self._target.execute("RELEASE SAVEPOINT batch")
+            half = len(writes) // 2
+            return self._attempt(writes[:half]) + self._attempt(writes[half:]) if half else [(writes[0][0], error)]
+        self._target.execute("RELEASE SAVEPOINT batch")
+        return []
+
+    def _write(self, writes: Sequence[Write]) -> None:
+        for _, group in groupby(writes, key=lambda write: write.shape):
+            alike = list(group)
+            self._target.execute_many(self._target.dialect.statement(alike[0]), [write.parameters for write in alike])
+
+    def _prepare(self, write: Write) -> bool:
+        """Make the table fit the write. False: it deletes from a table that is yet to be created."""
+        target, table = self._target, write.table
+        if table not in self._columns:
+            if target.columns(table) is None:
+                if not self.config.auto_create:
+                    remedy = "check table.name.format, or set auto.create=true"
+                    raise ConfigError("auto.create", f"There is no table {table}: {remedy}")
+                if write.action == "DELETE":
+                    return False
+                try:
+                    target.execute(target.dialect.create(write))
+                except DataError as error:  # PostgreSQL's answer where another task creates it at the same moment
+                    raise RetriableError(str(error)) from error
+            if (
+                self.config.insert_mode.upper() == "UPSERT"
+                and write.key
+                and not target.has_unique_key(table, [*write.key])
+            ):
+                raise ConfigError("pk.fields", f"{table} needs a primary key on {', '.join(write.key)} (pk.fields)")
+            self._columns[table] = target.columns(table) or {}
+        for name, cell in (write.key | write.values).items():
+            holds_integers = self._columns[table].get(target.folded(name))
+            if holds_integers is None:
+                self._add_column(write, name, cell)
+            elif holds_integers and isinstance(cell.value, float | Decimal) and cell.value % 1:
+                del self._columns[table]
+                raise DataError(f"{table}.{name} holds integers and would round {cell.value}: ALTER its type")
+        return True
+
+    def _add_column(self, write: Write, name: str, cell: Cell) -> None:
+        target, table = self._target, write.table
+        if not cell.kind:  # a null without a schema says nothing about the type
+            del write.values[name]
+            return
+        if target.folded(name) not in (target.columns(table) or {}):
+            if not self.config.auto_evolve or name in write.key:
+                raise DataError(f"{table} has no column {name}: add it, or check auto.evolve and fields.whitelist")
+            target.execute(f"ALTER TABLE {target.dialect.table(table)} ADD {target.dialect.column(name, cell)}")
+        self._columns[table] = target.columns(table) or {}
+
+
+class JdbcSink(Connector[JdbcConfig]):
+    """Writes records as rows of PostgreSQL, MySQL or MariaDB, with the settings and defaults of the JDBC sink."""
+
+    config_type = JdbcConfig
+    task_type = SqlSinkTask
+
+    def validate(self) -> None:
+        Target(self.config).close()
+
+
+class SqlSink(JdbcSink):
+    """Keeps one row for each key of a topic in PostgreSQL, MySQL or MariaDB."""
+
+    config_type = UpsertConfig

@@ -1,0 +1,72 @@
+"""PURE. The statements of PostgreSQL and MySQL. All are for a driver that fills in `%s`, so `%` is doubled."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from ottla.connect.connectors.sql_sink.rows import Cell, Write
+
+_TYPES: Final = {  # PostgreSQL, MySQL
+    "boolean": ("BOOLEAN", "BOOLEAN"),
+    "int8": ("SMALLINT", "TINYINT"),
+    "int16": ("SMALLINT", "SMALLINT"),
+    "int32": ("INT", "INT"),
+    "int64": ("BIGINT", "BIGINT"),
+    "float": ("REAL", "FLOAT"),
+    "double": ("DOUBLE PRECISION", "DOUBLE"),
+    "decimal": ("NUMERIC", "DECIMAL(65,{scale})"),
+    "string": ("TEXT", "LONGTEXT CHARACTER SET utf8mb4"),
+    "bytes": ("BYTEA", "LONGBLOB"),
+    "date": ("DATE", "DATE"),
+    "time": ("TIME", "TIME(6)"),
+    "timestamp": ("TIMESTAMP", "DATETIME(6)"),
+    "zoned": ("TIMESTAMPTZ", "DATETIME(6)"),
+    "json": ("JSONB", "JSON"),
+    "uuid": ("UUID", "CHAR(36)"),
+}
+
+
+@dataclass(frozen=True)
+class Dialect:
+    is_mysql: bool
+    key_collation: str = ""
+    """MySQL's collation for keys. Its default would take "a", "A" and "ä" for the same key."""
+
+    def quote(self, *parts: str) -> str:
+        mark = "`" if self.is_mysql else '"'
+        return ".".join(mark + part.replace(mark, mark * 2).replace("%", "%%") + mark for part in parts)
+
+    def table(self, name: str) -> str:
+        return self.quote(*name.split("."))
+
+    def column(self, name: str, cell: Cell, *, is_key: bool = False) -> str:
+        kind = _TYPES[cell.kind][self.is_mysql].format(scale=min(max(cell.scale, 0), 30))
+        if is_key and self.is_mysql:
+            kind = {"string": f"VARCHAR(255) COLLATE {self.key_collation}", "bytes": "VARBINARY(1024)"}.get(
+                cell.kind, kind
+            )
+        return f"{self.quote(name)} {kind}"
+
+    def create(self, write: Write) -> str:
+        parts = [self.column(name, cell, is_key=True) for name, cell in write.key.items()]
+        parts += [self.column(name, cell) for name, cell in write.values.items() if cell.kind]
+        if write.key:
+            parts.append(f"PRIMARY KEY ({', '.join(map(self.quote, write.key))})")
+        return f"CREATE TABLE IF NOT EXISTS {self.table(write.table)} ({', '.join(parts)})"
+
+    def statement(self, write: Write) -> str:
+        """For `write.parameters`."""
+        table, key, values = self.table(write.table), [*map(self.quote, write.key)], [*map(self.quote, write.values)]
+        where = " AND ".join(f"{name} = %s" for name in key) or "TRUE"
+        if write.action == "DELETE":
+            return f"DELETE FROM {table} WHERE {where}"
+        if write.action == "UPDATE":
+            return f"UPDATE {table} SET {', '.join(f'{name} = %s' for name in values)} WHERE {where}"
+        insert = f"INSERT INTO {table} ({', '.join(values + key)}) VALUES ({', '.join(['%s'] * len(values + key))})"
+        if write.action == "INSERT":
+            return insert
+        if self.is_mysql:
+            return f"{insert} ON DUPLICATE KEY UPDATE " + ", ".join(f"{n} = VALUES({n})" for n in values or key)
+        changes = ", ".join(f"{name} = EXCLUDED.{name}" for name in values or key)
+        return f"{insert} ON CONFLICT ({', '.join(key)}) DO UPDATE SET {changes}"

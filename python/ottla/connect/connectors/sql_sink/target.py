@@ -1,0 +1,139 @@
+"""A connection to PostgreSQL or MySQL, with errors sorted by what the sink does about them. All of it blocks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from importlib import import_module
+from typing import Any, Final
+from urllib.parse import parse_qsl, unquote
+
+from ottla.connect.api import ConfigError, ConnectError, DataError, RetriableError
+from ottla.connect.connectors.sql_sink.config import JdbcConfig
+from ottla.connect.connectors.sql_sink.dialect import Dialect
+
+_BAD_ROW: Final = ("42804", "42883", "54000", "P0001", 1292, 1364, 1644, 3140, 3819, 4025)
+"""SQLSTATEs and MySQL's codes that blame the row, and that the drivers do not call DataError or IntegrityError."""
+_CONFLICT: Final = ("40001", "40P01", "42701", 1060, 1205, 1213)
+_FULL: Final = ("53100", 1021, 1114)
+_DENIED: Final = ("42501", 1044, 1142, 1143)
+
+
+class MissingTable(ConnectError):
+    """The statement names a table that does not exist."""
+
+
+class Target:
+    """Each statement commits by itself, unless BEGIN came before it."""
+
+    def __init__(self, config: JdbcConfig) -> None:
+        is_mysql = config.url.scheme in ("mysql", "mariadb")
+        try:
+            self._driver = import_module("pymysql" if is_mysql else "psycopg")
+        except ImportError:
+            extra = "mysql" if is_mysql else "postgresql"
+            raise ConfigError("connection.url", f"connection.url needs: pip install 'ottla[{extra}]'") from None
+        self.dialect = Dialect(is_mysql)
+        with self._explained():
+            self._connection = self._driver.connect(**_settings(config, is_mysql=is_mysql))
+        if is_mysql:
+            is_mariadb = "mariadb" in self._connection.get_server_info().lower()
+            self.dialect = Dialect(True, "utf8mb4_nopad_bin" if is_mariadb else "utf8mb4_0900_bin")
+        self._cursor = self._connection.cursor()
+
+    def close(self) -> None:
+        self._connection.close()
+
+    @contextmanager
+    def _explained(self) -> Iterator[None]:
+        try:
+            yield
+        except UnicodeError as error:
+            raise DataError(f"a text is not valid Unicode: {error.args[-1]}") from error
+        except self._driver.Error as error:
+            code = error.args[0] if self.dialect.is_mysql else error.sqlstate
+            said = " ".join(str(error).split())
+            is_bad_row = isinstance(error, self._driver.DataError | self._driver.IntegrityError) or code in _BAD_ROW
+            if is_bad_row or "can not be used with MySQL" in said:
+                raise DataError(f"the database refuses the row: {said}") from error
+            if code in _CONFLICT:
+                raise RetriableError(said) from error
+            if code in ("42P01", 1146):
+                raise MissingTable(said) from error
+            if code in _FULL:
+                raise ConnectError(f"The database at connection.url is full; make room there: {said}") from error
+            if code in _DENIED:
+                grant = "GRANT SELECT, INSERT, UPDATE, DELETE, and CREATE or ALTER for auto.create or auto.evolve"
+                raise ConfigError("connection.user", f"connection.user needs {grant}: {said}") from error
+            if code == 1045 or (code is None and "password" in said):
+                raise ConfigError(
+                    "connection.password", f"Check connection.user and connection.password: {said}"
+                ) from error
+            raise ConnectError(f"The database at connection.url says: {said}") from error
+
+    def execute(self, sql: str, *parameters: Any) -> Sequence[Any]:
+        with self._explained():
+            self._cursor.execute(sql, parameters)
+            return list(self._cursor.fetchall()) if self._cursor.description else []
+
+    def execute_many(self, sql: str, rows: Sequence[Sequence[Any]]) -> None:
+        with self._explained():
+            if "%%" not in sql:
+                self._cursor.executemany(sql, rows)
+                return
+            for row in rows:  # PyMySQL's executemany leaves %% doubled behind ON DUPLICATE KEY
+                self._cursor.execute(sql, row)
+
+    def columns(self, table: str) -> dict[str, bool] | None:
+        """For each column by its `folded` name, whether it holds integers. None: there is no such table."""
+        try:
+            self.execute(f"SELECT * FROM {self.dialect.table(table)} LIMIT 0")
+        except MissingTable:
+            return None
+        integers = (1, 2, 3, 8, 9) if self.dialect.is_mysql else (20, 21, 23)
+        return {self.folded(column[0]): column[1] in integers for column in self._cursor.description or ()}
+
+    def has_unique_key(self, table: str, key: Sequence[str]) -> bool:
+        """Without one, MySQL's upsert adds a second row in silence."""
+        if self.dialect.is_mysql:
+            found = [
+                (row[2], row[4]) for row in self.execute(f"SHOW INDEX FROM {self.dialect.table(table)}") if not row[1]
+            ]
+        else:
+            found = list(
+                self.execute(
+                    "SELECT indexrelid, attname FROM pg_index JOIN pg_attribute ON attrelid = indrelid "
+                    "WHERE indrelid = %s::regclass AND indisunique AND attnum = ANY(indkey[0:indnkeyatts - 1])",
+                    self.dialect.table(table) % (),
+                )
+            )
+        indexes = [{self.folded(name or "") for at, name in found if at == index} for index, _ in found]
+        return set(map(self.folded, key)) in indexes
+
+    def folded(self, column: str) -> str:
+        return column.lower() if self.dialect.is_mysql else column
+
+
+def _settings(config: JdbcConfig, *, is_mysql: bool) -> dict[str, Any]:
+    url, secret = config.url, config.connection_password
+    options, database = dict(parse_qsl(url.query)), unquote(url.path[1:])
+    shared = {
+        "host": url.hostname,
+        "port": url.port or (3306 if is_mysql else 5432),
+        "user": config.connection_user or options.get("user") or unquote(url.username or ""),
+        "password": secret.reveal() if secret else options.get("password") or unquote(url.password or ""),
+        "connect_timeout": 10,
+        "autocommit": True,
+    }
+    if is_mysql:
+        from ottla.connect.connectors.mysql.database import tls_settings
+
+        mode = "required" if options.get("requireSSL") == "true" else "preferred"
+        mode = options.get("sslMode", "verify_ca" if options.get("verifyServerCertificate") == "true" else mode)
+        session = "SET time_zone='+00:00', sql_mode='STRICT_ALL_TABLES,NO_AUTO_VALUE_ON_ZERO'"
+        tls = tls_settings(mode.lower(), options.get("sslCa"))
+        return shared | tls | {"database": database, "init_command": session, "read_timeout": 600}
+    tls = {"sslmode": "verify-full"} if options.get("ssl") == "true" else {}
+    tls |= {name: options[name] for name in ("sslmode", "sslrootcert", "sslcert", "sslkey") if name in options}
+    session = "--TimeZone=UTC" + (f" --search_path={options['currentSchema']}" if "currentSchema" in options else "")
+    return shared | tls | {"dbname": database, "options": session, "keepalives_idle": 30, "client_encoding": "UTF8"}

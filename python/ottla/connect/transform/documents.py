@@ -1,0 +1,43 @@
+"""PURE. Debezium's ExtractNewDocumentState. It needs no driver, so a worker with only sinks can use it."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64decode
+from typing import Any, Final
+
+from ottla.connect.transform import R
+from ottla.connect.transform.debezium import ExtractNewRecordState
+
+_WRAPPED: Final[dict[str, Any]] = {
+    "$oid": str,
+    "$numberLong": int,
+    "$numberDecimal": str,
+    "$date": int,
+    "$binary": b64decode,
+}
+
+
+def _unwrapped(found: dict[str, Any]) -> Any:
+    name = next(iter(found), "")
+    return _WRAPPED[name](found[name]) if name in _WRAPPED else found
+
+
+def _parsed(text: str | None) -> Any:
+    return None if text is None else json.loads(text, object_hook=_unwrapped)
+
+
+class ExtractNewDocumentState(ExtractNewRecordState):
+    """Replaces a change from MongoDB with the document, without a schema. Ids are text, dates are ms since 1970."""
+
+    def apply(self, record: R) -> R | None:
+        value = record.value
+        if value is not None:
+            if not isinstance(value, dict) or "updateDescription" not in value:
+                return record
+            after = value["after"]
+            if after is None and value["updateDescription"]:  # not looked up, or deleted since
+                after = value["updateDescription"]["updatedFields"]
+            value = value | {"before": _parsed(value["before"]), "after": _parsed(after)}
+        key = {"id": _parsed(record.key["id"])} if isinstance(record.key, dict) else record.key
+        return super().apply(record.derive(key=key, key_schema=None, value=value, value_schema=None))

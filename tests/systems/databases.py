@@ -1,0 +1,106 @@
+"""MongoDB, PostgreSQL and Redis for tests."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pymongo
+import redis
+
+from tests.systems.servers import Server, free_port, install
+
+
+class MongoDb(Server):
+    """A replica set of one member. `url` is its connection string."""
+
+    def __init__(self, directory: Path, *more: str, replica_set: bool = True) -> None:
+        port = free_port()
+        options = [
+            "--dbpath=.",
+            f"--port={port}",
+            "--bind_ip=127.0.0.1",
+            "--nounixsocket",
+            "--wiredTigerCacheSizeGB=0.25",
+        ]
+        options += ["--replSet=rs"] * replica_set
+        super().__init__(directory, port, [f"{install('mongodb')}/bin/mongod", *options, *more])
+        self.url = f"mongodb://127.0.0.1:{port}/?directConnection=true"
+
+    def connect(self, **options: Any) -> Any:
+        return pymongo.MongoClient(self.url, **options)
+
+    def is_ready(self) -> bool:
+        if super().is_ready():
+            with suppress(pymongo.errors.PyMongoError), self.connect() as client:
+                if client.admin.command("hello")["isWritablePrimary"]:
+                    return True
+                members = [{"_id": 0, "host": f"127.0.0.1:{self.port}"}]
+                client.admin.command("replSetInitiate", {"_id": "rs", "members": members})
+        return False
+
+
+class PostgreSql(Server):
+    """The user postgres needs no password, and all others do. Use it with `with`, which removes its data."""
+
+    def __init__(self, directory: Path, *more: str) -> None:
+        install("postgresql")
+        home = (
+            Path(shutil.which("postgres") or max(Path("/usr/lib/postgresql").glob("*/bin/postgres"))).resolve().parent
+        )
+        port, user = free_port(), []
+        self._data = tempfile.mkdtemp(prefix="ottla-postgresql-")  # pytest's folders are closed to other users
+        if os.geteuid() == 0:  # PostgreSQL refuses to run as root
+            shutil.chown(self._data, "nobody")
+            user = ["setpriv", "--reuid=nobody"]
+        initdb = [f"{home}/initdb", "-D", self._data, "-U", "postgres", "-E", "UTF8", "--no-locale", "--no-sync"]
+        subprocess.run([*user, *initdb], check=True, capture_output=True, cwd="/")
+        Path(self._data, "pg_hba.conf").write_text(
+            "host all postgres 127.0.0.1/32 trust\nhost all all 127.0.0.1/32 scram-sha-256\n"
+        )
+        options = ["-D", self._data, "-p", str(port), "-h", "127.0.0.1", "-k", "", "--wal_level=logical"]
+        options += ["--dynamic_shared_memory_type=mmap", "--max_replication_slots=30"]
+        super().__init__(directory, port, [*user, f"{home}/postgres", *options, *more])
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+        shutil.rmtree(self._data)
+
+    def connect(self, database: str = "postgres") -> Any:
+        return psycopg.connect(host="127.0.0.1", port=self.port, user="postgres", dbname=database, autocommit=True)
+
+    def execute(self, sql: str, *parameters: Any) -> list[tuple[Any, ...]]:
+        with self.connect() as connection:
+            cursor = connection.execute(sql, parameters or None)
+            return cursor.fetchall() if cursor.description else []
+
+    def is_ready(self) -> bool:
+        with suppress(psycopg.OperationalError):
+            return bool(self.execute("SELECT 1"))
+        return False
+
+
+class Redis(Server):
+    """Keeps every write that it has acknowledged."""
+
+    def __init__(self, directory: Path) -> None:
+        install("redis")
+        port = free_port()
+        options = ["--port", str(port), "--bind", "127.0.0.1", "--appendonly", "yes", "--appendfsync", "always"]
+        super().__init__(directory, port, ["redis-server", *options])
+        self.url = f"redis://127.0.0.1:{port}"
+
+    def execute(self, *command: Any) -> Any:
+        with redis.Redis.from_url(self.url, socket_timeout=60) as client:
+            return client.execute_command(*command)
+
+    def is_ready(self) -> bool:
+        with suppress(redis.RedisError):
+            return super().is_ready() and bool(self.execute("PING"))
+        return False

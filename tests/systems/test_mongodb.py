@@ -1,0 +1,120 @@
+"""The MongoDB source against a real replica set."""
+
+from __future__ import annotations
+
+import itertools
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from bson import DatetimeMS, Decimal128, Int64, ObjectId
+
+from ottla.connect.api import ConfigError, ConnectError
+from ottla.connect.pipeline import Transforms
+from tests.systems.databases import MongoDb
+from tests.systems.pipes import Pipe, Source, connector, folded
+from tests.systems.servers import wait_until
+
+pytestmark = pytest.mark.systems
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MongoDb]:
+    with MongoDb(tmp_path_factory.mktemp("mongodb"), "--oplogSize=1", "--syncdelay=2") as server:
+        yield server
+
+
+@pytest.fixture
+def shop(server: MongoDb) -> Iterator[Any]:
+    with server.connect() as client:
+        client.drop_database("shop")
+        yield client.shop
+
+
+def settings(server: MongoDb) -> dict[str, Any]:
+    return {
+        "connector_class": "MongoDb",
+        "mongodb_connection_string": server.url,
+        "topic_prefix": "db",
+        "collection_include_list": "shop.carts",
+    }
+
+
+def test_through_kills(tmp_path: Path, server: MongoDb, shop: Any) -> None:
+    shop.carts.insert_many({"_id": n, "n": 0} for n in range(1000))
+    numbers, changes = itertools.count(), []
+
+    def write() -> None:
+        for n in itertools.islice(numbers, 10):
+            shop.carts.insert_one({"_id": 1000 + n})
+            shop.carts.update_one({"_id": n}, {"$inc": {"n": 1}})
+            shop.carts.delete_one({"_id": 999 - n})
+            changes.extend([("c", 1000 + n), ("u", n), ("d", 999 - n)])
+
+    def told() -> list[tuple[str, int]]:
+        return [(value["op"], int(key["id"])) for key, value in pipe.records if value]
+
+    with Pipe(tmp_path, "db.shop.carts", source=settings(server) | {"max_batch_size": 10}) as pipe:
+        pipe.through_kills(write, lambda: changes[-1] in told(), server)
+    assert [change for change in told() if change[0] != "r"] == changes
+    assert len(set(told())) == len(told())
+    assert {int(k): json.loads(v) for k, v in folded(pipe.records).items()} == {d["_id"]: d for d in shop.carts.find()}
+
+
+def test_a_snapshot_goes_on_across_ids_of_several_types(server: MongoDb, shop: Any) -> None:
+    ids = [None, 1, 2.5, "a", {"x": 1}, ObjectId(), True]
+    shop.carts.insert_many({"_id": id_, "n": n} for n, id_ in enumerate(ids))
+    source = Source(settings(server), max_batch_size=1)
+    for n in range(len(ids)):
+        with source:
+            assert [json.loads(value["after"])["n"] for value in source.values(1)] == [n]
+
+
+def test_documents_are_unwrapped(server: MongoDb, shop: Any) -> None:
+    id_, unwrap = ObjectId(), Transforms({"transforms": "a", "transforms.a.type": "ExtractNewDocumentState"})
+    with Source(settings(server), snapshot_mode="no_data", capture_target="shop") as source:
+        shop.other.insert_one({})
+        shop.client.drop_database("shop")  # ends the change stream
+        shop.carts.insert_one(
+            {"_id": id_, "n": Int64(5), "at": DatetimeMS(2**60), "sum": Decimal128("1.10"), "b": b"1"}
+        )
+        shop.carts.delete_one({})
+        created, deleted, tombstone = map(unwrap.apply, source.records(3))
+    assert created.value == {"_id": str(id_), "n": 5, "at": 2**60, "sum": "1.10", "b": b"1"}
+    assert (deleted.key, deleted.value, tombstone) == ({"id": str(id_)}, None, None)
+
+
+def test_a_truncated_oplog(server: MongoDb, shop: Any) -> None:
+    with Source(settings(server)) as source:
+        source.poll()
+    shop.carts.insert_one({"_id": 1})
+    written = shop.command("ping")["operationTime"]
+
+    def is_truncated() -> bool:
+        shop.other.insert_one({"filling": "x" * 200_000})
+        return bool(shop.client.local["oplog.rs"].find_one()["ts"] > written)
+
+    wait_until(is_truncated, lambda: "the oplog is whole")
+    with pytest.raises(ConnectError, match=r"snapshot\.mode=when_needed"), source:
+        source.poll()
+    source.settings["snapshot_mode"] = "when_needed"
+    with source:
+        assert [value["op"] for value in source.values(1)] == ["r"]
+
+
+def test_bad_settings(tmp_path: Path) -> None:
+    with MongoDb(tmp_path, "--auth", replica_set=False) as server:
+        with server.connect() as client:
+            client.admin.command("createUser", "root", pwd="secret", roles=["root"])
+        for more, remedy in (
+            ({}, "readAnyDatabase"),
+            ({"mongodb_user": "root", "mongodb_password": "wrong"}, "mongodb.password"),
+            ({"mongodb_user": "root", "mongodb_password": "secret"}, "--replSet"),
+            ({"mongodb_connection_string": "mongo://127.0.0.1"}, "must look like"),
+        ):
+            with pytest.raises(ConfigError, match=remedy):
+                connector(settings(server), **more).validate()
+    with pytest.raises(ConnectError, match=r"mongodb\.connection\.string"):
+        connector(settings(server), mongodb_server_selection_timeout_ms=100).validate()

@@ -1,0 +1,159 @@
+"""The SQL sinks against real servers of PostgreSQL, MariaDB and MySQL."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import date, datetime
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ottla.client.sync import Producer
+from ottla.connect.api import (
+    DATE,
+    DECIMAL,
+    INT64,
+    STRING,
+    ConfigError,
+    ConnectError,
+    SinkRecord,
+    TopicPartition,
+    struct,
+)
+from ottla.connect.connectors.changes.envelope import UNAVAILABLE
+from ottla.connect.connectors.changes.types import named
+from ottla.connect.runtime.sink import Context
+from tests.systems.databases import PostgreSql
+from tests.systems.pipes import Pipe, connector
+from tests.systems.servers import MariaDb, MySql
+
+pytestmark = pytest.mark.systems
+
+APPEND = {"connector_class": "JdbcSink", "table_name_format": "shop.log", "offsets_table": "shop.offsets"}
+
+
+@pytest.fixture(scope="module", params=[PostgreSql, MariaDb, MySql])
+def running(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
+    with request.param(tmp_path_factory.mktemp("sql")) as server:
+        server.execute("CREATE SCHEMA shop")
+        yield server
+
+
+@pytest.fixture
+def server(running: Any) -> Any:
+    running.execute("DROP TABLE IF EXISTS shop.t, shop.log, shop.offsets")
+    running.execute("CREATE TABLE shop.log (n INT)")
+    return running
+
+
+def settings(server: Any) -> dict[str, Any]:
+    url = "postgresql://postgres@{}/postgres" if isinstance(server, PostgreSql) else "jdbc:mysql://{}/shop?user=root"
+    return {
+        "connector_class": "SqlSink",
+        "connection_url": url.format(f"127.0.0.1:{server.port}"),
+        "table_name_format": "shop.${topic}",
+        "topics": "t",
+    }
+
+
+@contextmanager
+def sink(server: Any, **more: Any) -> Iterator[Any]:
+    made = connector(settings(server), **more)
+    task = made.task_type(made.config, Context("test", 0))
+    try:
+        task.start()
+        task.open([TopicPartition("t", 0)])
+        yield task
+    finally:
+        task.stop()
+
+
+def records(*pairs: tuple[Any, Any], **more: Any) -> list[SinkRecord]:
+    place = {"topic": "t", "original_topic": "t", "original_partition": 0}
+    return [SinkRecord(key=key, value=value, offset=n, **place, **more) for n, (key, value) in enumerate(pairs)]
+
+
+def logged(server: Any) -> list[int]:
+    return sorted(n for (n,) in server.execute("SELECT n FROM shop.log"))
+
+
+def test_through_kills(tmp_path: Path, server: Any) -> None:
+    server.execute("CREATE TABLE shop.t (id INT PRIMARY KEY, n INT)")
+    sent: list[int] = []
+
+    def write() -> None:
+        if pipe.broker.is_running:
+            with Producer(pipe.broker.bootstrap_servers) as producer:
+                for n in range(len(sent), len(sent) + 200):
+                    key, value = (json.dumps({"schema": None, "payload": v}).encode() for v in (n % 70, {"n": n}))
+                    producer.send("t", value, key=key)
+                    sent.append(n)
+
+    def has_arrived() -> bool:
+        return sent[-1] in logged(server) and dict(server.execute("SELECT * FROM shop.t")) == {n % 70: n for n in sent}
+
+    with Pipe(tmp_path, "t", upsert=settings(server), append=settings(server) | APPEND) as pipe:
+        write()
+        pipe.until(has_arrived)
+        pipe.through_kills(write, has_arrived, server)
+    assert logged(server) == sent
+
+
+def test_a_table_is_created_and_follows_its_topic(server: Any) -> None:
+    with sink(server) as task:
+        task.put(records(("b", None), ("a", {"n": 1, '5% `"': None}), ("A", {"n": 2}), ("a ", {"n": 3}), ("b", {})))
+        task.put(records(("b", None), ("a", {"n": 4, '5% `"': "😀"}), ("a", {"n": 5, '5% `"': UNAVAILABLE})))
+    assert server.execute("SELECT * FROM shop.t ORDER BY n") == [("A", 2, None), ("a ", 3, None), ("a", 5, "😀")]
+
+
+def test_envelopes_and_logical_types(server: Any) -> None:
+    row = struct({"price": DECIMAL(2), "day": DATE, "at": named(INT64, "time.MicroTimestamp")})
+    schema = struct({"after": row, "op": STRING, "source": STRING})
+    change = {"after": {"price": Decimal("1.50"), "day": date(2020, 1, 2), "at": 7}, "op": "c", "source": ""}
+    with sink(server) as task:
+        task.put(records((1, change), (2, change), (2, change | {"op": "d", "after": None}), value_schema=schema))
+    assert server.execute("SELECT * FROM shop.t") == [
+        (1, Decimal("1.5"), date(2020, 1, 2), datetime(1970, 1, 1, 0, 0, 0, 7))
+    ]
+
+
+def test_poisoned_records_keep_the_position_until_they_are_tolerated(server: Any) -> None:
+    values = [{"n": 0}, {"n": "text"}, {"n": 2}, {"n": 2**40}, {"n": 1.5}, {"other": 1}, "text", None, {"n": 8}]
+    batch = records(*((None, value) for value in values))
+    with sink(server, **APPEND) as task:
+        task.put(batch)
+    assert logged(server) == []
+    with sink(server, **APPEND) as task, sink(server, **APPEND) as zombie:
+        task.put(batch)
+        assert sorted(record.offset for record, _ in task.context.reported) == [1, 3, 4, 5, 6, 7]
+        task.flush()
+        zombie.put(batch[:1])
+    assert logged(server) == [0, 2, 8]
+
+
+def test_a_full_target(server: Any) -> None:
+    if isinstance(server, PostgreSql):
+        server.execute("CREATE FUNCTION no_room() RETURNS bool AS 'BEGIN RAISE disk_full; END' LANGUAGE plpgsql")
+        server.execute("ALTER TABLE shop.log ADD CHECK (no_room())")
+    else:
+        server.execute("ALTER TABLE shop.log ENGINE=MEMORY MAX_ROWS=1")
+    with sink(server, **APPEND) as task, pytest.raises(ConnectError, match="make room"):
+        task.put(records(*[(None, {"n": 1})] * 5000))
+    assert server.execute("SELECT next_offset FROM shop.offsets") == [(None,)]
+
+
+def test_bad_settings(server: Any) -> None:
+    is_postgresql = isinstance(server, PostgreSql)
+    server.execute(f"CREATE USER guest {'PASSWORD' if is_postgresql else 'IDENTIFIED BY'} 'secret'")
+    for more, remedy in (
+        ({"connection_user": "guest", "connection_password": "wrong"}, "connection.password"),
+        ({"connection_user": "guest", "connection_password": "secret"}, "GRANT"),
+        ({"auto_create": False}, "auto.create=true"),
+        ({"table_name_format": "shop.log", "pk_fields": "n"}, "needs a primary key on n"),
+    ):
+        with pytest.raises(ConfigError, match=remedy), sink(server, **more) as task:
+            task.put(records((1, {"n": 1})))
