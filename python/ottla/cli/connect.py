@@ -273,17 +273,6 @@ def replay(
         raise typer.Exit(1)
 
 
-def _left(row: dict[str, Any]) -> str:
-    """`[#####.....] 50 % of 2000 rows, 100/s, 10 s left`."""
-    rate = f", {row['per_second']:.0f}/s" if row["per_second"] else ""
-    if not row["total"]:
-        return f"{row['done']} {row['what']}{rate}"
-    share = min(1.0, row["done"] / row["total"])
-    left = f", {row['seconds_left']:.0f} s left" if row["seconds_left"] is not None else ""
-    bar = "#" * round(share * 20)
-    return f"[{bar:.<20}] {share:.0%} of {row['total']} {row['what']}{rate}{left}"
-
-
 @app.command()
 def status(url: Url = "http://localhost:8083", as_json: AsJson = False) -> None:
     """Show what connectors and tasks are doing: those that failed first, with the reason; snapshots with the time left.
@@ -294,6 +283,7 @@ def status(url: Url = "http://localhost:8083", as_json: AsJson = False) -> None:
     import urllib.request
 
     from ottla.cli.output import print_rows
+    from ottla.connect.worker.progress import progress_text
 
     def ask(path: str) -> Any:
         try:
@@ -302,7 +292,7 @@ def status(url: Url = "http://localhost:8083", as_json: AsJson = False) -> None:
         except OSError as error:
             raise typer.BadParameter(f"no worker answers at {url}: {error}") from error
 
-    progress = {(row["connector"], row["task"]): _left(row) for row in ask("/progress")}
+    progress = {(row["connector"], row["task"]): progress_text(row) for row in ask("/progress")}
     rows = []
     for name, found in ask("/connectors?expand=status").items():
         if "status" not in found:

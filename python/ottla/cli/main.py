@@ -29,6 +29,7 @@ COMMANDS: Final = {
     "quotas": "Bound what clients may use.",
     "cluster": "Show brokers and log directories.",
     "connect": "Move data in and out by configuration alone: Kafka Connect without a JVM.",
+    "migrate": "Copy topics, records and group offsets from another Kafka cluster.",
     "console": "Show a cluster in the browser.",
     "why": "Say why a group lags or stands still, and what to do.",
     "registry": "Run a schema registry with Confluent's API.",

@@ -34,7 +34,8 @@ after a pause, from the last committed offsets. `RetriableError` only asks for t
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack
 from copy import copy
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar
@@ -124,6 +125,39 @@ class SourceRecord(ConnectRecord):
 
 
 @dataclass(slots=True, kw_only=True)
+class SourceValues(Sequence[SourceRecord]):
+    """Records without keys for one topic. `poll` may return this instead of a list.
+
+    A connector without transforms then makes no object for each record, which is several times as fast.
+    `source_offset(i)` is the offset behind `values[i]`.
+    """
+
+    topic: str
+    values: Sequence[Any]
+    value_schema: Schema | None
+    timestamp_ms: int
+    """The time of reading, for transforms. Without transforms the producer takes the time of sending."""
+    source_partition: Json
+    source_offset: Callable[[int], Json | None]
+
+    def __len__(self) -> int:
+        return len(self.values)
+
+    def __getitem__(self, index: int | slice) -> Any:
+        chosen = range(len(self.values))[index]
+        if isinstance(chosen, range):
+            return [self[number] for number in chosen]
+        return SourceRecord(
+            topic=self.topic,
+            value=self.values[chosen],
+            value_schema=self.value_schema,
+            timestamp_ms=self.timestamp_ms,
+            source_partition=self.source_partition,
+            source_offset=self.source_offset(chosen),
+        )
+
+
+@dataclass(slots=True, kw_only=True)
 class SinkRecord(ConnectRecord):
     """A record on its way out. The original place is where it was read, whatever transforms made of `topic`."""
 
@@ -131,6 +165,13 @@ class SinkRecord(ConnectRecord):
     timestamp_type: Literal["CreateTime", "LogAppendTime", "NoTimestampType"] = "CreateTime"
     original_topic: str
     original_partition: int
+    consumed: Any = field(default=None, repr=False, compare=False)
+    """The record as the consumer read it: the runtime makes a dead letter from it."""
+
+    @property
+    def origin(self) -> TopicPartition:
+        """The partition that the record was read from."""
+        return TopicPartition(self.original_topic, self.original_partition)
 
 
 class TaskContext(Protocol):
@@ -149,6 +190,14 @@ class TaskContext(Protocol):
 
 
 class SourceContext(TaskContext, Protocol):
+    @property
+    def client_settings(self) -> Mapping[str, str] | None:
+        """The settings of the task's producer, by Kafka's names. None in a preview, which must write nothing."""
+
+    @property
+    def resources(self) -> AsyncExitStack:
+        """For an `async def start`: the clients that it enters here stay open until after `stop`."""
+
     def offset(self, partition: Json) -> Json:
         """Where to go on with a source partition: behind the last record that `poll` returned, at a start what was
         committed. Empty: at the start.
@@ -176,7 +225,7 @@ class SourceContext(TaskContext, Protocol):
 class SinkContext(TaskContext, Protocol):
     @property
     def assignment(self) -> frozenset[TopicPartition]:
-        """The partitions that this task has. In `close` those that somebody else has by now are missing."""
+        """The partitions that this task has."""
 
     def report(self, record: SinkRecord, error: Exception) -> None:
         """Hand over a record that the target refuses. It becomes a dead letter, or fails the task, as
@@ -185,6 +234,9 @@ class SinkContext(TaskContext, Protocol):
 
     def seek(self, offsets: Mapping[TopicPartition, int]) -> None:
         """Read on from these offsets after this call."""
+
+    def request_commit(self) -> None:
+        """Commit offsets after this call, so that a crash repeats few records."""
 
 
 class SourceTask(Generic[C]):
@@ -206,6 +258,10 @@ class SourceTask(Generic[C]):
         """The brokers have acknowledged these records, in the order of `poll`; those that were filtered are among
         them.
         """
+        return None
+
+    def on_offsets_assigned(self, written: Sequence[tuple[SourceRecord, int]]) -> Awaitable[None] | None:
+        """Each written record with its offset in its topic. If a task defines this, records are sent one by one."""
         return None
 
     def on_committed(self, offsets: Sequence[tuple[Json, Json]]) -> Awaitable[None] | None:
@@ -244,12 +300,16 @@ class SinkTask(Generic[C]):
         """
         raise NotImplementedError
 
+    def finish(self, partitions: Sequence[TopicPartition]) -> Awaitable[None] | None:
+        """No more records will come from these partitions: stop holding theirs back. `flush` and `close` follow."""
+        return None
+
     def flush(
         self,
     ) -> Awaitable[Mapping[TopicPartition, int] | None] | Mapping[TopicPartition, int] | None:
         """Return when all that was put is safe at the target: offsets are committed after this.
 
-        Who holds records back for longer returns the offset of the first of them, for each partition that has some.
+        A task that holds records back returns the offset of the first of them, for each partition that has some.
         """
         return None
 
@@ -274,6 +334,8 @@ class Connector(Generic[C]):
     """Other names in `connector.class`: Java classes whose configurations work here, first the one that is shown."""
     version: ClassVar[str] = ""
     """Ottla's where it is empty."""
+    converter: ClassVar[str] = ""
+    """The converter of keys, values and headers where the configuration names none; the worker's if it is empty."""
     exactly_once: ClassVar[bool] = False
     """Whether a source's offsets say all about where to go on, so that a transaction of records and offsets loses and
     doubles nothing.
@@ -333,6 +395,7 @@ __all__ = [
     "SourceContext",
     "SourceRecord",
     "SourceTask",
+    "SourceValues",
     "TaskContext",
     "TopicPartition",
     "array",

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal, TypeVar
 
 from ottla.client.core.records import ProducerRecord
-from ottla.connect.api import ConnectRecord, Header, SinkRecord, SourceRecord
+from ottla.connect.api import ConnectRecord, Header, SinkRecord, SourceRecord, SourceValues
 from ottla.connect.convert import Converter
 from ottla.connect.plugins import Kind, find
 from ottla.connect.settings import read_config
@@ -20,6 +20,7 @@ Stage = Literal[
     "TRANSFORMATION", "KEY_CONVERTER", "VALUE_CONVERTER", "HEADER_CONVERTER", "TASK_POLL", "TASK_PUT", "KAFKA_PRODUCE"
 ]
 R = TypeVar("R", bound=ConnectRecord)
+_new: Final = object.__new__
 
 
 class StageError(Exception):
@@ -79,6 +80,9 @@ class Transforms:
             )
             self._steps.append(step)
 
+    def __len__(self) -> int:
+        return len(self._steps)
+
     def apply(self, record: R) -> R | None:
         """Return what is left of a record. Raises StageError."""
         for step in self._steps:
@@ -132,30 +136,32 @@ class Converters:
             timestamp_ms=record.timestamp_ms,
         )
 
+    def values_to_kafka(self, batch: SourceValues) -> list[bytes | None] | None:
+        """The converted values. None: the batch needs `to_kafka`, record by record, which also explains errors."""
+        topic, schema, convert = batch.topic, batch.value_schema, self.value.to_bytes
+        try:
+            if self.key.to_bytes(topic, None, None) is not None:
+                return None
+            return [convert(topic, schema, value) for value in batch.values]
+        except Exception:
+            return None
+
     def from_kafka(self, record: Any) -> SinkRecord:
         """From a consumer's record. Raises StageError."""
-        topic, stage, class_name = record.topic, "KEY_CONVERTER", self._key_class
+        made = _new(SinkRecord)  # a call with a dozen keywords would take longer than all the rest
+        made.topic = made.original_topic = topic = record.topic
+        made.partition = made.original_partition = record.partition
+        made.offset, made.timestamp_ms = record.offset, record.timestamp_ms
+        made.timestamp_type, made.consumed, made.headers = "CreateTime", record, ()
+        stage, class_name = "KEY_CONVERTER", self._key_class
         try:
-            key_schema, key = self.key.from_bytes(topic, record.key)
+            made.key_schema, made.key = self.key.from_bytes(topic, record.key)
             stage, class_name = "VALUE_CONVERTER", self._value_class
-            value_schema, value = self.value.from_bytes(topic, record.value)
-            stage, class_name = "HEADER_CONVERTER", self._header_class
-            headers = []
+            made.value_schema, made.value = self.value.from_bytes(topic, record.value)
             for name, data in record.headers:
+                stage, class_name = "HEADER_CONVERTER", self._header_class
                 schema, found = self.header.from_bytes(topic, data)
-                headers.append(Header(name, found, schema))
+                made.headers += (Header(name, found, schema),)
         except Exception as error:
             raise StageError(stage, class_name, error) from error  # type: ignore[arg-type]
-        return SinkRecord(
-            topic=topic,
-            partition=record.partition,
-            offset=record.offset,
-            key=key,
-            key_schema=key_schema,
-            value=value,
-            value_schema=value_schema,
-            headers=tuple(headers),
-            timestamp_ms=record.timestamp_ms,
-            original_topic=topic,
-            original_partition=record.partition,
-        )
+        return made

@@ -10,7 +10,7 @@ class FileConfig:
 The key is the field's name with dots, `batch.size`, unless `name` says otherwise. A field without a default is
 required. Types:
 `str`, `int`, `float`, `bool`, `tuple[str, ...]` (a list with commas), `Secret`, an `Enum` of texts, and each of them
-`| None`.
+`| None`. A plain `Mapping[str, str]` gets all keys below its name: `source_cluster` gets `source.cluster.*`.
 """
 
 from __future__ import annotations
@@ -184,6 +184,8 @@ def _described(config_type: Any) -> tuple[tuple[str, Any, ConfigKey], ...]:
         fields(config_type), key=lambda field: field.name not in own
     ):  # what is inherited comes last
         hint = hints[declared.name]
+        if get_origin(hint) is Mapping:
+            continue
         setting, plain = _setting_of(declared.name, hint), _plain_type(hint)
         default: Any = REQUIRED
         if declared.default is not MISSING:
@@ -277,6 +279,10 @@ def read_config(config_type: type[C], texts: Mapping[str, str]) -> C:
             continue
         is_enum = isinstance(plain, type) and issubclass(plain, Enum)
         values[name] = plain(value) if is_enum and value is not None else value
+    for name, hint in get_type_hints(config_type).items():
+        if get_origin(hint) is Mapping:
+            prefix = name.replace("_", ".") + "."
+            values[name] = {key.removeprefix(prefix): text for key, text in texts.items() if key.startswith(prefix)}
     if not errors:
         try:
             return config_type(**values)

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-import re
+import hashlib
+import logging
 import smtplib
 import ssl
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from email.message import EmailMessage
-from typing import Annotated, Any
+from email.utils import formatdate
+from typing import Annotated
 
 from ottla.connect.api import (
     ConfigError,
     ConnectError,
     Connector,
+    DataError,
     RetriableError,
     Secret,
     Setting,
@@ -22,10 +25,13 @@ from ottla.connect.api import (
     SinkTask,
     TopicPartition,
 )
-from ottla.connect.convert.text import text_of
+from ottla.connect.connectors.templates import filled
 from ottla.connect.transform.headers import not_empty
 
-_PLACE = re.compile(r"\{([a-z_]+(?:\.[^{}]+)?)\}")
+log = logging.getLogger("ottla.connect.email")
+
+DIGEST_RECORDS_MAX = 1_000
+"""A mail holds at most this many records, and the task reads no more while this many wait."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -35,6 +41,7 @@ class EmailConfig:
     security: Annotated[str, Setting("How to encrypt.", choices=("none", "starttls", "tls"))] = "none"
     user: Annotated[str | None, Setting("The name to log in with.")] = None
     password: Annotated[Secret | None, Setting("The password that goes with it.")] = None
+    ssl_ca: Annotated[str | None, Setting("The certificates that are trusted, a PEM file.")] = None
     sender: Annotated[str, Setting("Who the mails are from.", name="from")]
     to: Annotated[tuple[str, ...], Setting("Who gets them.", check=not_empty)]
     subject: Annotated[str, Setting("`{topic}`, `{key}`, `{value}` and `{value.FIELD}` are filled in.")] = "{topic}"
@@ -45,21 +52,6 @@ class EmailConfig:
     def __post_init__(self) -> None:
         if self.password is not None and self.security == "none":
             raise ConfigError("security", "security has to be starttls or tls, so that nobody reads the password")
-
-
-def filled(template: str, record: SinkRecord) -> str:
-    """A template with what a record has; unknown fields are empty."""
-
-    def value(found: re.Match[str]) -> str:
-        name, _, field = found[1].partition(".")
-        if name not in ("topic", "key", "value", "partition", "offset"):
-            return found[0]
-        whole: Any = getattr(record, name)
-        if field:
-            whole = whole.get(field) if isinstance(whole, Mapping) else None
-        return "" if whole is None else text_of(whole)
-
-    return _PLACE.sub(value, template)
 
 
 class EmailTask(SinkTask[EmailConfig]):
@@ -74,7 +66,7 @@ class EmailTask(SinkTask[EmailConfig]):
     def _connect(self) -> smtplib.SMTP:
         config = self.config
         try:
-            context = ssl.create_default_context()
+            context = ssl.create_default_context(cafile=config.ssl_ca)
             if config.security == "tls":
                 server: smtplib.SMTP = smtplib.SMTP_SSL(config.host, config.port, timeout=30, context=context)
             else:
@@ -85,16 +77,25 @@ class EmailTask(SinkTask[EmailConfig]):
                 server.login(config.user, config.password.reveal() if config.password else "")
         except smtplib.SMTPAuthenticationError as error:
             raise ConnectError(f"{config.host} refuses user and password: {error.smtp_code}") from error
+        except (ssl.SSLCertVerificationError, smtplib.SMTPNotSupportedError) as error:
+            raise ConnectError(f"{config.host} cannot be used: {error}; check security and ssl.ca") from error
         except (OSError, smtplib.SMTPException) as error:
             raise RetriableError(f"the mail server {config.host}:{config.port} cannot be used: {error}") from error
         return server
 
     def put(self, records: Sequence[SinkRecord]) -> None:
-        if records and not self._waiting:
-            self._since = time.monotonic()
-        self._waiting += [record for record in records if record not in self._waiting]
-        if self._waiting and time.monotonic() - self._since >= self.config.digest_interval_ms / 1000:
+        # Send first and take the new records last: a call that is repeated then takes nothing twice.
+        is_full = len(self._waiting) >= DIGEST_RECORDS_MAX
+        if is_full or time.monotonic() - self._since >= self.config.digest_interval_ms / 1000:
             self._send_some()
+        if len(self._waiting) >= DIGEST_RECORDS_MAX:
+            raise RetriableError(f"{len(self._waiting)} records wait because of max.per.minute")
+        if not self._waiting:
+            self._since = time.monotonic()
+        self._waiting += records
+
+    def finish(self, partitions: Sequence[TopicPartition]) -> None:
+        self._send_some()
 
     def _may_send(self) -> bool:
         now = time.monotonic()
@@ -108,15 +109,15 @@ class EmailTask(SinkTask[EmailConfig]):
             while self._waiting and self._may_send():
                 # The last mail of a minute takes all that is left.
                 is_last = len(self._sent_at) + 1 >= self.config.max_per_minute
-                count = len(self._waiting) if self.config.digest_interval_ms or is_last else 1
+                count = DIGEST_RECORDS_MAX if self.config.digest_interval_ms or is_last else 1
                 server = server or self._connect()
                 self._send(server, self._waiting[:count])
                 del self._waiting[:count]
                 self._sent_at.append(time.monotonic())
+                self.context.request_commit()
         finally:
             if server is not None:
                 server.close()
-        self._since = time.monotonic()
 
     def _send(self, server: smtplib.SMTP, records: Sequence[SinkRecord]) -> None:
         mail = EmailMessage()
@@ -125,25 +126,36 @@ class EmailTask(SinkTask[EmailConfig]):
             subject += f" (and {len(records) - 1} more)"
         mail["Subject"] = " ".join(subject.split())
         mail["From"], mail["To"] = self.config.sender, ", ".join(self.config.to)
-        first = records[0]
-        mail["Message-ID"] = f"<{first.original_topic}-{first.original_partition}-{first.offset}@ottla>"
+        # Mailboxes drop a mail whose id they know: only the same records may have the same id.
+        named = repr([self.context.connector, *((*r.origin, r.offset, r.timestamp_ms) for r in records)])
+        mail["Message-ID"] = f"<{hashlib.sha256(named.encode()).hexdigest()[:32]}@ottla>"
+        mail["Date"] = formatdate()
         mail.set_content("\n".join(filled(self.config.body, record) for record in records))
         try:
-            server.send_message(mail)
+            if refused := server.send_message(mail):
+                log.error("the mail server refuses some addresses of `to`: %s", refused)
         except smtplib.SMTPRecipientsRefused as error:
-            raise ConnectError(f"the mail server refuses the recipients: {error.recipients}") from error
+            kind = RetriableError if any(code < 500 for code, _ in error.recipients.values()) else ConnectError
+            raise kind(f"the mail server refuses the addresses of `to`: {error.recipients}") from error
+        except (smtplib.SMTPSenderRefused, smtplib.SMTPDataError) as error:
+            if error.smtp_code < 500:
+                raise RetriableError(f"the mail server does not take a mail now: {error}") from error
+            if isinstance(error, smtplib.SMTPSenderRefused) and error.smtp_code != 552:  # 552: the mail is too large
+                raise ConnectError(f"the mail server refuses the sender: {error}; check `from` and user") from error
+            for record in records:
+                self.context.report(record, DataError(f"the mail server refuses the mail: {error}"))
         except (OSError, smtplib.SMTPException) as error:
             raise RetriableError(f"the mail server does not take a mail: {error}") from error
 
     def flush(self) -> Mapping[TopicPartition, int] | None:
         held: dict[TopicPartition, int] = {}
         for record in self._waiting:
-            held.setdefault(TopicPartition(record.original_topic, record.original_partition), record.offset)
+            held.setdefault(record.origin, record.offset)
         return held
 
     def close(self, partitions: Sequence[TopicPartition]) -> None:
         gone = set(partitions)
-        self._waiting = [r for r in self._waiting if TopicPartition(r.original_topic, r.original_partition) not in gone]
+        self._waiting = [r for r in self._waiting if r.origin not in gone]
 
 
 class EmailSink(Connector[EmailConfig]):

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import accumulate
 from pathlib import Path
 from typing import IO, Annotated
 
@@ -19,6 +21,7 @@ from ottla.connect.api import (
     SinkTask,
     SourceRecord,
     SourceTask,
+    SourceValues,
 )
 from ottla.connect.convert.text import text_of
 from ottla.connect.settings import ConfigType
@@ -49,7 +52,7 @@ class FileStreamSourceTask(SourceTask[FileStreamSourceConfig]):
     _position = 0
     """Behind the last line that was returned."""
 
-    def poll(self) -> list[SourceRecord]:
+    def poll(self) -> Sequence[SourceRecord]:
         path = self.config.file
         if self._file is None and not self._open(path):
             time.sleep(PAUSE_S)
@@ -59,24 +62,19 @@ class FileStreamSourceTask(SourceTask[FileStreamSourceConfig]):
         if not lines:
             time.sleep(PAUSE_S)
             return []
-        place = {FILENAME: path} if path is not None else {}
-        now_ms, topic, position, records = time.time_ns() // 1_000_000, self.config.topic, self._position, []
-        for line in lines:
-            position += len(line)
-            end = -2 if line.endswith(b"\r\n") else -1
-            record = SourceRecord(
-                topic=topic,
-                value=line[:end].decode(errors="replace"),
-                value_schema=STRING,
-                timestamp_ms=now_ms,
-                source_partition=place,
-                source_offset={POSITION: position} if path is not None else None,
-            )
-            records.append(record)
-        self._position = position
-        return records
+        ends = list(accumulate(map(len, lines), initial=self._position))[1:]
+        self._position = ends[-1]
+        return SourceValues(
+            topic=self.config.topic,
+            values=[line.rstrip(b"\r\n").decode("utf-8", "replace") for line in lines],
+            value_schema=STRING,
+            timestamp_ms=time.time_ns() // 1_000_000,
+            source_partition={FILENAME: path} if path is not None else {},
+            source_offset=lambda index: {POSITION: ends[index]} if path is not None else None,
+        )
 
     def _open(self, path: str | None) -> bool:
+        self._ahead: list[bytes] = []
         if path is None:
             self._file = sys.stdin.buffer
             return True
@@ -91,15 +89,21 @@ class FileStreamSourceTask(SourceTask[FileStreamSourceConfig]):
         return True
 
     def _lines(self) -> list[bytes]:
-        """Whole lines, with their ends."""
+        """Whole lines with their ends: LF, CR LF, or CR alone, as in Kafka. Raises ConnectError."""
         assert self._file is not None
-        while self._rest.count(b"\n") < self.config.batch_size and (data := self._file.read(READ_BYTES)):
-            self._rest += data
-            if b"\n" in data:
+        size = self.config.batch_size
+        while len(self._ahead) < size and (data := self._file.read(READ_BYTES)):
+            self._ahead += (self._rest + data).splitlines(keepends=True)
+            self._rest = b"" if data.endswith(b"\n") else self._ahead.pop()
+            if self._ahead:
                 break
-        parts = self._rest.split(b"\n", self.config.batch_size)
-        self._rest = parts.pop()
-        return [part + b"\n" for part in parts]
+        lines, self._ahead = self._ahead[:size], self._ahead[size:]
+        if not lines and self.config.file and os.fstat(self._file.fileno()).st_size < self._position:
+            raise ConnectError(
+                f"file {self.config.file} was truncated below position {self._position}: "
+                "reset the connector's offsets, or follow rotating logs with ottla.LogFileSource"
+            )
+        return lines
 
     def stop(self) -> None:
         if self._file is not None and self.config.file is not None:
@@ -141,8 +145,12 @@ class FileStreamSinkTask(SinkTask[FileStreamSinkConfig]):
             raise ConnectError(f"{path} cannot be written: {error.strerror}") from error
 
     def put(self, records: Sequence[SinkRecord]) -> None:
-        self._file.writelines(text_of(record.value, record.value_schema) + "\n" for record in records)
-        self._file.flush()  # whoever follows the file sees lines at once
+        lines = [r.value if type(r.value) is str else text_of(r.value, r.value_schema) for r in records]
+        try:
+            self._file.write("\n".join([*lines, ""]))
+            self._file.flush()  # a reader that follows the file sees the lines at once
+        except OSError as error:
+            raise ConnectError(f"file {self.config.file} cannot be written: {error.strerror}") from error
 
     def stop(self) -> None:
         if self.config.file is not None and hasattr(self, "_file"):

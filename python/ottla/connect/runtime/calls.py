@@ -28,7 +28,7 @@ class Calls:
         self._thread = trio.CapacityLimiter(1)
 
     async def __call__(self, method: Callable[..., Any], *args: Any) -> Any:
-        if getattr(method, "__func__", None) in _BASE:
+        if not is_overridden(method):
             return None
         if inspect.iscoroutinefunction(method):
             return await method(*args)
@@ -38,6 +38,20 @@ class Calls:
 
 _BASE: Final = {f for kind in (SourceTask, SinkTask) for f in vars(kind).values() if inspect.isfunction(f)}
 """What a task has not made its own need not be called."""
+
+
+def is_overridden(method: Callable[..., Any]) -> bool:
+    """Whether the task defines this method itself."""
+    return getattr(method, "__func__", None) not in _BASE
+
+
+async def stop_task(calls: Calls, task: SourceTask[Any] | SinkTask[Any]) -> None:
+    """Call `stop`. Its error is only logged, so that it cannot hide the error that ended the task."""
+    with trio.CancelScope(shield=True), trio.move_on_after(2):
+        try:
+            await calls(task.stop)
+        except Exception as error:
+            log.warning("the task did not stop cleanly: %r", error)
 
 
 class Retries:

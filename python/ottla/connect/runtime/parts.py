@@ -38,6 +38,8 @@ def make_parts(texts: Mapping[str, str], worker: Mapping[str, str]) -> Parts:
     common, errors = read_common(kind, texts)
     if errors:
         raise InvalidConfig(errors)
+    if connector.converter:
+        worker = {f"{part}.converter": connector.converter for part in ("key", "value", "header")}
     return Parts(
         name=common["name"],
         kind=kind,

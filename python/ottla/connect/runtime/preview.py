@@ -74,6 +74,7 @@ async def _of_source(parts: Parts, rows: _Rows) -> None:
     finally:
         with trio.CancelScope(shield=True), trio.move_on_after(2):
             await calls(task.stop)
+        await context.resources.aclose()
 
 
 async def _of_topics(parts: Parts, settings: Mapping[str, str], rows: _Rows) -> None:

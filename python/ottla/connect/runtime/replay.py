@@ -153,24 +153,34 @@ class _Sink:
             await self._calls(self._task.stop)
 
     async def send(self, letters: Sequence[Letter]) -> Refused:
+        """Return when each letter is safe at the target, or refused."""
+        task, calls = self._task, self._calls
+        # A target that keeps offsets is past those of the letters. It gets their offsets in the dead letter queue.
+        queue = sorted({TopicPartition(letter.read.topic, letter.read.partition) for letter in letters})
+        kept = await calls(task.open, queue)
         refused: Refused = []
         records: list[SinkRecord] = []
-        by_place: dict[tuple[str, int, int], Letter] = {}
         for letter in letters:
             try:
                 made = self._parts.transforms.apply(self._parts.converters.from_kafka(letter))
             except StageError as error:
                 refused.append((letter, error))
                 continue
-            if made is not None:
+            if made is not None and kept is not None:
+                read = letter.read
+                made = made.derive(original_topic=read.topic, original_partition=read.partition, offset=read.offset)
+            if made is not None and made.offset >= (kept or {}).get(made.origin, 0):
                 records.append(made)
-                by_place[made.original_topic, made.original_partition, made.offset] = letter
-        await self._calls(self._task.put, records)
-        await self._calls(self._task.flush)
+        partitions = sorted({*queue, *(record.origin for record in records)})
+        self._context.assignment = frozenset(partitions)
+        await calls(task.put, records)
+        await calls(task.finish, partitions)
+        while await calls(task.flush):  # a rate limit, or a task without `finish`
+            await trio.sleep(sink.POLL_MS / 1000)
+            await calls(task.put, [])
+        await calls(task.close, partitions)
         reported, self._context.reported = self._context.reported, []
-        for record, failure in reported:
-            refused.append((by_place[record.original_topic, record.original_partition, record.offset], failure))
-        return refused
+        return refused + [(record.consumed, failure) for record, failure in reported]
 
 
 class _Source:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Any, Protocol
 
@@ -13,7 +13,7 @@ from ottla.client import Consumer, TopicPartition
 from ottla.client.core.records import OffsetAndMetadata
 from ottla.connect.api import SinkRecord, SinkTask
 from ottla.connect.pipeline import Converters, StageError, Transforms
-from ottla.connect.runtime.calls import Calls, Retries
+from ottla.connect.runtime.calls import Calls, Retries, stop_task
 from ottla.connect.runtime.clients import open_admin
 from ottla.connect.runtime.departures import say_goodbye
 from ottla.connect.runtime.tolerance import Tolerance
@@ -24,7 +24,7 @@ log = logging.getLogger("ottla.connect.sink")
 
 POLL_MS = 200
 RECORDS_MAX = 2_000
-TOPICS_REFRESH_S = 30.0
+TOPICS_REFRESH_S = 5.0
 GONE_ON = frozenset(
     {
         ErrorCode.ILLEGAL_GENERATION,
@@ -54,6 +54,10 @@ class Context:
         self.reported: list[tuple[SinkRecord, Exception]] = []
         self.sought: dict[TopicPartition, int] = {}
         self.assignment: frozenset[TopicPartition] = frozenset()
+        self.wants_commit = False
+
+    def request_commit(self) -> None:
+        self.wants_commit = True
 
     def report_progress(self, done: int, total: int | None = None, *, what: str = "records") -> None:
         self.progress = done, total, what
@@ -108,9 +112,14 @@ class SinkRunner:
         self._tolerance, self._retries, self._flush_interval_ms = tolerance, retries, flush_interval_ms
         self._calls = Calls()
         self._stop = trio.Event()
-        self._positions: dict[TopicPartition, int] = {}
-        """Where the target said to go on."""
-        self._is_dirty = False
+        self._offsets: dict[TopicPartition, OffsetAndMetadata] = {}
+        """Behind the records that the task has taken."""
+        self._committed: dict[TopicPartition, OffsetAndMetadata] = {}
+        self._holds: dict[TopicPartition, trio.CancelScope] = {}
+        self._revoked: set[TopicPartition] = set()
+        """The group waits until the task has closed these."""
+        self._closed: set[TopicPartition] = set()
+        """Closed by the task, though the consumer may still list them during the rebalance."""
 
     def stop(self) -> None:
         """End after the present call of `put`."""
@@ -126,10 +135,14 @@ class SinkRunner:
             await self._calls(self._task.start)
             await self._subscribe()
             await self._worker.on_healthy()
-            await self._run()
+            async with trio.open_nursery() as self._nursery:
+                try:
+                    await self._run()
+                finally:
+                    for hold in self._holds.values():
+                        hold.cancel()
         finally:
-            with trio.CancelScope(shield=True), trio.move_on_after(2):
-                await self._calls(self._task.stop)
+            await stop_task(self._calls, self._task)
 
     async def _subscribe(self) -> None:
         self._subscribed, self._subscribed_at = await self._topics.find(), trio.current_time()
@@ -139,7 +152,12 @@ class SinkRunner:
     async def _look_for_topics(self) -> None:
         if self._topics.may_change and trio.current_time() - self._subscribed_at > TOPICS_REFRESH_S:
             before = self._subscribed
-            found = await self._topics.find()
+            try:
+                found = await self._topics.find()
+            except KafkaError as error:
+                if not error.retriable:
+                    raise
+                found = before
             self._subscribed_at = trio.current_time()
             if found != before:
                 self._subscribed = found
@@ -150,20 +168,15 @@ class SinkRunner:
         while not self._stop.is_set():
             await self._look_for_topics()
             records = await self._poll()
-            if self._consumer.assignment() != sorted(self._context.assignment):
-                await self._rebalance()
-                # What a target says about where to go on makes some of these records come again.
-                records = [r for r in records if TopicPartition(r.topic, r.partition) in self._context.assignment]
-                records = [r for r in records if not self._is_before(r)]
+            positions = self._consumer.positions()
+            if sought := await self._rebalance(records):
+                records = [r for r in records if TopicPartition(r.topic, r.partition) not in sought]
+            self._offsets |= {p: at for p, at in positions.items() if p in self._holds and p not in sought}
             await self._put(records)
-            if trio.current_time() >= commit_at:
+            if self._context.wants_commit or trio.current_time() >= commit_at:
                 await self._commit()
                 commit_at = trio.current_time() + self._flush_interval_ms / 1000
-        had = self._context.assignment
-        if not await self._commit():
-            self._context.assignment = frozenset()
-        if had:
-            await self._calls(self._task.close, sorted(had))
+        await self._close(sorted(self._holds))
 
     async def _poll(self) -> list[Any]:
         if not self._subscribed:
@@ -175,55 +188,80 @@ class SinkRunner:
         with trio.move_on_after(seconds):
             await self._stop.wait()
 
-    async def _rebalance(self) -> None:
-        """The group has given partitions to this task, or to others. What was put of those counts for whoever has them
-        now.
-        """
+    async def _rebalance(self, records: Sequence[Any]) -> Collection[TopicPartition]:
+        """Close the partitions that go, and open those that come. Returns those whose position the target has set."""
+        now = set(self._consumer.assignment())
+        if self._closed:
+            self._closed &= now - {TopicPartition(r.topic, r.partition) for r in records}
+        new = sorted(now - self._closed - self._holds.keys())
+        await self._close(sorted(self._revoked | (self._holds.keys() - now)))
+        if not new:
+            return ()
+        for partition in new:
+            self._holds[partition] = trio.CancelScope()
+            self._nursery.start_soon(self._hold, partition, self._holds[partition])
+        self._context.assignment = frozenset(self._holds)
         await self._worker.on_member(self._consumer.group_id, self._consumer.identity()[1])
-        now = frozenset(self._consumer.assignment())
-        lost, new = self._context.assignment - now, now - self._context.assignment
-        self._context.assignment = now
-        if lost:
-            await self._calls(self._task.flush)
-            await self._calls(self._task.close, sorted(lost))
-        self._positions = {}
-        if new:
-            found = await self._calls(self._task.open, sorted(new))
-            self._positions = dict(found or {})
-            self._seek(self._positions)
+        found: Mapping[TopicPartition, int] = await self._call(self._task.open, new) or {}
+        self._seek(found)
+        return found
 
-    def _is_before(self, record: Any) -> bool:
-        return TopicPartition(record.topic, record.partition) in self._positions
+    async def _hold(self, partition: TopicPartition, hold: trio.CancelScope) -> None:
+        """Keep the group from giving the partition to another task until `_close` cancels the hold."""
+        with hold, self._consumer.partition_scope(partition) as revocation:
+            try:
+                await trio.sleep_forever()
+            finally:
+                if revocation.cancel_called and not hold.cancel_called:
+                    self._revoked.add(partition)
+                    with trio.CancelScope(shield=True) as self._holds[partition]:
+                        await trio.sleep_forever()
+
+    async def _close(self, partitions: Sequence[TopicPartition]) -> None:
+        if not partitions:
+            return
+        await self._call(self._task.finish, partitions)
+        await self._commit()
+        await self._call(self._task.close, partitions)
+        for partition in partitions:
+            self._holds.pop(partition).cancel()
+            self._offsets.pop(partition, None)
+            self._revoked.discard(partition)
+            self._closed.add(partition)
+        self._context.assignment = frozenset(self._holds)
 
     def _seek(self, offsets: Mapping[TopicPartition, int]) -> None:
-        for partition, offset in offsets.items():
-            if partition in self._context.assignment:
-                self._consumer.seek(partition, offset)
+        for partition in offsets.keys() & self._holds.keys() & set(self._consumer.assignment()):
+            self._consumer.seek(partition, offsets[partition])
+            self._offsets[partition] = OffsetAndMetadata(offsets[partition])
+
+    async def _call(self, method: Callable[..., Any], *args: Any) -> Any:
+        """Call the task until it succeeds. The records that it reports are dealt with before its next call."""
+        result = await self._retries(partial(self._calls, method, *args), self._pause_and_stay)
+        reported, self._context.reported = self._context.reported, []
+        name = f"{type(self._task).__module__}.{type(self._task).__qualname__}"
+        for refused, cause in {id(pair[0]): pair for pair in reported}.values():  # a retry may report a record again
+            await self._tolerance.on_error(StageError("TASK_PUT", name, cause), refused.consumed)
+        if sought := self._context.sought:
+            self._context.sought = {}
+            self._seek(sought)
+        return result
 
     async def _put(self, read: Sequence[Any]) -> None:
-        records, originals = [], {}
+        records = []
+        make = self._made if self._transforms else self._converters.from_kafka
         for record in read:
             try:
-                made = self._made(record)
-            except StageError as error:
+                made = make(record)
+            except StageError:
                 try:
                     made = await self._retries.convert(partial(self._made, record), self._pause_and_stay)
-                except StageError:
+                except StageError as error:
                     await self._tolerance.on_error(error, record)
                     continue
             if made is not None:
                 records.append(made)
-                originals[made.original_topic, made.original_partition, made.offset] = record
-        await self._retries(lambda: self._calls(self._task.put, records), self._pause_and_stay)
-        self._is_dirty = self._is_dirty or bool(read)
-        reported, self._context.reported = self._context.reported, []
-        for refused, cause in reported:
-            original = originals.get((refused.original_topic, refused.original_partition, refused.offset), refused)
-            failure = StageError("TASK_PUT", f"{type(self._task).__module__}.{type(self._task).__qualname__}", cause)
-            await self._tolerance.on_error(failure, original)
-        if self._context.sought:
-            sought, self._context.sought = self._context.sought, {}
-            self._seek(sought)
+        await self._call(self._task.put, records)
         if read:
             await self._worker.on_topics({record.topic for record in read})
 
@@ -242,24 +280,22 @@ class SinkRunner:
                 await self._pause(min(left, 1.0))
         finally:
             self._consumer.resume()
+        if self._stop.is_set():  # give up: nothing of this call is committed
+            self._nursery.cancel_scope.cancel()
+            await trio.lowlevel.checkpoint()
 
-    async def _commit(self) -> bool:
-        """Offsets follow what the target has. False: others have the partitions by now."""
-        if not self._is_dirty:
-            return True
-        self._is_dirty = False
-        offsets: dict[TopicPartition, OffsetAndMetadata] = {
-            partition: offset for partition, offset in self._consumer.positions().items() if offset.offset >= 0
-        }
-        held = await self._calls(self._task.flush) or {}
-        offsets |= {partition: OffsetAndMetadata(offset) for partition, offset in held.items() if partition in offsets}
-        self._is_dirty = bool(held)
+    async def _commit(self) -> None:
+        """Commit the offsets of the records that are safe at the target."""
+        held = await self._call(self._task.flush) or {}
+        self._context.wants_commit = False
+        offsets = {p: OffsetAndMetadata(held[p]) if p in held else at for p, at in self._offsets.items()}
+        offsets = {p: at for p, at in offsets.items() if at.offset > 0}
+        if offsets == self._committed:
+            return
         try:
             await self._consumer.commit(offsets)
+            self._committed = offsets
         except KafkaError as error:
             if error.code not in GONE_ON and not error.retriable:
                 raise
             log.warning("offsets are not committed, so that records may come again: %s", error)
-            self._is_dirty = True
-            return error.code not in GONE_ON
-        return True

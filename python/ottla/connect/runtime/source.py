@@ -5,17 +5,19 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
 
+import anyio
 import trio
 
-from ottla.client import Producer, ProducerRecord
+from ottla.client import Delivery, Producer, ProducerRecord
 from ottla.client.producer import Deliveries
-from ottla.connect.api import Json, SourceRecord, SourceTask
+from ottla.connect.api import Json, SourceRecord, SourceTask, SourceValues
 from ottla.connect.pipeline import Converters, StageError, Transforms
-from ottla.connect.runtime.calls import Calls, Retries
+from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task
 from ottla.connect.runtime.task_topics import TopicCreation
 from ottla.connect.runtime.tolerance import Tolerance
 from ottla.connect.worker.offsets import offset_record, partition_key
@@ -24,6 +26,9 @@ from ottla.errors import ErrorCode, KafkaError
 log = logging.getLogger("ottla.connect.source")
 
 Offsets = list[tuple[Json, Json]]
+RECORD_ERRORS = (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.INVALID_RECORD, ErrorCode.INVALID_TIMESTAMP)
+POLLS_IN_FLIGHT_MAX = 8
+"""A source that is faster than the brokers waits, so that its records do not pile up in memory."""
 
 
 class Worker(Protocol):
@@ -38,8 +43,9 @@ class Worker(Protocol):
 class Context:
     """What the task may ask; see `ottla.connect.api.SourceContext`."""
 
-    def __init__(self, connector: str, task: int) -> None:
-        self.connector, self.task = connector, task
+    def __init__(self, connector: str, task: int, client_settings: Mapping[str, str] | None = None) -> None:
+        self.connector, self.task, self.client_settings = connector, task, client_settings
+        self.resources = AsyncExitStack()
         self.progress: tuple[int, int | None, str] | None = None
         self._offsets: dict[str, tuple[Json, Json]] = {}
         self.beginnings: Offsets = []
@@ -70,16 +76,19 @@ class _Sent:
     """What one call of `poll` returned, on its way."""
 
     records: Sequence[SourceRecord]
-    offsets: Offsets
-    deliveries: Deliveries | None
-    produced: list[ProducerRecord]
+    kept: Sequence[SourceRecord]
+    """The records that passed the transforms and converters."""
+    topics: set[str]
+    deliveries: Deliveries | list[Delivery]
+    advanced: Offsets | None = None
+    """Offsets that moved without a record."""
 
 
 def last_offsets(records: Sequence[SourceRecord]) -> Offsets:
     """Where each source partition has come to, behind these records."""
     seen: set[int] = set()
     newest: dict[str, tuple[Json, Json]] = {}
-    for record in reversed(records):
+    for record in records[-1:] if isinstance(records, SourceValues) else reversed(records):
         if record.source_offset is not None and id(record.source_partition) not in seen:
             seen.add(id(record.source_partition))  # most tasks have one partition object for all records
             newest.setdefault(partition_key(record.source_partition), (record.source_partition, record.source_offset))
@@ -120,7 +129,7 @@ class SourceRunner:
         self._news, self._drained = trio.Event(), trio.Event()
         self._written: dict[str, tuple[Json, Json]] = {}
         """Offsets behind what is written, not committed yet."""
-        self._is_healthy = False
+        self._committing = trio.Lock()
 
     def stop(self) -> None:
         """End after the present call of `poll`."""
@@ -135,20 +144,19 @@ class SourceRunner:
         try:
             await self._calls(self._task.start)
             await self._keep(self._context.beginnings)
-            await self._healthy()
+            await self._worker.on_healthy()
             if self._offsets_topic is not None:
                 await self._run_in_transactions()
             else:
                 await self._run()
         finally:
-            with trio.CancelScope(shield=True), trio.move_on_after(2):
-                await self._calls(self._task.stop)
+            await stop_task(self._calls, self._task)
 
     async def _advance(self) -> None:
         """Commit the offsets that moved without a record."""
         offsets, self._context.advanced = self._context.advanced, []
         if offsets and self._offsets_topic is None:
-            self._sent.append(_Sent((), offsets, None, []))
+            self._sent.append(_Sent((), (), set(), [], offsets))
             self._news.set()
         elif offsets:
             await self._keep(offsets)
@@ -164,11 +172,6 @@ class SourceRunner:
             for partition, offset in offsets:
                 key, value = offset_record(self._context.connector, partition, offset)
                 await self._producer.send(self._offsets_topic, value, key=key)
-
-    async def _healthy(self) -> None:
-        if not self._is_healthy:
-            self._is_healthy = True
-            await self._worker.on_healthy()
 
     async def _pause(self, seconds: float) -> None:
         with trio.move_on_after(seconds):
@@ -202,9 +205,52 @@ class SourceRunner:
             if made is not None:
                 produced.append(made)
                 kept.append(record)
-        if produced:
-            await self._topics.prepare({record.topic for record in produced if record.topic is not None})
         return produced, kept
+
+    async def _send(self, records: Sequence[SourceRecord]) -> _Sent:
+        """Hand the records to the producer. Raises KafkaError, ToleranceExceeded."""
+        # A task that tolerates errors has to know which records the broker refuses.
+        one_by_one = self._tolerance.tolerates_all or is_overridden(self._task.on_offsets_assigned)
+        if isinstance(records, SourceValues) and not (self._transforms or one_by_one):  # noqa: SIM102
+            if values := self._converters.values_to_kafka(records):
+                await self._topics.prepare(topics := {records.topic})
+                return _Sent(records, records, topics, await self._producer.send_many(values, topic=records.topic))
+        produced, kept = await self._convert(records)
+        await self._topics.prepare(topics := {record.topic for record in produced if record.topic is not None})
+        if not one_by_one:
+            return _Sent(records, kept, topics, await self._producer.send_many(produced))
+        return _Sent(records, kept, topics, [await self._send_one(record) for record in produced])
+
+    async def _send_one(self, record: ProducerRecord) -> Delivery:
+        assert record.topic is not None
+        delivery = await self._producer.send(
+            record.topic,
+            record.value,
+            key=record.key,
+            partition=record.partition,
+            headers=record.headers,
+            timestamp_ms=record.timestamp_ms,
+        )
+        delivery.event(anyio.Event)  # `_wait` hears of its error: a later `send` must not raise it
+        return delivery
+
+    async def _wait(self, sent: _Sent) -> None:
+        """Wait for the brokers, then tell the task. Raises KafkaError, ToleranceExceeded."""
+        if isinstance(sent.deliveries, Deliveries):
+            await sent.deliveries.wait()
+        else:
+            written = []
+            for record, delivery in zip(sent.kept, sent.deliveries, strict=True):
+                try:
+                    written.append((record, (await delivery).offset))
+                except KafkaError as error:
+                    if error.code not in RECORD_ERRORS:
+                        raise
+                    await self._tolerance.on_error(StageError("KAFKA_PRODUCE", "ottla.client.Producer", error), record)
+            await self._calls(self._task.on_offsets_assigned, written)
+        self._written |= {partition_key(pair[0]): pair for pair in sent.advanced or last_offsets(sent.kept)}
+        await self._calls(self._task.on_written, sent.records)
+        await self._worker.on_topics(sent.topics)
 
     def _made(self, record: SourceRecord) -> ProducerRecord | None:
         """Raises StageError."""
@@ -222,10 +268,10 @@ class SourceRunner:
                 if not records:
                     await self._advance()
                     continue
-                produced, kept = await self._convert(records)
-                deliveries = await self._producer.send_many(produced) if produced else None
-                self._sent.append(_Sent(records, last_offsets(kept), deliveries, produced))
+                self._sent.append(await self._send(records))
                 self._news.set()
+                while len(self._sent) > POLLS_IN_FLIGHT_MAX:
+                    await self._drained.wait()
             while self._sent:
                 await self._drained.wait()
             await self._commit()
@@ -235,43 +281,12 @@ class SourceRunner:
         """Wait for what is on its way, in order."""
         while True:
             while self._sent:
-                sent = self._sent[0]
-                if sent.deliveries is not None:
-                    await self._wait(sent)
-                self._written |= {partition_key(partition): (partition, offset) for partition, offset in sent.offsets}
-                await self._calls(self._task.on_written, sent.records)
+                await self._wait(self._sent[0])
                 self._sent.popleft()
-                await self._healthy()
-                await self._worker.on_topics({r.topic for r in sent.produced if r.topic is not None})
-            self._drained.set()
-            self._news, self._drained = trio.Event(), trio.Event()
+                self._drained.set()
+                self._drained = trio.Event()
+            self._news = trio.Event()
             await self._news.wait()
-
-    async def _wait(self, sent: _Sent) -> None:
-        """Raises KafkaError. Where errors are tolerated, only the records that the broker refuses are left out."""
-        assert sent.deliveries is not None
-        try:
-            await sent.deliveries.wait()
-        except KafkaError as error:
-            if error.code not in (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.INVALID_RECORD, ErrorCode.INVALID_TIMESTAMP):
-                raise
-            for record in sent.produced:
-                await self._send_alone(record)
-
-    async def _send_alone(self, record: ProducerRecord) -> None:
-        assert record.topic is not None
-        try:
-            await self._producer.send_and_wait(
-                record.topic,
-                record.value,
-                key=record.key,
-                partition=record.partition,
-                headers=record.headers,
-                timestamp_ms=record.timestamp_ms,
-            )
-        except KafkaError as error:
-            place = SourceRecord(topic=record.topic, value=None, partition=record.partition)
-            await self._tolerance.on_error(StageError("KAFKA_PRODUCE", "ottla.client.Producer", error), place)
 
     async def _commit_regularly(self) -> None:
         while True:
@@ -279,11 +294,11 @@ class SourceRunner:
             await self._commit()
 
     async def _commit(self) -> None:
-        written, self._written = self._written, {}
-        if written:
-            offsets = list(written.values())
-            await self._worker.write_offsets(offsets)
-            await self._calls(self._task.on_committed, offsets)
+        async with self._committing:
+            written, self._written = self._written, {}
+            if offsets := list(written.values()):
+                await self._worker.write_offsets(offsets)
+                await self._calls(self._task.on_committed, offsets)
 
     # exactly once
 
@@ -298,27 +313,21 @@ class SourceRunner:
         """Write these records, and what comes within the interval, with their offsets: all or nothing."""
         assert self._offsets_topic is not None
         deadline = trio.current_time() + self._transaction_interval_ms / 1000
-        everything: list[SourceRecord] = []
-        topics: set[str] = set()
+        everything: list[_Sent] = []
         offsets: dict[str, tuple[Json, Json]] = {}
         async with self._producer.transaction():
             while True:
-                produced, kept = await self._convert(records)
-                if produced:
-                    await self._producer.send_many(produced)
-                everything += records
-                topics |= {r.topic for r in produced if r.topic is not None}
-                offsets |= {partition_key(partition): (partition, offset) for partition, offset in last_offsets(kept)}
+                everything.append(sent := await self._send(records))
+                offsets |= {partition_key(pair[0]): pair for pair in last_offsets(sent.kept)}
                 if trio.current_time() >= deadline or self._stop.is_set():
                     break
                 records = await self._poll()
             for partition, offset in offsets.values():
                 key, value = offset_record(self._context.connector, partition, offset)
                 await self._producer.send(self._offsets_topic, value, key=key)
-        await self._calls(self._task.on_written, everything)
+        for sent in everything:
+            await self._wait(sent)
         await self._calls(self._task.on_committed, list(offsets.values()))
-        await self._healthy()
-        await self._worker.on_topics(topics)
 
 
 def transaction_interval_ms(config: Mapping[str, Any], flush_interval_ms: int) -> int:

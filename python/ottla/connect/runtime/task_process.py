@@ -6,6 +6,7 @@ The worker says what to run; the task says how it is. When the worker is gone, t
 
 from __future__ import annotations
 
+import gc
 import logging
 import os
 import select
@@ -94,9 +95,12 @@ def _retries(common: Mapping[str, Any]) -> Retries:
 
 
 async def _run_source(start: Message, parts: Parts, tolerance: Tolerance, worker: WorkerLink, listen: Listen) -> None:
-    context = source.Context(start["connector"], start["task"])
+    context = source.Context(start["connector"], start["task"], start["producer"])
     flush_interval_ms = start["flush_interval_ms"]
-    async with Producer(start["producer"], transactional_id=start.get("transactional_id")) as producer:
+    async with (
+        Producer(start["producer"], transactional_id=start.get("transactional_id")) as producer,
+        context.resources,
+    ):
         runner = source.SourceRunner(
             parts.connector.task_type(parts.config, context),  # type: ignore[arg-type]
             context,
@@ -196,6 +200,9 @@ if __name__ == "__main__":
     threading.Thread(target=end_with_worker, args=[int(sys.argv[1])], daemon=True).start()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the whole group; the worker says when to stop
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s", level=logging.INFO)
+    logging.getLogger("httpx").setLevel(logging.WARNING)  # it logs each request with its address
+    gc.freeze()
+    gc.set_threshold(50_000)  # records come in thousands and form no cycles
     trio.run(main, socket.socket(fileno=int(sys.argv[1])))
     sys.stderr.flush()
     os._exit(0)  # a thread of the connector that hangs holds nobody up

@@ -28,11 +28,12 @@ class Tolerance:
 
     def __init__(self, config: Mapping[str, Any], *, connector: str, task: int) -> None:
         self._connector, self._task = connector, task
-        self._tolerates_all = config["errors.tolerance"] == "all"
+        self.tolerates_all = config["errors.tolerance"] == "all"
         self._logs, self._logs_records = config["errors.log.enable"], config["errors.log.include.messages"]
         self.topic: str = config.get("errors.deadletterqueue.topic.name") or ""
         self._replication_factor: int = config.get("errors.deadletterqueue.topic.replication.factor", 3)
         self._with_context: bool = config.get("errors.deadletterqueue.context.headers.enable", False)
+        self._failures = 0
         self.producer: Producer | None = None
 
     async def make_topic(self, settings: Mapping[str, str]) -> None:
@@ -57,8 +58,13 @@ class Tolerance:
         if self._logs:
             shown = f": key {record.key!r}, value {record.value!r}" if self._logs_records else ""
             log.error("%s-%d: record %s failed: %s%s", self._connector, self._task, place, error, shown)
-        if not self._tolerates_all:
-            raise ToleranceExceeded(f"{TOLERANCE_EXCEEDED}: record {place}: {error}") from error.error
+        if not self.tolerates_all:
+            way_out = "errors.tolerance=all with errors.deadletterqueue.topic.name sets such records aside"
+            raise ToleranceExceeded(f"{TOLERANCE_EXCEEDED}: record {place}: {error}; {way_out}") from error.error
+        self._failures += 1
+        if not self._logs and self._failures.bit_count() == 1:  # the 1st, 2nd, 4th, 8th and so on
+            fate = f"went to {self.topic}" if self.topic else "were skipped"
+            log.warning("%s: %d records %s, the last one %s: %s", self._connector, self._failures, fate, place, error)
         if self.topic and self.producer is not None:
             letter = self.letter(error, record)
             await self.producer.send_and_wait(

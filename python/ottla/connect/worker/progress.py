@@ -41,3 +41,14 @@ class Progress:
             "per_second": self.per_second,
             "seconds_left": self.seconds_left,
         }
+
+
+def progress_text(row: dict[str, Any]) -> str:
+    """`[#####.....] 50 % of 2000 rows, 100/s, 10 s left`."""
+    rate = f", {row['per_second']:.0f}/s" if row["per_second"] else ""
+    if not row["total"]:
+        return f"{row['done']} {row['what']}{rate}"
+    share = min(1.0, row["done"] / row["total"])
+    left = f", {row['seconds_left']:.0f} s left" if row["seconds_left"] is not None else ""
+    bar = "#" * round(share * 20)
+    return f"[{bar:.<20}] {share:.0%} of {row['total']} {row['what']}{rate}{left}"

@@ -27,7 +27,6 @@ from ottla.connect.connectors.opensearch.bulk import Action, Method, action, out
 _REQUEST_MAX: Final = 8 << 20
 
 log = logging.getLogger("ottla.connect.opensearch")
-logging.getLogger("httpx").setLevel(logging.WARNING)  # it has a line for each request
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -136,7 +135,9 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
             result = outcome(batch, answer)
             for sent, reason in result.refused:
                 if "cluster_block" in reason or "blocked by" in reason:
-                    raise ConnectError(f"The index takes no documents: {reason}. Is the disk full?")
+                    raise ConnectError(f"The index takes no documents: {reason}. Free disk space, or lift the block.")
+                if "no permissions for" in reason or "is unauthorized for" in reason:
+                    raise ConfigError("connection.username", f"Grant connection.username the right to write: {reason}")
                 self._refuse(sent.record, DataError(f"The index refuses the document: {reason}"))
             if not result.again:
                 return

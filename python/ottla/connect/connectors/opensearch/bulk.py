@@ -144,10 +144,19 @@ def outcome(actions: Sequence[Action], answer: Mapping[str, Any]) -> Outcome:
                 continue
             if status < 300 or status == 409 or (kind == "delete" and status == 404):
                 continue  # 409: a newer version is there
-            if status == 429 or status >= 500:
+            if (status == 429 or status >= 500) and "blocked by: [TOO_MANY" not in _reason(result.get("error")):
                 again.append(sent)
             else:
                 refused.append((sent, _reason(result.get("error"))))
+    # Upserts have no versions: the later actions on a document must follow the repeated one again.
+    repeated, failed, waiting = {id(sent) for sent in again}, {id(sent) for sent, _ in refused}, set()
+    again = []
+    for sent, item in zip(actions, answer["items"] if repeated else (), strict=False):
+        (result,) = item.values()
+        target = result.get("_index"), result.get("_id", id(sent))
+        if id(sent) in repeated or (target in waiting and id(sent) not in failed):
+            waiting.add(target)
+            again.append(sent)
     return Outcome(again, refused)
 
 

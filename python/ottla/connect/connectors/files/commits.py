@@ -1,0 +1,86 @@
+"""Finished files and the offset behind them, committed together. See docs/decisions/file-commits.md.
+
+Each Kafka partition has a hidden directory with numbered commits. A writer uploads its files there, creates the next
+commit, and then moves the files to their places. Only one writer can create a commit of a given number. The next
+writer repeats the moves of the last commit, and reads on at its offset.
+"""
+
+from __future__ import annotations
+
+import json
+import uuid
+from collections.abc import Mapping
+from typing import Any, Final, Protocol
+
+from ottla.connect.api import ConnectError
+
+COMMIT: Final = "commit"
+
+
+class Store(Protocol):
+    """Files below a root. Directories are made as needed. All methods raise RetriableError and ConnectError."""
+
+    def names(self, directory: str) -> list[str]:
+        """The files in a directory; none if it is missing."""
+
+    def read(self, path: str) -> bytes: ...
+    def write(self, path: str, content: bytes) -> None:
+        """Return when the content is durable."""
+
+    def create(self, path: str, content: bytes) -> None:
+        """Make a whole file in one step; do nothing if it exists. Temporary files have names that begin with `path`."""
+
+    def move(self, source: str, target: str) -> None:
+        """Replace `target` in one step, or keep it if it exists; do nothing if `source` is missing."""
+
+    def delete(self, path: str) -> None:
+        """Do nothing if the file is missing."""
+
+
+class Fenced(ConnectError):
+    """Another task has committed files of the partition."""
+
+
+class Commits:
+    """The commits of one partition."""
+
+    def __init__(self, store: Store, directory: str) -> None:
+        """Complete the last commit."""
+        self._store, self._directory = store, directory
+        self._writer = uuid.uuid4().hex
+        self._number, last = self._last()
+        self.next_offset: int | None = last.get("next_offset")
+        self._complete(self._number, last)
+
+    def _path(self, number: int, name: str) -> str:
+        return f"{self._directory}/{number:020}.{name}"
+
+    def _entries(self) -> list[tuple[int, str]]:
+        parts = (name.partition(".") for name in self._store.names(self._directory))
+        return [(int(number), name) for number, _, name in parts if number.isdecimal()]
+
+    def _last(self) -> tuple[int, dict[str, Any]]:
+        number = max((number for number, name in self._entries() if name == COMMIT), default=0)
+        return number, json.loads(self._store.read(self._path(number, COMMIT))) if number else {}
+
+    def _complete(self, number: int, commit: Mapping[str, Any]) -> None:
+        for name, target in commit.get("moves", {}).items():
+            self._store.move(self._path(number, name), target)
+        for entry in self._entries():
+            if entry[0] <= number and entry != (number, COMMIT):
+                self._store.delete(self._path(*entry))
+
+    def commit(self, files: Mapping[str, bytes], next_offset: int) -> None:
+        """Publish the files, by path. After a RetriableError, repeat the same call. Raises Fenced."""
+        number = self._number + 1
+        moves = {f"{self._writer}-{index}": path for index, path in enumerate(files)}
+        commit = {"writer": self._writer, "next_offset": next_offset, "moves": moves}
+        if (number, COMMIT) not in self._entries():
+            for name, path in moves.items():
+                self._store.write(self._path(number, name), files[path])
+            self._store.create(self._path(number, COMMIT), json.dumps(commit).encode())
+        # Creating it is no proof: a writer that is far ahead has deleted its own commit of this number.
+        if self._last() != (number, commit):
+            raise Fenced(f"another task has written to {self._directory}: this one starts again behind its files")
+        self._complete(number, commit)
+        self._number, self.next_offset = number, next_offset

@@ -1,0 +1,108 @@
+"""PURE. The settings that all file sinks share, and the directory that a record goes to."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from datetime import UTC, timedelta
+from functools import cache, cached_property
+from importlib.util import find_spec
+from typing import Annotated, Final
+from urllib.parse import quote
+from zoneinfo import ZoneInfo
+
+from ottla.connect.api import ConfigError, DataError, Setting, SinkRecord
+from ottla.connect.connectors.templates import EPOCH, filled, time_of
+from ottla.connect.transform.java_dates import JavaDateFormat
+
+FORMATS: Final = ("jsonl", "json", "avro", "parquet", "csv", "txt")
+_FORMAT_CLASSES: Final = {"JsonFormat": "json", "AvroFormat": "avro", "ParquetFormat": "parquet", "StringFormat": "txt"}
+_TIME: Final = re.compile(r"\{time:([^{}]+)\}")
+_DAY: Final = "'year'=yyyy/'month'=MM/'day'=dd"
+_date_format: Final = cache(JavaDateFormat)
+
+
+def _escaped(text: str) -> str:
+    """A value as part of a directory's name. It can neither leave the directory nor hide it."""
+    return re.sub(r"^\.", "%2E", quote(text, safe="", errors="replace")) or "__HIVE_DEFAULT_PARTITION__"
+
+
+@dataclass(frozen=True, kw_only=True)
+class FilesConfig:
+    format: Annotated[str, Setting("json and jsonl both have a line a record.", choices=FORMATS)] = "jsonl"
+    path: Annotated[
+        str, Setting("A record's directory, with `{topic}`, `{partition}`, `{value.FIELD}`, `{time:yyyy-MM-dd}`.")
+    ] = "{topic}/partition={partition}"
+    timestamp_field: Annotated[str | None, Setting("The field with the time; else the record's timestamp.")] = None
+    timezone: Annotated[str, Setting("The time zone of the times in path.")] = "UTC"
+    flush_size: Annotated[int, Setting("A partition's files are finished at so many records.", minimum=1)] = 100_000
+    max_bytes: Annotated[int, Setting("Files are finished when the task holds so many bytes.", minimum=1)] = 64 << 20
+    max_age_ms: Annotated[int, Setting("A file is finished when it is so old.", minimum=1)] = 60_000
+    # The settings of Confluent's connectors.
+    format_class: Annotated[str | None, Setting("Confluent's name for format.")] = None
+    partitioner_class: Annotated[str | None, Setting("One of Confluent's partitioners, instead of path.")] = None
+    partition_field_name: Annotated[tuple[str, ...], Setting("The fields of the FieldPartitioner.")] = ()
+    path_format: Annotated[str, Setting("The date pattern of the TimeBasedPartitioner.")] = _DAY
+    partition_duration_ms: Annotated[int, Setting("Times are rounded down to multiples of this.")] = -1
+    rotate_interval_ms: Annotated[int, Setting("Instead of max.age.ms, if positive.")] = -1
+    rotate_schedule_interval_ms: Annotated[int, Setting("Instead of max.age.ms, if positive.")] = -1
+
+    def __post_init__(self) -> None:
+        if self.suffix == "parquet" and find_spec("pyarrow") is None:
+            raise ConfigError("format", "format parquet needs pyarrow: pip install 'ottla[arrow]'")
+        patterns = _TIME.findall(self.template)
+        blank = SinkRecord(topic="", value=None, offset=0, original_topic="", original_partition=0)
+        if "{" in filled(_TIME.sub("", self.template), blank) or ".." in self.template.split("/"):
+            raise ConfigError("path", "path may hold {topic}, {partition}, {key}, {value.FIELD} and {time:PATTERN}")
+        try:
+            for pattern in patterns:
+                _date_format(pattern)
+        except ValueError as error:
+            raise ConfigError("path", f"path or path.format: {error}") from None
+        try:
+            if self.timezone != "UTC":
+                ZoneInfo(self.timezone)
+        except (KeyError, ValueError):
+            raise ConfigError("timezone", f"timezone {self.timezone} is unknown: use a name like Asia/Seoul") from None
+
+    @cached_property
+    def suffix(self) -> str:
+        """The format, whichever setting names it."""
+        if self.format_class is None:
+            return self.format
+        if found := _FORMAT_CLASSES.get(self.format_class.rpartition(".")[2]):
+            return found
+        raise ConfigError("format.class", f"format.class must end in one of {', '.join(_FORMAT_CLASSES)}")
+
+    @cached_property
+    def age_ms(self) -> int:
+        intervals = self.rotate_interval_ms, self.rotate_schedule_interval_ms
+        return min((ms for ms in intervals if ms > 0), default=self.max_age_ms)
+
+    @cached_property
+    def template(self) -> str:
+        if self.partitioner_class is None:
+            return self.path
+        known = {
+            "DefaultPartitioner": "partition={partition}",
+            "FieldPartitioner": "/".join(f"{name}={{value.{name}}}" for name in self.partition_field_name),
+            "TimeBasedPartitioner": f"{{time:{self.path_format}}}",
+            "DailyPartitioner": f"{{time:{_DAY}}}",
+            "HourlyPartitioner": f"{{time:{_DAY}/'hour'=HH}}",
+        }
+        if found := known.get(self.partitioner_class.rpartition(".")[2]):
+            return "{topic}/" + found
+        text = f"partitioner.class must end in one of {', '.join(known)}; FieldPartitioner needs partition.field.name"
+        raise ConfigError("partitioner.class", text)
+
+    def directory_of(self, record: SinkRecord) -> str:
+        """The record's directory below the sink's root. Raises DataError."""
+        path = filled(self.template, record, _escaped)
+        if "{" in path:
+            zone = UTC if self.timezone == "UTC" else ZoneInfo(self.timezone)
+            local = time_of(record, self.timestamp_field).astimezone(zone).replace(tzinfo=UTC)
+            local -= (local - EPOCH) % timedelta(milliseconds=max(1, self.partition_duration_ms))
+            path = _TIME.sub(lambda found: _date_format(found[1]).format(local), path)
+        if len(path) > 255:
+            raise DataError(f"path gives this record a directory of {len(path)} characters, and 255 are allowed")
+        return path.strip("/")

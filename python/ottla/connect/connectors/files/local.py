@@ -1,0 +1,96 @@
+"""Files in a directory of the worker's machine."""
+
+from __future__ import annotations
+
+import os
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated
+
+from ottla.connect.api import ConnectError, Connector, Setting
+from ottla.connect.connectors.files.config import FilesConfig
+from ottla.connect.connectors.files.task import FilesTask
+
+
+@dataclass(frozen=True, kw_only=True)
+class LocalConfig(FilesConfig):
+    directory: Annotated[str, Setting("Where the files go.")]
+    path: Annotated[str, Setting("A record's subdirectory, with `{topic}`, `{value.FIELD}`, `{time:yyyy-MM-dd}`.")] = ""
+
+
+def _sync(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _make_directory(path: Path) -> None:
+    if not path.is_dir():
+        _make_directory(path.parent)
+        path.mkdir(exist_ok=True)
+        _sync(path.parent)
+
+
+class LocalStore:
+    """A `Store`."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+
+    @contextmanager
+    def _at(self, path: str) -> Iterator[Path]:
+        try:
+            _make_directory((self._root / path).parent)
+            yield self._root / path
+        except OSError as error:
+            text = f"directory {self._root} cannot be written: {error.strerror}; check its space and its permissions"
+            raise ConnectError(text) from error
+
+    def names(self, directory: str) -> list[str]:
+        with self._at(directory) as found:
+            return os.listdir(found) if found.exists() else []
+
+    def read(self, path: str) -> bytes:
+        with self._at(path) as file:
+            return file.read_bytes()
+
+    def write(self, path: str, content: bytes) -> None:
+        with self._at(path) as file:
+            try:
+                file.write_bytes(content)
+            except OSError:
+                file.unlink(missing_ok=True)  # it must not keep a full disk full
+                raise
+            _sync(file)
+
+    def create(self, path: str, content: bytes) -> None:
+        self.write(temporary := f"{path}-{uuid.uuid4().hex}", content)
+        with self._at(path) as file, suppress(FileExistsError, FileNotFoundError):
+            file.hardlink_to(self._root / temporary)
+            _sync(file.parent)
+
+    def move(self, source: str, target: str) -> None:
+        with self._at(target) as file, suppress(FileNotFoundError):
+            (self._root / source).replace(file)
+            _sync(file.parent)
+
+    def delete(self, path: str) -> None:
+        with self._at(path) as file:
+            file.unlink(missing_ok=True)
+
+
+class LocalTask(FilesTask[LocalConfig]):
+    def make_store(self) -> LocalStore:
+        return LocalStore(Path(self.config.directory))
+
+
+class FilesSink(Connector[LocalConfig]):
+    """Records as files in a directory, each in exactly one."""
+
+    config_type = LocalConfig
+    task_type = LocalTask

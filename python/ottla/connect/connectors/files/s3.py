@@ -1,0 +1,101 @@
+"""Objects in S3, or in another store that has its API and conditional writes. Extra `ottla[s3]`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Annotated, Any, Final
+
+from obstore import exceptions
+from obstore.store import S3Store
+
+from ottla.connect.api import ConnectError, Connector, RetriableError, Secret, Setting
+from ottla.connect.connectors.files.config import FilesConfig
+from ottla.connect.connectors.files.task import FilesTask
+
+_WAYS_OUT: Final = {
+    "NoSuchBucket": "create the bucket, or check s3.bucket.name",
+    "InvalidAccessKeyId": "check aws.access.key.id",
+    "SignatureDoesNotMatch": "check aws.secret.access.key",
+    "AccessDenied": "let aws.access.key.id list the bucket, and get, put and delete objects below topics.dir",
+    "AuthorizationHeaderMalformed": "check s3.region",
+    "QuotaExceeded": "raise the quota of s3.bucket.name, or delete objects",
+    "StorageFull": "free space in the store of s3.bucket.name",
+}
+
+
+@dataclass(frozen=True, kw_only=True)
+class S3Config(FilesConfig):
+    s3_bucket_name: Annotated[str, Setting("The bucket.")]
+    s3_region: Annotated[str | None, Setting("Its region; else AWS_REGION, or us-east-1.")] = None
+    store_url: Annotated[str | None, Setting("The address of a store other than Amazon's.")] = None
+    aws_access_key_id: Annotated[str | None, Setting("Else AWS_ACCESS_KEY_ID, or the machine's role.")] = None
+    aws_secret_access_key: Annotated[Secret | None, Setting("The secret of that key.")] = None
+    topics_dir: Annotated[str, Setting("The prefix of all objects.")] = "topics"
+
+
+@contextmanager
+def _explained(*ignored: type[Exception]) -> Iterator[None]:
+    try:
+        yield
+    except (exceptions.BaseError, FileNotFoundError) as error:
+        for code, way_out in _WAYS_OUT.items():
+            if f"{code}</Code>" in str(error):
+                raise ConnectError(f"S3 answers {code}: {way_out}") from error
+        if not isinstance(error, ignored):
+            reason = re.split(r"\s+Debug source", str(error))[0]
+            raise RetriableError(f"S3 (store.url, s3.region) cannot be used now: {reason}") from error
+
+
+class Bucket:
+    """A `Store`."""
+
+    def __init__(self, config: S3Config) -> None:
+        options: dict[str, Any] = {
+            "prefix": config.topics_dir.strip("/"),
+            "region": config.s3_region,
+            "endpoint": config.store_url,
+            "access_key_id": config.aws_access_key_id,
+            "secret_access_key": config.aws_secret_access_key and config.aws_secret_access_key.reveal(),
+            "client_options": {"allow_http": True, "timeout": "120s"},
+            "retry_config": {"max_retries": 2},
+        }
+        self._store = S3Store(config.s3_bucket_name, **{name: value for name, value in options.items() if value})
+
+    def names(self, directory: str) -> list[str]:
+        with _explained():
+            return [found["path"].rpartition("/")[2] for found in self._store.list_with_delimiter(directory)["objects"]]
+
+    def read(self, path: str) -> bytes:
+        with _explained():
+            return bytes(self._store.get(path).bytes())
+
+    def write(self, path: str, content: bytes) -> None:
+        with _explained():
+            self._store.put(path, content, use_multipart=False)  # a killed task would leave parts that cost money
+
+    def create(self, path: str, content: bytes) -> None:
+        with _explained(exceptions.AlreadyExistsError):
+            self._store.put(path, content, mode="create")
+
+    def move(self, source: str, target: str) -> None:
+        with _explained(FileNotFoundError):
+            self._store.rename(source, target)
+
+    def delete(self, path: str) -> None:
+        with _explained(FileNotFoundError):
+            self._store.delete(path)
+
+
+class S3Task(FilesTask[S3Config]):
+    def make_store(self) -> Bucket:
+        return Bucket(self.config)
+
+
+class S3Sink(Connector[S3Config]):
+    """Records as Parquet, Avro or JSON objects in S3, each in exactly one."""
+
+    config_type = S3Config
+    task_type = S3Task

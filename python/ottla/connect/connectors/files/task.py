@@ -1,0 +1,137 @@
+"""The task of all file sinks: it gathers records in memory, and commits them as files."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple, TypeVar
+from urllib.parse import quote
+
+from ottla.connect.api import ConnectError, DataError, SinkRecord, SinkTask, TopicPartition
+from ottla.connect.connectors.files.commits import Commits, Store
+from ottla.connect.connectors.files.config import FilesConfig
+from ottla.connect.connectors.files.formats import Content
+
+C = TypeVar("C", bound=FilesConfig)
+
+
+@dataclass(slots=True)
+class _Batch:
+    """The unfinished files of one partition, by directory."""
+
+    first_offset: int
+    since: float = field(default_factory=time.monotonic)
+    contents: dict[str, list[Content]] = field(default_factory=dict)
+    count: int = 0
+    size_bytes: int = 0
+
+
+class _Sealed(NamedTuple):
+    partition: TopicPartition
+    files: dict[str, bytes]
+    next_offset: int
+
+
+class FilesTask(SinkTask[C]):
+    """The commits in the target decide where reading resumes, whatever the consumer group has committed.
+
+    Only `flush` touches the target. By then the runtime has dealt with the records that `put` has reported, so a
+    commit never passes a record that is neither in a file nor a dead letter.
+    """
+
+    def make_store(self) -> Store:
+        raise NotImplementedError
+
+    def start(self) -> None:
+        self._store = self.make_store()
+        self._store.names(".ottla")  # a wrong address or password fails the task now
+        self._commits: dict[TopicPartition, Commits] = {}
+        self._next_offsets: dict[TopicPartition, int] = {}
+        self._batches: dict[TopicPartition, _Batch] = {}
+        self._sealed: deque[_Sealed] = deque()
+        self._size_bytes = 0
+
+    def _directory(self, partition: TopicPartition) -> str:
+        return f".ottla/{quote(self.context.connector, safe='')}+{partition.topic}+{partition.partition}"
+
+    def open(self, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, int]:
+        self._commits |= {partition: Commits(self._store, self._directory(partition)) for partition in partitions}
+        found = {p: offset for p in partitions if (offset := self._commits[p].next_offset) is not None}
+        self._next_offsets |= dict.fromkeys(partitions, 0) | found
+        return found
+
+    def put(self, records: Sequence[SinkRecord]) -> None:
+        for record in records:
+            self._take(record, record.origin)
+        oldest = time.monotonic() - self.config.age_ms / 1000
+        self.finish([partition for partition, batch in self._batches.items() if batch.since <= oldest])
+
+    def _take(self, record: SinkRecord, partition: TopicPartition) -> None:
+        if record.offset < self._next_offsets[partition]:
+            raise ConnectError(
+                f"{partition} is back at offset {record.offset}, and its files reach {self._next_offsets[partition]}: "
+                f"if the topic was made anew, move its files and {self._directory(partition)} away"
+            )
+        self._next_offsets[partition] = record.offset + 1
+        batch = self._batches.get(partition) or self._batches.setdefault(partition, _Batch(record.offset))
+        try:
+            self._add(record, batch.contents.setdefault(self.config.directory_of(record), []))
+        except DataError as error:
+            self.context.report(record, error)
+        size_bytes = len(record.consumed.value or b"")
+        batch.count, batch.size_bytes = batch.count + 1, batch.size_bytes + size_bytes
+        self._size_bytes += size_bytes
+        if batch.count >= self.config.flush_size:
+            self.finish([partition])
+        elif self._size_bytes >= self.config.max_bytes:
+            self.finish([max(self._batches, key=lambda p: self._batches[p].size_bytes)])
+
+    def _add(self, record: SinkRecord, contents: list[Content]) -> None:
+        """A record that does not fit the columns of the last file begins another one."""
+        try:
+            contents[-1].add(record)
+        except (IndexError, DataError):
+            content = Content(self.config.suffix)
+            content.add(record)
+            contents.append(content)
+
+    def finish(self, partitions: Sequence[TopicPartition]) -> None:
+        for partition in self._batches.keys() & partitions:
+            batch, files = self._batches.pop(partition), dict[str, bytes]()
+            self._size_bytes -= batch.size_bytes
+            for directory, contents in batch.contents.items():
+                for content in contents:
+                    files |= self._file(directory, content)
+            self._sealed.append(_Sealed(partition, files, self._next_offsets[partition]))
+            self.context.request_commit()
+
+    def _file(self, directory: str, content: Content) -> dict[str, bytes]:
+        records = content.records
+        try:
+            data = content.encode(records)
+        except DataError:
+            if not (records := self._encodable(content, records)):
+                return {}
+            data = content.encode(records)
+        (topic, partition), first, last = records[0].origin, records[0].offset, records[-1].offset
+        return {f"{directory}/{topic}+{partition}+{first:010}+{last:010}.{self.config.suffix}".lstrip("/"): data}
+
+    def _encodable(self, content: Content, records: list[SinkRecord]) -> list[SinkRecord]:
+        """Find the records that the format refuses by halving, report them, and return the others."""
+        try:
+            content.encode(records)
+        except DataError as error:
+            if middle := len(records) // 2:
+                return self._encodable(content, records[:middle]) + self._encodable(content, records[middle:])
+            self.context.report(records[0], error)
+            return []
+        return records
+
+    def flush(self) -> Mapping[TopicPartition, int]:
+        while self._sealed:
+            partition, files, next_offset = self._sealed[0]
+            self._commits[partition].commit(files, next_offset)
+            self._sealed.popleft()
+        return {partition: batch.first_offset for partition, batch in self._batches.items()}

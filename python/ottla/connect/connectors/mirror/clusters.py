@@ -1,0 +1,161 @@
+"""SHELL. The two clusters of a mirror: topics are made alike, records are read, group offsets are translated."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Mapping
+from contextlib import AsyncExitStack
+from typing import Final, NamedTuple
+
+from ottla.client import Admin, Consumer, NewTopic, OffsetAndMetadata, ResourceType, TopicPartition
+from ottla.client.core.configuration import ADMIN, CONSUMER
+from ottla.client.offsets import EARLIEST, LATEST
+from ottla.connect.api import ConnectError
+from ottla.connect.connectors.mirror.config import MirrorConfig, matches
+from ottla.connect.connectors.mirror.offsets import OffsetMap
+from ottla.connect.runtime.clients import open_admin
+from ottla.errors import ErrorCode, KafkaError
+
+log = logging.getLogger("ottla.connect.mirror")
+
+COMPACTED: Final = {"cleanup.policy": "compact"}
+
+
+class Checkpoint(NamedTuple):
+    """A group's committed offset in both clusters."""
+
+    upstream: int
+    downstream: OffsetAndMetadata
+
+
+async def offsets_of(admin: Admin, partitions: Collection[TopicPartition], which: int) -> dict[TopicPartition, int]:
+    """`which`: EARLIEST, or LATEST, which includes open transactions."""
+    return {p: at.offset for p, at in (await admin.offsets.list_offsets(dict.fromkeys(partitions, which))).items()}
+
+
+class Clusters:
+    """All methods raise KafkaError."""
+
+    def __init__(self, config: MirrorConfig) -> None:
+        self.config, self.runs = config, OffsetMap()
+
+    async def open_source(self, stack: AsyncExitStack) -> None:
+        settings = {name: text for name, text in self.config.source_cluster.items() if name in CONSUMER}
+        settings["bootstrap.servers"] = self.config.source_cluster_bootstrap_servers
+        settings.pop("group.id", None)
+        fixed = {"isolation.level": "read_committed", "auto.offset.reset": "none", "allow.auto.create.topics": "false"}
+        self.source = await stack.enter_async_context(open_admin(settings))
+        self.consumer = await stack.enter_async_context(Consumer(settings | fixed))
+
+    async def open_target(self, stack: AsyncExitStack, settings: Mapping[str, str]) -> None:
+        common = {name: text for name, text in settings.items() if name in ADMIN or name == "bootstrap.servers"}
+        self.target = await stack.enter_async_context(Admin(common))
+        reader = Consumer(common, isolation_level="read_committed", auto_offset_reset="earliest")
+        self._runs_reader = await stack.enter_async_context(reader)
+
+    async def make_topic(self, name: str, partitions: int, configs: Mapping[str, str]) -> None:
+        """Create a topic in the target, unless it exists."""
+        replicas = min(self.config.replication_factor, len((await self.target.describe_cluster()).brokers))
+        try:
+            await self.target.topics.create(
+                [NewTopic(name=name, partitions=partitions, replication_factor=replicas, configs=configs)]
+            )
+        except KafkaError as error:
+            if error.code is ErrorCode.INVALID_CONFIG:
+                raise KafkaError(error.code, f"{error} (config.properties.exclude leaves a setting out)") from error
+            if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
+                raise
+
+    async def partitions(self) -> list[TopicPartition]:
+        """The source's partitions that are to be copied, in order."""
+        views = [view for view in await self.source.topics.list_topics() if self.config.copies(view.name)]
+        return [TopicPartition(view.name, number) for view in views for number in sorted(view.partitions)]
+
+    async def sync_topics(self, partitions: Collection[TopicPartition]) -> None:
+        """Give the target these partitions, and the settings of their topics."""
+        existing = {view.name: len(view.partitions) for view in await self.target.topics.list_topics()}
+        for topic, last in dict(sorted(partitions)).items():
+            remote = self.config.remote(topic)
+            if remote not in existing:
+                await self.make_topic(remote, last + 1, await self._settings(self.source, topic))
+                continue
+            if existing[remote] <= last:
+                try:
+                    await self.target.topics.set_partition_count(remote, last + 1)
+                except KafkaError as error:
+                    if error.code is not ErrorCode.INVALID_PARTITIONS:  # another task was first
+                        raise
+            if self.config.sync_topic_configs_enabled:
+                wanted, there = await self._settings(self.source, topic), await self._settings(self.target, remote)
+                if changed := dict(wanted.items() - there.items()):
+                    await self.target.configs.alter(ResourceType.TOPIC, remote, changed)
+
+    async def _settings(self, admin: Admin, topic: str) -> dict[str, str]:
+        """Also retention that the topic has from its broker: the target's own default could delete the copies."""
+        return {
+            entry.name: entry.value
+            for entry in await admin.configs.describe(ResourceType.TOPIC, topic)
+            if entry.value is not None and not matches(self.config.config_properties_exclude, entry.name)
+            if "TOPIC" in entry.source.name
+            or (not entry.is_default and entry.name.startswith(("retention.", "cleanup.", "max.message.")))
+        }
+
+    async def assign(self, offsets: Mapping[TopicPartition, int | None]) -> None:
+        """Read these partitions; new ones from their offsets (None: the first record). Raises ConnectError."""
+        new = offsets.keys() - self.consumer.positions().keys()
+        starts, ends = await offsets_of(self.source, new, EARLIEST), await offsets_of(self.source, new, LATEST)
+        for partition in new:
+            if (offset := offsets[partition]) is not None and offset > ends[partition]:
+                raise ConnectError(
+                    f"{partition} ends at {ends[partition]} in the source, and was copied up to {offset}: "
+                    "it was truncated or made anew. Exclude the topic, or reset the offsets to copy it again"
+                )
+            if offset is not None and offset < starts[partition]:
+                log.error("%s: the source deleted offsets %d to %d uncopied", partition, offset, starts[partition] - 1)
+        await self.consumer.assign(list(offsets))
+        for partition in new:
+            self.consumer.seek(partition, max(offsets[partition] or 0, starts[partition]))
+
+    async def read_runs(self) -> None:
+        """Bring `runs` up to date with its topic."""
+        reader, partition = self._runs_reader, TopicPartition(self.config.runs_topic, 0)
+        if not reader.assignment():
+            await self.make_topic(partition.topic, 1, COMPACTED)
+            await reader.assign([partition])
+        end = (await offsets_of(self.target, [partition], LATEST))[partition]
+        while (reader.position(partition) or 0) < end:
+            for record in await reader.poll(100):
+                if record.key and record.value:
+                    self.runs.replay(record.key, record.value)
+
+    async def checkpoints(self) -> dict[str, dict[TopicPartition, Checkpoint]]:
+        """The translated offsets of each group, by the target's partitions."""
+        config, found = self.config, dict[str, dict[TopicPartition, Checkpoint]]()
+        existing = {(view.name, n) for view in await self.target.topics.list_topics() for n in view.partitions}
+        for listed in await self.source.groups.list_groups():
+            group = listed.group_id
+            if (
+                listed.kind.lower() == "share"
+                or matches(config.groups_exclude, group)
+                or not matches(config.groups, group)
+            ):
+                continue
+            for partition, at in (await self.source.offsets.committed(group, None)).items():
+                remote = TopicPartition(config.remote(partition.topic), partition.partition)
+                if config.copies(partition.topic) and remote in existing:
+                    downstream = OffsetAndMetadata(self.runs.translate(partition, at.offset), metadata=at.metadata)
+                    found.setdefault(group, {})[remote] = Checkpoint(at.offset, downstream)
+        return found
+
+    async def sync_group(self, group: str, checkpoints: Mapping[TopicPartition, Checkpoint]) -> bool:
+        """Commit the offsets in the target, never backwards. False: the group has members there, and is left alone."""
+        there = await self.target.offsets.committed(group, None)
+        ahead = {p: at for p, (_, at) in checkpoints.items() if p not in there or at.offset > there[p].offset}
+        try:
+            if ahead:
+                await self.target.groups.set_offsets(group, ahead)
+        except KafkaError as error:
+            if error.code is not ErrorCode.UNKNOWN_MEMBER_ID:
+                raise
+            return False
+        return True

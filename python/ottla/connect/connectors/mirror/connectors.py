@@ -1,0 +1,204 @@
+"""The three connectors of MirrorMaker 2 (KIP-382). Source offsets, checkpoints and heartbeats have its formats."""
+
+from __future__ import annotations
+
+import struct
+import time
+import zlib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Annotated, Any, Final, TypeVar
+
+import anyio
+
+from ottla.client import Producer
+from ottla.connect.api import (
+    ConnectError,
+    Connector,
+    Header,
+    Json,
+    RetriableError,
+    Setting,
+    SourceRecord,
+    SourceTask,
+    TopicPartition,
+)
+from ottla.connect.connectors.mirror.clusters import COMPACTED, Checkpoint, Clusters
+from ottla.connect.connectors.mirror.config import MirrorConfig
+from ottla.errors import KafkaError
+
+RAW: Final = "org.apache.kafka.connect.converters.ByteArrayConverter"
+IDLE_S: Final = 0.2
+C = TypeVar("C", bound=MirrorConfig)
+
+
+def _string(text: str) -> bytes:
+    return struct.pack(">h", len(data := text.encode())) + data
+
+
+class _MirrorTask(SourceTask[C]):
+    _due = float("-inf")
+
+    async def start(self) -> None:
+        self._clusters = Clusters(self.config)
+        await self._clusters.open_source(self.context.resources)
+        if self.context.client_settings is not None:
+            await self._clusters.open_target(self.context.resources, self.context.client_settings)
+
+    async def poll(self) -> Sequence[SourceRecord]:
+        try:
+            return await self._poll()
+        except KafkaError as error:
+            if error.retriable:
+                raise RetriableError(str(error)) from error
+            raise
+
+    async def _poll(self) -> Sequence[SourceRecord]:
+        raise NotImplementedError
+
+
+@dataclass(frozen=True, kw_only=True)
+class MirrorSourceConfig(MirrorConfig):
+    task_count: Annotated[int, Setting("Set by the connector for its tasks.", importance="LOW")] = 1
+
+
+class MirrorSourceTask(_MirrorTask[MirrorSourceConfig]):
+    async def start(self) -> None:
+        await super().start()
+        if self.context.client_settings is not None:  # runs do not pass the connector's transforms
+            self._producer = await self.context.resources.enter_async_context(Producer(self.context.client_settings))
+        self._names: dict[tuple[str, int], tuple[str, Json]] = {}
+        """The remote topic and the source partition of each partition that is read."""
+
+    async def _refresh(self) -> None:
+        config, clusters, offsets = self.config, self._clusters, {}
+        partitions = await clusters.partitions()
+        if self.context.client_settings is not None:
+            await clusters.make_topic(config.runs_topic, 1, COMPACTED)
+            await clusters.sync_topics(partitions)
+        for partition in partitions:
+            if (zlib.crc32(partition.topic.encode()) + partition.partition) % config.task_count == self.context.task:
+                name = {
+                    "cluster": config.source_cluster_alias,
+                    "partition": partition.partition,
+                    "topic": partition.topic,
+                }
+                self._names[partition] = config.remote(partition.topic), name
+                last = self.context.offset(name).get("offset")
+                offsets[partition] = None if last is None else last + 1
+        await clusters.assign(offsets)
+        self._due = anyio.current_time() + config.refresh_topics_interval_seconds
+
+    async def _poll(self) -> Sequence[SourceRecord]:
+        if anyio.current_time() >= self._due:
+            await self._refresh()
+        return [self._copy(record) for record in await self._clusters.consumer.poll(200, max_records=2_000)]
+
+    def _copy(self, record: Any) -> SourceRecord:
+        remote, name = self._names[record.topic, record.partition]
+        return SourceRecord(
+            topic=remote,
+            partition=record.partition,
+            key=record.key,
+            value=record.value,
+            headers=tuple(Header(*header) for header in record.headers),
+            timestamp_ms=record.timestamp_ms if record.timestamp_ms >= 0 else None,
+            source_partition=name,
+            source_offset={"offset": record.offset},
+        )
+
+    async def on_offsets_assigned(self, written: Sequence[tuple[SourceRecord, int]]) -> None:
+        runs = self._clusters.runs.on_copied(
+            (
+                TopicPartition(r.source_partition["topic"], r.source_partition["partition"]),
+                r.source_offset["offset"],
+                at,
+            )
+            for r, at in written
+            if r.source_offset is not None
+        )
+        await (await self._producer.send_many(runs, topic=self.config.runs_topic)).wait()
+
+
+class MirrorSource(Connector[MirrorSourceConfig]):
+    """Copies topics from another Kafka cluster, with their partitions and settings."""
+
+    config_type = MirrorSourceConfig
+    task_type = MirrorSourceTask
+    converter = RAW
+    exactly_once = True
+
+    def task_configs(self, tasks_max: int) -> Sequence[Mapping[str, str]]:
+        return [{"task.count": str(tasks_max)}] * tasks_max
+
+    def check_offset(self, partition: Json, offset: Json | None) -> None:
+        if offset is not None and (
+            partition.keys() != {"cluster", "topic", "partition"} or type(offset.get("offset")) is not int
+        ):
+            raise ConnectError("a partition has cluster, topic and partition; an offset has the number offset")
+
+
+@dataclass(frozen=True, kw_only=True)
+class MirrorCheckpointConfig(MirrorConfig):
+    emit_checkpoints_interval_seconds: Annotated[int, Setting("How often offsets are translated.", minimum=1)] = 60
+    sync_group_offsets_enabled: Annotated[bool, Setting("Whether they are committed for idle groups.")] = False
+    sync_group_offsets_interval_seconds: Annotated[int, Setting("The shorter interval counts.", minimum=1)] = 60
+
+
+class MirrorCheckpointTask(_MirrorTask[MirrorCheckpointConfig]):
+    _emitted: Mapping[str, Mapping[TopicPartition, Checkpoint]] = {}
+
+    async def _poll(self) -> Sequence[SourceRecord]:
+        if anyio.current_time() < self._due or self.context.client_settings is None:
+            await anyio.sleep(IDLE_S)
+            return []
+        config, clusters = self.config, self._clusters
+        topic = config.replication_policy_separator.join([config.source_cluster_alias, "checkpoints", "internal"])
+        await clusters.make_topic(topic, 1, COMPACTED)
+        await clusters.read_runs()
+        found, records = await clusters.checkpoints(), []
+        for group, checkpoints in found.items():
+            if config.sync_group_offsets_enabled:
+                await clusters.sync_group(group, checkpoints)
+            for partition, (upstream, at) in checkpoints.items() - self._emitted.get(group, {}).items():
+                key = _string(group) + _string(partition.topic) + struct.pack(">i", partition.partition)
+                value = struct.pack(">hqq", 0, upstream, at.offset) + _string(at.metadata)
+                records.append(SourceRecord(topic=topic, partition=0, key=key, value=value))
+        interval_s = min(config.emit_checkpoints_interval_seconds, config.sync_group_offsets_interval_seconds)
+        self._emitted, self._due = found, anyio.current_time() + interval_s
+        return records
+
+
+class MirrorCheckpoint(Connector[MirrorCheckpointConfig]):
+    """Translates the offsets of another cluster's consumer groups."""
+
+    config_type = MirrorCheckpointConfig
+    task_type = MirrorCheckpointTask
+    converter = RAW
+
+
+@dataclass(frozen=True, kw_only=True)
+class MirrorHeartbeatConfig:
+    source_cluster_alias: Annotated[str, Setting("The name of the other cluster.")] = "source"
+    target_cluster_alias: Annotated[str, Setting("The name of the worker's cluster.")] = "target"
+    emit_heartbeats_interval_seconds: Annotated[int, Setting("The time between two.", minimum=1)] = 1
+
+
+class MirrorHeartbeatTask(SourceTask[MirrorHeartbeatConfig]):
+    _due = float("-inf")
+
+    async def poll(self) -> Sequence[SourceRecord]:
+        if anyio.current_time() < self._due:
+            await anyio.sleep(IDLE_S)
+            return []
+        self._due = anyio.current_time() + self.config.emit_heartbeats_interval_seconds
+        key = _string(self.config.source_cluster_alias) + _string(self.config.target_cluster_alias)
+        return [SourceRecord(topic="heartbeats", key=key, value=struct.pack(">hq", 0, time.time_ns() // 1_000_000))]
+
+
+class MirrorHeartbeat(Connector[MirrorHeartbeatConfig]):
+    """Writes the time into the topic `heartbeats`, so that the delay of a mirror can be measured."""
+
+    config_type = MirrorHeartbeatConfig
+    task_type = MirrorHeartbeatTask
+    converter = RAW

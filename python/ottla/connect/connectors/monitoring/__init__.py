@@ -1,0 +1,1 @@
+"""Sinks for monitoring systems: Prometheus remote write, and OpenTelemetry."""

@@ -1,0 +1,112 @@
+"""Records as logs or gauges of OpenTelemetry, by OTLP/HTTP in its JSON encoding."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Annotated, Any, Final
+
+from ottla.connect.api import Connector, Setting, SinkRecord
+from ottla.connect.connectors.http_sink import HttpConfig, HttpTask, check_url
+from ottla.connect.connectors.monitoring.samples import SampleConfig, labels_of, samples_of
+from ottla.connect.connectors.templates import field_of, time_ms_of
+from ottla.connect.convert.json_values import write_json
+from ottla.connect.convert.text import text_of
+
+log = logging.getLogger("ottla.connect.otlp")
+
+SEVERITIES: Final = {
+    "TRACE": 1,
+    "DEBUG": 5,
+    "INFO": 9,
+    "WARN": 13,
+    "WARNING": 13,
+    "ERROR": 17,
+    "SEVERE": 17,
+    "FATAL": 21,
+}
+
+
+@dataclass(frozen=True, kw_only=True)
+class OpenTelemetryConfig(HttpConfig, SampleConfig):
+    url: Annotated[str, Setting("The collector: http://host:4318. /v1/SIGNAL is added.", check=check_url)]
+    signal: Annotated[str, Setting("What the records become.", choices=("logs", "metrics"))] = "logs"
+    service_name: Annotated[str | None, Setting("The resource's service.name; else the connector's name.")] = None
+    severity_field: Annotated[str, Setting("The field with a log record's level.")] = "level"
+
+
+def any_value(value: Any) -> dict[str, Any]:
+    """A value as OTLP's `AnyValue`."""
+    match value:
+        case None:
+            return {}
+        case bool():
+            return {"boolValue": value}
+        case int() if -(2**63) <= value < 2**63:
+            return {"intValue": str(value)}
+        case float():
+            return {"doubleValue": value}
+        case bytes():
+            return {"bytesValue": value}
+        case list():
+            return {"arrayValue": {"values": [any_value(part) for part in value]}}
+        case dict():
+            return {"kvlistValue": {"values": attributes(value)}}
+    return {"stringValue": value.isoformat() if hasattr(value, "isoformat") else text_of(value)}
+
+
+def attributes(values: Mapping[str, Any]) -> list[dict[str, Any]]:
+    return [{"key": str(key), "value": any_value(value)} for key, value in values.items()]
+
+
+class OpenTelemetryTask(HttpTask[OpenTelemetryConfig]):
+    """A log record carries its topic, partition and offset, so that a backend can drop repeats."""
+
+    def _log_record(self, record: SinkRecord) -> dict[str, Any]:
+        severity = str(field_of(record.value, self.config.severity_field) or "")
+        origin = {
+            "messaging.destination.name": record.original_topic,
+            "messaging.destination.partition.id": str(record.original_partition),
+            "messaging.kafka.offset": record.offset,
+        }
+        return {
+            "timeUnixNano": str(time_ms_of(record, self.config.timestamp_field) * 1_000_000),
+            "severityText": severity,
+            "severityNumber": SEVERITIES.get(severity.upper(), 0),
+            "body": any_value(record.value),
+            "attributes": attributes(origin | labels_of(record, self.config)),
+        }
+
+    def _gauges(self, records: Sequence[SinkRecord]) -> list[dict[str, Any]]:
+        points: dict[str, list[dict[str, Any]]] = {}
+        for record in records:
+            for name, labels, value, ms in samples_of(record, self.config):
+                point = {"timeUnixNano": str(ms * 1_000_000), "asDouble": value, "attributes": attributes(labels)}
+                points.setdefault(name, []).append(point)
+        return [{"name": name, "gauge": {"dataPoints": found}} for name, found in points.items()]
+
+    async def send(self, records: Sequence[SinkRecord]) -> None:
+        signal = self.config.signal
+        if signal == "logs":
+            scope = {"logRecords": [self._log_record(record) for record in records]}
+        else:
+            scope = {"metrics": self._gauges(records)}
+        resource = {"attributes": attributes({"service.name": self.config.service_name or self.context.connector})}
+        request = {f"resource{signal.title()}": [{"resource": resource, f"scope{signal.title()}": [scope]}]}
+        url = self.config.url.rstrip("/").removesuffix(f"/v1/{signal}") + f"/v1/{signal}"
+        answer = await self.request("POST", url, write_json(request), {"Content-Type": "application/json"})
+        with suppress(ValueError):
+            # OTLP does not say which items were rejected, and forbids sending the request again.
+            if partial := field_of(answer.json(), "partialSuccess"):
+                log.error(
+                    "the collector took only a part from %s@%d: %s", records[0].origin, records[0].offset, partial
+                )
+
+
+class OpenTelemetrySink(Connector[OpenTelemetryConfig]):
+    """Records as logs or metrics of OpenTelemetry."""
+
+    config_type = OpenTelemetryConfig
+    task_type = OpenTelemetryTask

@@ -1,0 +1,92 @@
+"""PURE. Records as samples of metrics, and samples as a request of Prometheus remote write 1.0."""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Mapping
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Annotated, NamedTuple
+
+from ottla.connect.api import DataError, Setting, SinkRecord
+from ottla.connect.connectors.templates import field_of, filled, time_ms_of
+from ottla.connect.convert.text import text_of
+
+Series = tuple[tuple[str, str], ...]
+"""Labels in the order of their names, `__name__` among them."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class SampleConfig:
+    metric_name: Annotated[str, Setting("`{field}`, `{topic}`, `{key}` and `{value.FIELD}` are filled in.")] = (
+        "{topic}_{field}"
+    )
+    value_fields: Annotated[tuple[str, ...], Setting("The fields that are samples; else all other numbers.")] = ()
+    label_fields: Annotated[tuple[str, ...], Setting("The fields that are labels. A map gives a label a key.")] = ()
+    timestamp_field: Annotated[str | None, Setting("The field with the time; else the record's timestamp.")] = None
+
+
+class Sample(NamedTuple):
+    name: str
+    labels: Mapping[str, str]
+    value: float
+    timestamp_ms: int
+
+
+def labels_of(record: SinkRecord, config: SampleConfig) -> dict[str, str]:
+    """The record's `label.fields`, without those that are missing or empty."""
+    labels: dict[str, str] = {}
+    for name in config.label_fields:
+        found = field_of(record.value, name)
+        pairs = found.items() if isinstance(found, Mapping) else [(name, found)]
+        labels |= {str(key): text_of(value) for key, value in pairs if value not in (None, "")}
+    return labels
+
+
+def samples_of(record: SinkRecord, config: SampleConfig) -> list[Sample]:
+    """A sample for each value field. A bare number is the field `value`; a tombstone has none. Raises DataError."""
+    if record.value is None:
+        return []
+    if not isinstance(record.value, Mapping):
+        values = {"value": record.value}
+    elif config.value_fields:
+        values = {name: field_of(record.value, name) for name in config.value_fields}
+    else:
+        others = (*config.label_fields, config.timestamp_field)
+        values = {k: v for k, v in record.value.items() if isinstance(v, int | float | Decimal) and k not in others}
+    name, labels = filled(config.metric_name, record), labels_of(record, config)
+    timestamp_ms, samples = time_ms_of(record, config.timestamp_field), []
+    for field, value in values.items():
+        try:
+            if value is not None:
+                samples.append(Sample(name.replace("{field}", str(field)), labels, float(value), timestamp_ms))
+        except (TypeError, ValueError, OverflowError):
+            raise DataError(f"the field {field} is not a number: check value.fields") from None
+    if not samples:
+        raise DataError("the record has no number: check value.fields")
+    return samples
+
+
+def series_of(sample: Sample) -> Series:
+    """The sample's series, with `_` for the characters that Prometheus does not allow in names."""
+    labels = {re.sub(r"[^A-Za-z0-9_]|^(?=\d|$)", "_", name): text for name, text in sample.labels.items()}
+    return tuple(sorted((labels | {"__name__": re.sub(r"[^A-Za-z0-9_:]|^(?=\d|$)", "_", sample.name)}).items()))
+
+
+def _varint(number: int) -> bytes:
+    return bytes([number]) if number < 128 else bytes([number & 127 | 128]) + _varint(number >> 7)
+
+
+def _field(number: int, content: bytes) -> bytes:
+    return bytes([number << 3 | 2]) + _varint(len(content)) + content
+
+
+def write_request(samples: Mapping[Series, Mapping[int, float]]) -> bytes:
+    """A `prometheus.WriteRequest` in Protobuf, from the values of each series by Unix milliseconds."""
+    request = bytearray()
+    for series, values in samples.items():
+        parts = [_field(1, _field(1, k.encode()) + _field(2, v.encode(errors="replace"))) for k, v in series]
+        parts += [_field(2, struct.pack("<BdB", 9, values[ms], 16) + _varint(ms % 2**64)) for ms in sorted(values)]
+        request += _field(1, b"".join(parts))
+    return bytes(request)

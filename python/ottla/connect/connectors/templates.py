@@ -1,0 +1,52 @@
+"""PURE. Fields and times of records, and templates that name them: `{topic}`, `{value.user.name}`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+
+from ottla.connect.api import DataError, SinkRecord
+from ottla.connect.convert.text import text_of
+
+_PLACEHOLDER: Final = re.compile(r"\{(topic|key|value|partition|offset)(?:\.([^{}]+))?\}")
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+def field_of(value: Any, path: str) -> Any:
+    """The field `a.b` of a value; None if it is missing."""
+    if not isinstance(value, Mapping):
+        return None
+    if path in value:
+        return value[path]
+    first, _, rest = path.partition(".")
+    return field_of(value.get(first), rest)
+
+
+def filled(template: str, record: SinkRecord, escape: Callable[[str], str] = str) -> str:
+    """The template with the record's parts in its placeholders. A missing field is an empty text."""
+
+    def text(found: re.Match[str]) -> str:
+        whole = getattr(record, found[1])
+        value = field_of(whole, found[2]) if found[2] else whole
+        return escape("" if value is None else text_of(value))
+
+    return _PLACEHOLDER.sub(text, template)
+
+
+def time_of(record: SinkRecord, field: str | None) -> datetime:
+    """The record's timestamp, or its field: a timestamp, Unix milliseconds, or ISO 8601. Raises DataError."""
+    value = record.timestamp_ms if field is None else field_of(record.value, field)
+    try:
+        moment: Any = datetime.fromisoformat(value) if isinstance(value, str) else value
+        if isinstance(moment, datetime):
+            return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
+        return EPOCH + timedelta(milliseconds=moment)
+    except (TypeError, ValueError, OverflowError):
+        raise DataError(f"timestamp.field {field} holds {value!r}, not Unix milliseconds or ISO 8601") from None
+
+
+def time_ms_of(record: SinkRecord, field: str | None) -> int:
+    """`time_of` in Unix milliseconds."""
+    return (time_of(record, field) - EPOCH) // timedelta(milliseconds=1)
