@@ -1,0 +1,132 @@
+"""File sinks: formats, directories, and commits that are interrupted at each step."""
+
+from __future__ import annotations
+
+import io
+import json
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import pytest
+from avro.datafile import DataFileReader
+from avro.io import DatumReader
+
+from ottla.client import ProducerRecord
+from ottla.connect import api
+from ottla.connect.connectors.files.commits import Commits
+from ottla.connect.connectors.files.local import LocalConfig, LocalStore, LocalTask
+from ottla.connect.runtime.sink import Context
+
+PARTITION = api.TopicPartition("t", 0)
+
+
+def rows_of(files: Mapping[str, bytes]) -> list[Any]:
+    """Read by other libraries than those that wrote the files."""
+    rows: list[Any] = []
+    for path, data in sorted(files.items()):
+        if path.endswith(".parquet"):
+            rows += pytest.importorskip("polars").read_parquet(data).to_dicts()
+        elif path.endswith(".avro"):
+            rows += DataFileReader(io.BytesIO(data), DatumReader())
+        else:
+            rows += map(json.loads, data.splitlines())
+    return rows
+
+
+def records_of(values: Sequence[Any], schema: api.Schema | None = None) -> list[api.SinkRecord]:
+    place = {"topic": "t", "original_topic": "t", "original_partition": 0, "consumed": ProducerRecord(b"x")}
+    return [
+        api.SinkRecord(value=v, value_schema=schema, offset=n, timestamp_ms=0, **place) for n, v in enumerate(values)
+    ]
+
+
+def written(directory: Path, records: list[api.SinkRecord], **settings: Any) -> tuple[dict[str, bytes], list[int]]:
+    """The files, and the offsets of the refused records."""
+    task = LocalTask(LocalConfig(directory=str(directory), **settings), context := Context("c", 0))
+    task.start()
+    task.open([PARTITION])
+    task.put(records)
+    task.finish([PARTITION])
+    assert task.flush() == {}
+    files = {str(file.relative_to(directory)): file.read_bytes() for file in directory.rglob("t+*")}
+    return files, sorted(record.offset for record, _ in context.reported)
+
+
+@pytest.mark.parametrize("suffix", ["avro", "parquet"])
+def test_columns_grow_and_a_changed_type_begins_a_file(tmp_path: Path, suffix: str) -> None:
+    values = [{"a": 1, "b": None}, {"a": 2**70}, {"b": {"c": [1, 2.5]}}, None, {"a": [1, "x"]}, {"a": "one"}, "text"]
+    files, refused = written(tmp_path, records_of(values), format=suffix)
+    assert rows_of(files) == [{"a": 1, "b": None}, {"a": None, "b": {"c": [1, 2.5]}}, {"a": "one"}, {"value": "text"}]
+    assert (len(files), refused) == (3, [1, 3, 4])
+
+
+@pytest.mark.parametrize("suffix", ["avro", "parquet"])
+def test_types_of_a_schema_are_kept(tmp_path: Path, suffix: str) -> None:
+    fields = {"price": api.DECIMAL(2), "day": api.DATE, "at": api.TIMESTAMP, "raw": api.BYTES, "ok": api.BOOLEAN}
+    row = {
+        "price": Decimal("1.50"),
+        "day": date(2026, 1, 2),
+        "at": datetime(2026, 1, 2, tzinfo=UTC),
+        "raw": b"\0",
+        "ok": True,
+    }
+    assert rows_of(written(tmp_path, records_of([row], api.struct(fields)), format=suffix)[0]) == [row]
+
+
+def test_values_stay_inside_the_directory(tmp_path: Path) -> None:
+    records = records_of([{"a": ".."}, {"a": "x/{y}"}, {}, {"a": "x" * 300}])
+    files, refused = written(tmp_path, records, path="{value.a}/{time:yyyy-HH}", timezone="Asia/Seoul")
+    names = "%2E.", "x%2F%7By%7D", "__HIVE_DEFAULT_PARTITION__"
+    assert ({path.rpartition("/")[0] for path in files}, refused) == ({f"{name}/1970-09" for name in names}, [3])
+
+
+class Interrupted:
+    """A store that calls `interrupt` behind one of its operations."""
+
+    def __init__(self, root: Path, step: int, interrupt: Callable[[], None]) -> None:
+        self._store, self.left, self._interrupt = LocalStore(root), step, interrupt
+
+    def __getattr__(self, name: str) -> Any:
+        def call(*arguments: Any) -> Any:
+            result = getattr(self._store, name)(*arguments)
+            self.left -= 1
+            if self.left == 0:
+                self._interrupt()
+            return result
+
+        return call
+
+
+def commit_next(commits: Commits, count: int) -> None:
+    numbers = range(first := commits.next_offset or 0, first + count)
+    files = {f"{odd}/{first}+{count}.json": b"".join(b"%d\n" % n for n in numbers[odd::2]) for odd in (0, 1)}
+    commits.commit(files, numbers.stop)
+
+
+@pytest.mark.parametrize("event", ["crash", "lost answer", "rival", "fast rival"])
+def test_each_record_is_in_one_file_whichever_step_is_interrupted(
+    tmp_path: Path, event: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("os.fsync", lambda _: None)
+
+    def interrupt() -> None:
+        if "rival" not in event:
+            raise api.RetriableError
+        for _ in range(3 if "fast" in event else 1):
+            commit_next(Commits(LocalStore(root), ".log"), 5)
+
+    for step in range(1, 30):
+        root = tmp_path / str(step)
+        with suppress(api.ConnectError):
+            commits = Commits(store := Interrupted(root, step, interrupt), ".log")
+            for _ in range(2):
+                with suppress(*([api.RetriableError] if event == "lost answer" else [])):
+                    commit_next(commits, 4)
+        commit_next(last := Commits(LocalStore(root), ".log"), 3)
+        assert sorted(rows_of({str(f): f.read_bytes() for f in root.glob("*/*.json")})) == list(range(last.next_offset))
+        assert len(list(root.glob(".log/*"))) == 1
+    assert store.left > 0, "some steps were never interrupted"
