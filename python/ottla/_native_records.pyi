@@ -164,3 +164,25 @@ class FetchedRecords:
 
 def murmur2(key: bytes) -> int:
     """Kafka's hash of a key, signed: the default partitioner takes `(murmur2(key) & 0x7FFFFFFF) % count`. QUICK."""
+
+@final
+class SourceRecord:
+    """A consumed record whose fields are Python objects already, for `ottla.streams`. It does not keep its batch."""
+
+    @property
+    def topic(self) -> str: ...
+    @property
+    def partition(self) -> int: ...
+    @property
+    def offset(self) -> int: ...
+    @property
+    def timestamp(self) -> int: ...
+    @property
+    def key(self) -> bytes | None: ...
+    @property
+    def value(self) -> bytes | None: ...
+    @property
+    def headers(self) -> tuple[tuple[str, bytes | None], ...]: ...
+
+def source_records(records: list[ConsumerRecord]) -> list[list[SourceRecord]]:
+    """QUICK. The same records in the same order, cut into runs of one partition each."""

@@ -7,7 +7,7 @@ from typing import Any
 import anyio
 import pytest
 
-from ottla.streams import StreamsBuilder, StreamsError, TopologyTestDriver, serdes
+from ottla.streams import StreamsBuilder, StreamsConfig, StreamsError, TopologyTestDriver, serdes
 from ottla.streams.queues import InputRecord
 from ottla.streams.runtime.background import EventLoop
 from ottla.streams.task import Task
@@ -111,3 +111,41 @@ def test_a_batch_has_a_value_for_each_row() -> None:
         source = driver.create_input_topic("in", serdes.STRING, serdes.STRING)
         with pytest.raises(StreamsError, match="gave 0 values for a batch of 1 records"):
             source.pipe_input("k", "a")
+
+
+def test_a_commit_waits_for_calls_behind_a_cache() -> None:
+    async def call(count: int) -> str:
+        return str(count)
+
+    builder = StreamsBuilder()
+    builder.stream("in", **TEXT).group_by_key().count().to_stream().map_async(call).to("out", **TEXT)
+    with TopologyTestDriver(builder.build()) as driver:
+        driver.create_input_topic("in", **TEXT).pipe_input("k", "a")
+        assert driver.create_output_topic("out", **TEXT).read_values_to_list() == ["1"]
+
+
+@pytest.mark.parametrize("batches", [True, False])
+@pytest.mark.parametrize("odd", [b"fine", None, b"\xff", b"boom"])
+def test_many_records_at_once_have_the_results_of_one_at_a_time(batches: bool, odd: bytes | None) -> None:
+    def double(value: str | None) -> str | None:
+        assert value != "boom"
+        return value and value * 2
+
+    def run(at_once: bool) -> object:
+        builder = StreamsBuilder()
+        stream = builder.stream("a", "b", **TEXT)
+        batched = lambda batch: [double(value) for value in batch["value"].to_pylist()]  # noqa: E731
+        (stream.map_batches(batched, max_records=4) if batches else stream.map_values(double)).to("out", **TEXT)
+        handlers = {f"{kind}.exception.handler": "log-and-continue" for kind in ("processing", "deserialization")}
+        task = Task(builder.build(), StreamsConfig.parse(handlers), now_ms=0)
+        task.add_records(
+            "a", [InputRecord(n, n ^ 1, b"k", odd if n == 17 else b"%d" % n, (("h", b"1"),)) for n in range(30)]
+        )
+        task.add_records("b", records("x", "y", "z"))
+        while task.has_records():
+            task.process_many(7) if at_once else task.process()
+        task.commit()
+        assert len(task.output) >= 29
+        return task.output, task.times(), task.stream_time, task.dropped, task.record_counts()
+
+    assert run(at_once=True) == run(at_once=False)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import uuid
 from pathlib import Path
 
 import pytest
 
 import ottla.streams.task
 from ottla.streams.runtime.disk import FILE_NAME, TaskDatabase
+from ottla.streams.runtime.layout import TaskId
+from ottla.streams.runtime.snapshots import Snapshots
 from tests.streams.compare import differences
 from tests.streams.neutral import run
 from tests.streams.test_golden import cases
@@ -70,4 +73,20 @@ def test_a_long_range_comes_whole_and_in_order(tmp_path: Path) -> None:
     assert [key for key, _ in store.range(None, None)] == keys
     assert [key for key, _ in store.range(b"0100", b"0899", reverse=True)] == keys[100:900][::-1]
     assert len(store) == 1_000
+    database.close()
+
+
+def test_a_snapshot_goes_through_an_object_store(tmp_path: Path) -> None:
+    snapshots = Snapshots(f"memory://{uuid.uuid4()}", "app", interval_ms=0)
+    database = TaskDatabase(tmp_path / "one")
+    database.key_values("s").put(b"a", b"1")
+    database.commit({"s-changelog": 7})
+    assert not snapshots.fetch(TaskId(0, 0), tmp_path / "two")
+    snapshots.on_commit(TaskId(0, 0), database.directory)
+    snapshots._copying[TaskId(0, 0)].result()
+    snapshots.close()
+    database.close()
+    assert snapshots.fetch(TaskId(0, 0), tmp_path / "two")
+    database = TaskDatabase(tmp_path / "two")
+    assert (database.positions(), database.key_values("s").get(b"a")) == ({"s-changelog": 7}, b"1")
     database.close()

@@ -3,115 +3,27 @@
 from __future__ import annotations
 
 import json
-import os
-import socket
 import time
 import urllib.request
-import uuid
-from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import anyio
 import pytest
 
-from ottla.client import ConsumerRecord, NewTopic, TopicPartition
-from ottla.client.sync import Admin, Consumer, Producer
+from ottla.client.sync import Admin, Producer
 from ottla.streams import (
     KeyQuery,
     Materialized,
     RangeQuery,
-    Restoration,
     Streams,
     StreamsBuilder,
     StreamsError,
-    Topology,
+    TimeWindows,
     TopologyError,
     ValueAndTimestamp,
     serdes,
 )
-from ottla.testing.broker import EmbeddedBroker
-
-TEXT: dict[str, Any] = {"key_serde": serdes.STRING, "value_serde": serdes.STRING}
-TIMEOUT_S = 60
-
-
-@pytest.fixture(scope="module")
-def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    if given := os.environ.get("OTTLA_TEST_SERVERS"):
-        yield given
-        return
-    with EmbeddedBroker(tmp_path_factory.mktemp("streams") / "d") as broker:
-        yield broker.bootstrap_servers
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        return int(taken.getsockname()[1])
-
-
-class Lab:
-    """Topics and settings of one test."""
-
-    def __init__(self, servers: str, directory: Path) -> None:
-        self.servers, self.directory = servers, directory
-        self.name = f"a{uuid.uuid4().hex[:8]}"
-
-    def topic(self, name: str, partitions: int = 2) -> str:
-        with Admin(self.servers) as admin:
-            admin.topics.create([NewTopic(name=f"{self.name}-{name}", partitions=partitions)])
-        return f"{self.name}-{name}"
-
-    def write(self, topic: str, *values: str | tuple[str, str | None]) -> None:
-        with Producer(self.servers) as producer:
-            for number, value in enumerate(values):
-                key, content = (None, value) if isinstance(value, str) else value
-                producer.send(
-                    topic,
-                    None if content is None else content.encode(),
-                    key=None if key is None else key.encode(),
-                    partition=number % 2 if key is None else None,
-                )
-
-    def config(self, **settings: object) -> dict[str, Any]:
-        return {
-            "application.id": self.name,
-            "bootstrap.servers": self.servers,
-            "state.dir": str(self.directory / "state"),
-            "processing.guarantee": "exactly_once_v2",
-        } | {name.replace("_", "."): value for name, value in settings.items()}
-
-    def read(self, topic: str, enough: Callable[[list[ConsumerRecord]], bool]) -> list[ConsumerRecord]:
-        records: list[ConsumerRecord] = []
-        until_s = time.monotonic() + TIMEOUT_S
-        with Consumer(self.servers, isolation_level="read_committed", auto_offset_reset="earliest") as consumer:
-            with Admin(self.servers) as admin:
-                (found,) = admin.topics.describe(topic)
-            consumer.assign([TopicPartition(topic, partition) for partition in found.partitions])
-            while not enough(records):
-                assert time.monotonic() < until_s, [(r.key, r.value) for r in records]
-                records += consumer.poll(200)
-        return records
-
-    def totals(self, topic: str, wanted: dict[str, int]) -> None:
-        """Wait until the last counts are these."""
-
-        def last(records: list[ConsumerRecord]) -> dict[str, int]:
-            return {(r.key or b"").decode(): int.from_bytes(r.value or b"") for r in records}
-
-        assert last(self.read(topic, lambda records: last(records) == wanted)) == wanted
-
-
-@pytest.fixture
-def lab(servers: str, tmp_path: Path) -> Lab:
-    return Lab(servers, tmp_path)
-
-
-def word_count(source: str, target: str) -> Topology:
-    builder = StreamsBuilder()
-    words = builder.stream(source, **TEXT).flat_map_values(str.split).group_by(lambda _, word: word)
-    words.count(Materialized(name="counts")).to_stream().to(target)
-    return builder.build()
+from tests.streams.lab import TEXT, TIMEOUT_S, Lab, contents, free_port, task_states, until, word_count
 
 
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
@@ -142,29 +54,24 @@ def test_state_comes_back_from_the_disk_or_from_the_changelog(lab: Lab, guarante
     lab.write(lines, "b")
     with Streams(topology, lab.config(state_dir=str(lab.directory / "elsewhere")) | how) as streams:
         lab.totals(counts, {"a": 3, "b": 2})
-        assert streams.query("counts", KeyQuery(key="a"))[0][1].value == 3
+        until(lambda: contents(streams) == {"a": 3, "b": 2})
 
 
-def test_instances_answer_for_each_other(lab: Lab) -> None:
+@pytest.mark.parametrize("protocol", ["classic", "streams"])
+def test_instances_answer_for_each_other(lab: Lab, protocol: str) -> None:
     lines, counts = lab.topic("lines"), lab.topic("counts")
     topology, ports = word_count(lines, counts), [free_port(), free_port()]
     words = [f"w{number}" for number in range(20)]
     lab.write(lines, *words)
 
     def instance(port: int) -> Streams:
-        return Streams(topology, lab.config(application_server=f"127.0.0.1:{port}"))
+        return Streams(topology, lab.config(application_server=f"127.0.0.1:{port}", group_protocol=protocol))
 
     with instance(ports[0]) as one, instance(ports[1]) as two:
         lab.totals(counts, dict.fromkeys(words, 1))
-        until_s = time.monotonic() + TIMEOUT_S
-        while True:
-            try:
-                found = [s.query("counts", RangeQuery()) for s in (one, two)]
-                if {len(share.active) for share in one.environment.assigned.members.values()} == {2}:  # type: ignore[union-attr]
-                    break
-            except StreamsError:
-                assert time.monotonic() < until_s
-            time.sleep(0.05)
+        until(lambda: task_states(one) == task_states(two) == ["running"] * 2)
+        until(lambda: contents(one) == contents(two) == dict.fromkeys(words, 1))
+        found = [each.query("counts", RangeQuery()) for each in (one, two)]
         assert found[0] == found[1]
         assert [key for key, _ in found[0]] == sorted(words)
         for word in words[:5]:
@@ -254,6 +161,7 @@ def test_what_does_not_fit_is_said(lab: Lab) -> None:
         with Streams(builder.build(), lab.config()) as streams:
             streams.wait(timeout_s=TIMEOUT_S)
     assert isinstance(refused.value.__cause__, TopologyError)
+    assert refused.value.node == "KSTREAM-SOURCE-0000000000"
     builder = StreamsBuilder()
     builder.stream("nowhere").to(two)
     topology = builder.build()
@@ -277,29 +185,113 @@ def test_global_tables_are_whole_on_every_instance(lab: Lab) -> None:
     assert {r.value for r in found} == {b"c%d: name %d" % (number, number) for number in range(10)}
 
 
-def test_a_snapshot_spares_the_changelog(lab: Lab) -> None:
+def test_each_thread_is_a_static_member_of_its_own(lab: Lab) -> None:
     lines, counts = lab.topic("lines"), lab.topic("counts")
-    topology, place = word_count(lines, counts), lab.directory / "snapshots"
-    snapshots = {"state.snapshot.dir": f"file://{place}", "state.snapshot.interval.ms": 1}
-    restored: dict[str, int] = {}
+    with Streams(word_count(lines, counts), lab.config(num_stream_threads=2, group_instance_id="host")) as streams:
+        streams.wait(timeout_s=TIMEOUT_S)
+        lab.write(lines, "a b", "a")
+        lab.totals(counts, {"a": 2, "b": 1})
+        with Admin(lab.servers) as admin:
+            assert {member.group_instance_id for member in admin.groups.describe(lab.name).members} == {
+                "host-1",
+                "host-2",
+            }
 
-    def note(restoration: Restoration) -> None:
-        restored[restoration.task] = restoration.restored_records
 
-    lab.write(lines, *["a b"] * 200)
-    with Streams(topology, lab.config(statestore_cache_max_bytes=0) | snapshots):
-        lab.totals(counts, {"a": 200, "b": 200})
-        until_s = time.monotonic() + TIMEOUT_S
-        while len(list(place.rglob("1_*.db"))) < 2:
-            lab.write(lines, "c", "d")
-            assert time.monotonic() < until_s
-            time.sleep(0.1)
-        before = lab.read(counts, lambda records: len(records) >= 400)
-    lab.write(lines, "a")
-    for name, others in (("with", snapshots), ("without", {})):
-        restored.clear()
-        config = lab.config(state_dir=str(lab.directory / name)) | others
-        with Streams(topology, config, restore_listener=note) as streams:
-            streams.wait(timeout_s=TIMEOUT_S)
-            assert streams.query("counts", KeyQuery(key="b"))[0][1].value == 200
-        assert (sum(restored.values()) >= 400) == (name == "without"), (restored, len(before))
+@pytest.mark.parametrize("protocol", ["classic", "streams"])
+def test_threads_come_and_go(lab: Lab, protocol: str) -> None:
+    lines, counts = lab.topic("lines"), lab.topic("counts")
+    with Streams(word_count(lines, counts), lab.config(group_protocol=protocol)) as streams:
+        lab.write(lines, "a b", "c d")
+        name = streams.add_thread()
+        until(lambda: len({task["thread"] for task in streams.status()["tasks"]}) == 2)
+        assert [streams.remove_thread(), streams.remove_thread()] == [name, None]
+        lab.write(lines, "a b", "c d")
+        lab.totals(counts, dict.fromkeys("abcd", 2))
+
+
+@pytest.mark.parametrize("protocol", ["classic", "streams"])
+def test_an_error_can_end_all_instances_and_they_can_start_again(lab: Lab, protocol: str) -> None:
+    numbers, out = lab.topic("numbers"), lab.topic("out")
+    builder = StreamsBuilder()
+    builder.stream(numbers, **TEXT).map_values(int).to(out)
+    topology, config = builder.build(), lab.config(group_protocol=protocol)
+    both = [Streams(topology, config, uncaught_exception_handler=lambda _: "shutdown-application") for _ in range(2)]
+    try:
+        for each in both:
+            each.start()
+        until(lambda: all(task_states(each) == ["running"] for each in both))
+        lab.write(numbers, "x")
+        until(lambda: all(each.error for each in both))
+    finally:
+        for each in both:
+            each.close()
+    assert sorted("elsewhere" in str(each.error) for each in both) == [False, True]
+    lab.write(numbers, "1")
+    with Streams(topology, config | {"processing.exception.handler": "log-and-continue"}):
+        lab.read(out, bool)
+
+
+def test_running_tasks_read_new_topics_of_a_pattern(lab: Lab) -> None:
+    first, counts = lab.topic("in-1"), lab.topic("counts")
+    builder = StreamsBuilder()
+    builder.stream(pattern=f"{lab.name}-in-.*", **TEXT).group_by_key().count().to_stream().to(counts)
+    lab.write(first, ("a", "x"))
+    with Streams(builder.build(), lab.config(metadata_max_age_ms=100)):
+        lab.totals(counts, {"a": 1})
+        lab.write(lab.topic("in-2"), ("a", "x"), ("b", "x"))
+        lab.totals(counts, {"a": 2, "b": 1})
+
+
+def test_listeners_may_query_and_close(lab: Lab) -> None:
+    lines, counts = lab.topic("lines"), lab.topic("counts")
+    lab.write(lines, "a b c d")
+    with Streams(word_count(lines, counts), lab.config()):
+        lab.totals(counts, dict.fromkeys("abcd", 1))
+    answers: list[object] = []
+
+    def listener(news: object, *_: object) -> None:
+        try:
+            answers.append(contents(streams))
+        except StreamsError as error:
+            answers.append(error)
+        else:
+            streams.close()
+
+    config = lab.config(num_stream_threads=2, state_dir=lab.directory / "elsewhere")
+    streams = Streams(word_count(lines, counts), config, state_listener=listener, restore_listener=listener)
+    with streams:
+        streams.wait("NOT_RUNNING", timeout_s=TIMEOUT_S)
+    assert dict.fromkeys("abcd", 1) in answers
+
+
+def test_http_serves_windows_and_versions(lab: Lab) -> None:
+    clicks, prices, address = lab.topic("clicks"), lab.topic("prices"), f"127.0.0.1:{free_port()}"
+    builder = StreamsBuilder()
+    grouped = builder.stream(clicks, **TEXT).group_by_key()
+    grouped.windowed_by(TimeWindows(size_ms=10)).count(Materialized(name="windows", retention_ms=1_000))
+    builder.table(prices, Materialized(name="prices", history_retention_ms=1_000), key_serde=serdes.LONG)
+    now = int(time.time()) * 1000
+    with Producer(lab.servers) as producer:
+        for age, price in ((1, b"5"), (2, None), (13, b"6")):
+            producer.send(clicks, b"x", key=b"1", timestamp_ms=now + age)
+            producer.send(prices, price, key=serdes.LONG.serialize(7), timestamp_ms=now + age)
+
+    def values(path: str) -> list[Any]:
+        with urllib.request.urlopen(f"http://{address}/stores/{path}") as response:
+            return [row["value"][0] for row in json.load(response)]
+
+    with Streams(builder.build(), lab.config(application_server=address)) as streams:
+        streams.wait(timeout_s=TIMEOUT_S)
+        until(lambda: values("windows/1") == [2, 1] and values("prices/7") == [6])
+        assert values(f"windows?first_ms={now + 10}") == [1]
+        assert values("prices/7?first_ms=0") == [6, 5]
+        assert values(f"prices/7?as_of_ms={now + 1}") == [5]
+        assert values("prices?first=8") == []
+
+
+def test_an_instance_stops_while_no_broker_answers(lab: Lab) -> None:
+    streams = Streams(word_count("a", "b"), lab.config(bootstrap_servers="127.0.0.1:1", request_timeout_ms=600_000))
+    streams.start()
+    until(lambda: streams.status()["threads"][0]["state"] == "rebalancing")
+    assert streams.close()

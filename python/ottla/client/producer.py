@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 Compression = Literal["none", "gzip", "snappy", "lz4", "zstd"]
 Plain = bytes | None | tuple[bytes | None, bytes | None]
 """A value, or key and value."""
+Row = tuple[str, int | None, bytes | None, bytes | None, int, Headers]
+"""A whole record as a plain tuple: topic, partition, key, value, timestamp_ms, headers."""
 
 CLOSE_TIMEOUT_AFTER_ERROR_S = 1.0
 """How long what was sent may take to be written when the block ends by an exception."""
@@ -60,6 +62,15 @@ class Deliveries:
 
     def __len__(self) -> int:
         return self._count
+
+    def end_offsets(self) -> dict[TopicPartition, int]:
+        """For each partition, the offset behind the last of these records that is acknowledged."""
+        ends: dict[TopicPartition, int] = {}
+        for delivery in self._by_batch:
+            if (place := delivery.place()) is not None:
+                partition = TopicPartition(delivery.topic, delivery.partition)
+                ends[partition] = max(ends.get(partition, 0), place[0] + 1)
+        return ends
 
     async def wait(self) -> int:
         """Wait until all are acknowledged. Raises KafkaError: the first error there is."""
@@ -246,7 +257,7 @@ class Producer:
         return await wait_for(delivery)
 
     async def send_many(
-        self, records: Iterable[ProducerRecord] | Iterable[Plain], *, topic: str | None = None
+        self, records: Iterable[ProducerRecord] | Iterable[Plain] | Iterable[Row], *, topic: str | None = None
     ) -> Deliveries:
         """Hand many records over, at less cost than one by one: `await producer.send_many(values, topic="clicks")`.
 
@@ -265,6 +276,8 @@ class Producer:
                 return deliveries
             reason, record = refusal
             refused = [record]
+            if isinstance(record, tuple) and topic is None:
+                record = ProducerRecord(None, topic=record[0], partition=record[1])
             own = record if isinstance(record, ProducerRecord) else ProducerRecord(None)
             await self._prepare(reason, own.topic or topic or "", own.partition)
 

@@ -41,6 +41,7 @@ from ottla.client.running import Order, Retry
 from ottla.client.topics import TopicsClient
 from ottla.client.tracing import traced
 from ottla.client.transactions import TransactionsClient
+from ottla.common.topic_partition import TopicPartition
 
 __all__ = ["Admin", "Consumer", "Producer", "ShareConsumer"]
 
@@ -205,7 +206,10 @@ class Producer(_Client[_ThreadedProducer]):
         return taken
 
     def send_many(
-        self, records: Iterable[ProducerRecord] | Iterable[_producer.Plain], *, topic: str | None = None
+        self,
+        records: Iterable[ProducerRecord] | Iterable[_producer.Plain] | Iterable[_producer.Row],
+        *,
+        topic: str | None = None,
     ) -> Deliveries:
         """Hand many records over; `deliveries.wait()` blocks until they are written."""
         return Deliveries(self._call(self._core.send_many, records, topic=topic))
@@ -232,6 +236,9 @@ class Deliveries(_Blocking[_producer.Deliveries]):
 
     def __len__(self) -> int:
         return len(self._core)
+
+    def end_offsets(self) -> dict[TopicPartition, int]:
+        return self._core.end_offsets()
 
     wait = _blocking(_producer.Deliveries.wait)
 

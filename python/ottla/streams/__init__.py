@@ -12,7 +12,14 @@ from ottla.streams.dsl.grouped import KGroupedStream, KGroupedTable
 from ottla.streams.dsl.stream import BranchedKStream, KStream
 from ottla.streams.dsl.table import GlobalKTable, KTable
 from ottla.streams.dsl.windowed import SessionWindowedKStream, TimeWindowedKStream
-from ottla.streams.errors import ProcessorStateError, SerializationError, StreamsError, TopologyError, UnknownTopicError
+from ottla.streams.errors import (
+    ProcessorStateError,
+    SerializationError,
+    StorageError,
+    StreamsError,
+    TopologyError,
+    UnknownTopicError,
+)
 from ottla.streams.operators.table import ValueTransformer
 from ottla.streams.options import BufferConfig, Materialized, StreamJoined, Suppressed
 from ottla.streams.processor import Cancellable, FixedKeyProcessor, Processor, ProcessorContext
@@ -61,6 +68,7 @@ __all__ = [
     "SessionWindowedKStream",
     "SessionWindows",
     "SlidingWindows",
+    "StorageError",
     "StreamJoined",
     "Streams",
     "StreamsBuilder",

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 import signal
 import threading
 import time
-from collections.abc import Callable, Mapping
-from concurrent.futures import Future
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from types import FrameType, TracebackType
 from typing import Any, Final, Literal, Self, TypeAlias
 
@@ -22,13 +24,16 @@ from ottla.streams.runtime.interactive import Interactive, QueryServer
 from ottla.streams.runtime.settings import RuntimeSettings
 from ottla.streams.runtime.status import status
 from ottla.streams.runtime.thread import State, StreamThread
-from ottla.streams.topology import Topology
+from ottla.streams.topology import SourceSpec, Topology
 
 ApplicationState: TypeAlias = Literal[
     "CREATED", "REBALANCING", "RUNNING", "PENDING_SHUTDOWN", "NOT_RUNNING", "PENDING_ERROR", "ERROR"
 ]
 Reaction: TypeAlias = Literal["replace-thread", "shutdown-client", "shutdown-application"]
 CLOSE_TIMEOUT_S: Final = 60.0
+QUERY_TIMEOUT_S: Final = 30.0
+
+logger = logging.getLogger("ottla.streams")
 
 
 class Streams:
@@ -63,6 +68,9 @@ class Streams:
         self.topology = topology
         self.config = StreamsConfig.parse(config)
         self.settings = RuntimeSettings.parse(config)
+        for spec in topology.nodes.values():
+            if self.settings.group_protocol == "streams" and isinstance(spec, SourceSpec) and spec.pattern is not None:
+                raise ValueError(f"group.protocol: {spec.name} reads a pattern, which needs the classic protocol")
         self.error: BaseException | None = None
         """What ended the application."""
         self._listener = state_listener
@@ -70,6 +78,8 @@ class Streams:
         self._handler = uncaught_exception_handler
         self._state: ApplicationState = "CREATED"
         self._changed = threading.Condition(threading.RLock())
+        self._untold: deque[tuple[ApplicationState, ApplicationState]] = deque()
+        self._telling = threading.Lock()
         self._threads: list[StreamThread] = []
         self._environment: Environment | None = None
         self._global: GlobalThread | None = None
@@ -84,7 +94,7 @@ class Streams:
 
     def start(self) -> None:
         """Begin, without waiting for anything. Raises RuntimeError the second time, OSError (state.dir)."""
-        with self._changed:
+        with self._changing():
             if self._state != "CREATED":
                 raise RuntimeError(f"the application was started before: it is {self._state}")
             self._environment = Environment(
@@ -94,12 +104,14 @@ class Streams:
                 on_restored=self._restore_listener or (lambda restoration: None),
                 on_stopped_by_others=self._on_error,
             )
+            if address := self.settings.application_server:
+                try:
+                    interactive = Interactive(self._environment, self._query_here)
+                    self._server = QueryServer(address, interactive, self._query_here, self.status)
+                except OSError as error:
+                    self._environment.close()
+                    raise OSError(error.errno, f"application.server {address}: {error.strerror}") from error
             self._set_state("REBALANCING")
-            self._interactive = Interactive(self._environment, self._query_here)
-            if self.settings.application_server:
-                self._server = QueryServer(
-                    self.settings.application_server, self._interactive, self._query_here, self.status
-                )
             if self.topology.global_stores:
                 self._global = GlobalThread(self._environment, self._on_error)
                 self._global.start()
@@ -111,6 +123,8 @@ class Streams:
     def add_thread(self) -> str:
         """One more thread. Returns its name."""
         with self._changed:
+            if self._state not in ("REBALANCING", "RUNNING"):
+                raise RuntimeError(f"the application is {self._state}")
             thread = StreamThread(
                 self.environment,
                 len(self._threads) + 1,
@@ -118,8 +132,22 @@ class Streams:
                 on_error=self._on_thread_error,
             )
             self._threads.append(thread)
+            self.environment.thread_count = sum(not each.is_stopping for each in self._threads)
             thread.start()
             return thread.name
+
+    def remove_thread(self, timeout_s: float = CLOSE_TIMEOUT_S) -> str | None:
+        """Stop one thread; the others take its tasks. Returns its name, or None if only one thread is left."""
+        with self._changed:
+            others = [each for each in self._threads if not each.is_stopping]
+            if len(others) < 2:
+                return None
+            last = others.pop()
+            last.stop()
+            self.environment.thread_count = len(others)
+        if not last.is_current:
+            last.join(timeout_s)
+        return last.name
 
     @property
     def environment(self) -> Environment:
@@ -129,22 +157,25 @@ class Streams:
 
     def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> bool:
         """Commit, leave the group and end. Returns whether all threads ended in time."""
-        with self._changed:
+        with self._changing():
             if self._state == "CREATED":
                 self._set_state("NOT_RUNNING")
             if self._state in ("REBALANCING", "RUNNING"):
                 self._set_state("PENDING_SHUTDOWN")
         for thread in self._threads:
             thread.stop()
+        if any(thread.is_current for thread in self._threads):  # a listener calls: a thread cannot wait for itself
+            threading.Thread(target=self.close, args=(timeout_s,), daemon=True).start()
+            return False
         until_s = time.monotonic() + timeout_s
         ended = all(thread.join(max(0.0, until_s - time.monotonic())) for thread in self._threads)
-        if self._server is not None:
-            self._server.close()
-            self._server = None
+        server, self._server = self._server, None
+        if server is not None:
+            server.close()
         if self._global is not None:
             self._global.stop()
             self._global.join(max(0.0, until_s - time.monotonic()))
-        with self._changed:
+        with self._changing():
             if ended and self._environment is not None:
                 self._environment.close()
             if self._state == "PENDING_SHUTDOWN":
@@ -193,7 +224,9 @@ class Streams:
 
     def _raise_error(self) -> None:
         if self.error is not None:
-            raise StreamsError(f"the application ended: {self.error}") from self.error
+            raise StreamsError(
+                f"the application ended: {self.error}", node=getattr(self.error, "node", None)
+            ) from self.error
 
     def __enter__(self) -> Self:
         self.start()
@@ -245,27 +278,42 @@ class Streams:
             standby: A copy will do, which may be behind.
         Raises: StreamsError while a partition is moving, or if its instance has no `application.server`.
         """
-        return self._interactive.query(store, query, partition=partition, standby=standby)
+        return Interactive(self.environment, self._query_here).query(store, query, partition=partition, standby=standby)
 
     def _query_here(self, store: str, query: Query, partition: int | None, standby: bool) -> list[list[Row]]:
         """Have the threads look between two records."""
-        futures: list[Future[list[list[Row]]]] = [
-            thread.ask(lambda thread: thread.query(store, query, partition=partition, standby=standby))
-            for thread in self._threads
-        ]
-        return [rows for future in futures for rows in future.result()]
+        futures = [thread.query(store, query, partition, standby) for thread in self._threads]
+        if (caller := next((thread for thread in self._threads if thread.is_current), None)) is not None:
+            return [rows for future in futures for rows in caller.wait_for(future)]
+        try:
+            return [rows for future in futures for rows in future.result(QUERY_TIMEOUT_S)]
+        except TimeoutError:
+            raise StreamsError(f"store {store} is not available: its thread is busy") from None
 
     # ---- told by threads ----
 
-    def _set_state(self, state: ApplicationState) -> None:
+    @contextmanager
+    def _changing(self) -> Iterator[None]:
+        """Hold the lock for `_set_state`. The listener runs afterwards, without the lock, one change at a time."""
         with self._changed:
-            before, self._state = self._state, state
-            self._changed.notify_all()
+            yield
+        while self._listener is not None and self._untold and self._telling.acquire(blocking=False):
+            try:
+                if self._untold:
+                    self._listener(*self._untold.popleft())
+            except Exception:
+                logger.exception("the state listener failed")
+            finally:
+                self._telling.release()
+
+    def _set_state(self, state: ApplicationState) -> None:
+        before, self._state = self._state, state
+        self._changed.notify_all()
         if self._listener is not None and state != before:
-            self._listener(state, before)
+            self._untold.append((state, before))
 
     def _on_thread_state(self, thread: StreamThread, state: State) -> None:
-        with self._changed:
+        with self._changing():
             if self._state not in ("REBALANCING", "RUNNING"):
                 return
             states = {each.state for each in self._threads} - {"stopped", "failed"}
@@ -287,7 +335,7 @@ class Streams:
 
     def _on_error(self, error: BaseException) -> None:
         """Have all threads end."""
-        with self._changed:
+        with self._changing():
             self.error = self.error or error
             if self._state in ("REBALANCING", "RUNNING"):
                 self._set_state("PENDING_ERROR")

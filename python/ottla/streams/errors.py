@@ -20,6 +20,10 @@ class ProcessorStateError(StreamsError):
     """A state store failed, or what follows one when its cache is flushed. Kafka's ProcessorStateException."""
 
 
+class StorageError(ProcessorStateError):
+    """The disk below a store failed, or is full. No error handler may skip it: the store has lost writes."""
+
+
 class SerializationError(ValueError):
     """Bytes are not what a serde expects."""
 

@@ -24,6 +24,9 @@ class Materialized(Generic[K, V]):
     """How long a store of windows keeps them; by default until they take no more late records."""
     history_retention_ms: int | None = None
     """Makes the store a versioned one, which knows what was valid that long ago."""
+    ttl_ms: int | None = None
+    """Time to live: the table deletes a row when stream time is that far ahead of the row's timestamp. Needs a name."""
+    in_memory: bool = False
     caching: bool = True
     logging: bool = True
     log_config: dict[str, str] = field(default_factory=dict)
@@ -32,6 +35,8 @@ class Materialized(Generic[K, V]):
     def __post_init__(self) -> None:
         if self.name is not None:
             checked_name(self.name)
+        if self.ttl_ms is not None and (self.name is None or self.versioned):
+            raise ValueError("ttl_ms needs a store with a name and without history_retention_ms")
         for what, duration_ms in (
             ("retention_ms", self.retention_ms),
             ("history_retention_ms", self.history_retention_ms),

@@ -80,14 +80,16 @@ def _rows(store: Any, query: Query) -> Iterator[Row]:
     elif isinstance(query, RangeQuery) and isinstance(store, KeyValueStore | TimestampedKeyValueStore):
         yield from (store.reverse_range if query.reverse else store.range)(query.first, query.last)
     elif isinstance(query, RangeQuery) and isinstance(store, VersionedKeyValueStore):
-        yield from store.all()
+        data = store.key_serde.serialize
+        rows = [
+            (key, value)
+            for key, value in store.all()
+            if (query.first is None or data(query.first) <= data(key))
+            and (query.last is None or data(key) <= data(query.last))
+        ]
+        yield from reversed(rows) if query.reverse else rows
     elif isinstance(query, VersionsQuery) and isinstance(store, VersionedKeyValueStore):
-        time = query.last_ms
-        while time >= 0 and (version := store.get_as_of(query.key, time)) is not None:
-            yield query.key, version
-            if version.timestamp <= query.first_ms:
-                break
-            time = version.timestamp - 1
+        yield from ((query.key, each) for each in store.versions(query.key, query.first_ms, query.last_ms))
     elif isinstance(query, WindowQuery) and isinstance(store, WindowStore):
         if query.key is None:
             yield from store.fetch_all(query.first_ms, query.last_ms)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
 
 from ottla.streams.errors import StreamsError
 from ottla.streams.heap import Heap
+from ottla.streams.operators.node import Columns, convert_all
 from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, Headers, Record
 from ottla.streams.serdes import Serde
 from ottla.streams.timestamps import TimestampExtractor
@@ -28,7 +30,7 @@ class InputRecord(NamedTuple):
 
 
 class Source:
-    """The record that is being processed, as far as others may ask for it."""
+    """The record that is being processed, as far as others may ask for it. The native SourceRecord has its fields."""
 
     __slots__ = ("headers", "key", "offset", "partition", "timestamp", "topic", "value")
 
@@ -58,7 +60,6 @@ class RecordQueue:
         "_extractor",
         "_head",
         "_key",
-        "_partition",
         "_raw",
         "_topic",
         "_unreadable",
@@ -71,7 +72,6 @@ class RecordQueue:
     def __init__(
         self,
         topic: str,
-        partition: int,
         node: Node,
         serdes: tuple[Serde[Any], Serde[Any]],
         extractor: TimestampExtractor | None,
@@ -82,11 +82,10 @@ class RecordQueue:
         self.time = NO_TIMESTAMP
         """The latest timestamp that was taken out."""
         self._topic = topic
-        self._partition = partition
         self._key, self._value = serdes[0].deserialize, serdes[1].deserialize
         self._extractor = extractor
         self._unreadable = unreadable
-        self._raw: deque[InputRecord] = deque()
+        self._raw: deque[Source] = deque()
         self._head: Queued | None = None
 
     def __bool__(self) -> bool:
@@ -104,7 +103,7 @@ class RecordQueue:
         assert self._head is not None
         return self._head[3].offset
 
-    def add(self, records: Sequence[InputRecord]) -> None:
+    def add(self, records: Sequence[Source]) -> None:
         self.added += len(records)
         self._raw.extend(records)
         self._read_head()
@@ -118,11 +117,60 @@ class RecordQueue:
             self._read_head()
         return head
 
+    def take_run(self, limit: int, before: int) -> Iterator[Queued]:
+        """`take` up to `limit` records: the first one, and the next ones while their timestamps are below `before`."""
+        raw, read_key, read_value = self._raw, self._key, self._value
+        if self._extractor is not None:
+            yield self.take()
+            while (limit := limit - 1) and self._head is not None and self._head[2] < before:
+                yield self.take()
+            return
+        head, self._head = self._head, None
+        assert head is not None
+        time = max(self.time, head[2])
+        yield head
+        for _ in range(min(limit - 1, len(raw))):
+            source = raw.popleft()
+            key, value, timestamp = source.key, source.value, source.timestamp
+            if not 0 <= timestamp < before:
+                raw.appendleft(source)
+                break
+            try:
+                head = (
+                    key if key is None else read_key(key),
+                    value if value is None else read_value(value),
+                    timestamp,
+                    source,
+                )
+            except Exception:
+                raw.appendleft(source)  # _read_head reports it
+                break
+            if timestamp > time:  # noqa: PLR1730  # a call of max costs several times as much
+                time = timestamp
+            yield head
+        self.time = time
+        self._read_head()
+
+    def take_columns(self, limit: int) -> Columns | None:
+        """`take` up to `limit` records at once. Takes none and returns None if one of them needs a closer look."""
+        if self._extractor is not None or self._head is None or self._head[2] < 0:
+            return None
+        sources = [self._head[3], *islice(self._raw, limit - 1)]
+        keys = convert_all(self._key, [source.key for source in sources])
+        values = convert_all(self._value, [source.value for source in sources])
+        timestamps = [source.timestamp for source in sources]
+        if keys is None or values is None or min(timestamps) < 0:
+            return None
+        for _ in range(len(sources) - 1):
+            self._raw.popleft()
+        self._head, self.time = None, max(self.time, *timestamps)
+        self._read_head()
+        return Columns(keys, values, timestamps, [source.headers for source in sources], sources)
+
     def _read_head(self) -> None:
         left_out: Source | None = None
         while self._head is None and self._raw:
-            raw = self._raw.popleft()
-            source = Source(self._topic, self._partition, raw)
+            raw = source = self._raw.popleft()
             try:
                 key = None if raw.key is None else self._key(raw.key)
                 value = None if raw.value is None else self._value(raw.value)
@@ -135,7 +183,7 @@ class RecordQueue:
                 timestamp = self._extract(Record(key, value, timestamp, raw.headers))
             elif timestamp < 0:
                 raise StreamsError(
-                    f"{self._topic}-{self._partition} offset {raw.offset}: the record has no timestamp",
+                    f"{self._topic}-{raw.partition} offset {raw.offset}: the record has no timestamp",
                     node=self.node.name,
                 )
             if timestamp < 0:

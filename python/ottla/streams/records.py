@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -12,6 +12,9 @@ V2 = TypeVar("V2")
 Headers: TypeAlias = tuple[tuple[str, bytes | None], ...]
 NO_HEADERS: Headers = ()
 NO_TIMESTAMP = -1
+
+new_tuple: Final[Any] = tuple.__new__
+"""`new_tuple(Change, (new, old, True))` makes a named tuple without calling Python code, for hot paths."""
 
 
 def checked_timestamp(timestamp: int) -> int:

@@ -55,8 +55,11 @@ def _same(value: bytes) -> bytes:
     return bytes(value)
 
 
+_encode_json: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
+
+
 def _to_json(value: Any) -> bytes:
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
+    return _encode_json(value).encode()
 
 
 BYTES: Final[Serde[bytes]] = Serde(_same, bytes)

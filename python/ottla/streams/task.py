@@ -8,41 +8,31 @@ RecordCollectorImpl.
 
 from __future__ import annotations
 
+import sys
 import traceback
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from ottla.streams.config import ErrorHandler, FailedRecord, StreamsConfig, log_and_fail
 from ottla.streams.describe import java_hash_order
-from ottla.streams.errors import ProcessorStateError, StreamsError
+from ottla.streams.errors import ProcessorStateError, StorageError, StreamsError
 from ottla.streams.heap import Heap
-from ottla.streams.operators.batched import Background, Holding
+from ottla.streams.operators.batched import Background, Holding, MapBatches
 from ottla.streams.operators.node import Node, PassThrough, Process
 from ottla.streams.processor import Cancellable, Punctuator, TimeKind
-from ottla.streams.queues import NO_SOURCE, InputRecord, PunctuationQueue, RecordQueue, Source
-from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, Headers, RecordMetadata
+from ottla.streams.queues import NO_SOURCE, InputRecord, PunctuationQueue, Queued, RecordQueue, Source
+from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, Headers
+from ottla.streams.sink import OutputRecord, OutputRow, SinkNode
 from ottla.streams.stores.builders import StoreSetup
 from ottla.streams.stores.cache import CacheBudget
 from ottla.streams.stores.engine import Engines
 from ottla.streams.stores.memory import MemoryEngines
 from ottla.streams.stores.typed import ChangeLog, StateStore
 from ottla.streams.topology import ProcessorSpec, SinkSpec, SourceSpec, Topology
+from ottla.streams.windows import MAX_TIME
 
 _HEADER: Final = "__streams.errors."
-_BY_KEY: Final = (None,)
-
-
-class OutputRecord(NamedTuple):
-    """A record for a topic."""
-
-    topic: str
-    partition: int | None
-    """None: the one that the key's hash says."""
-    key: bytes | None
-    value: bytes | None
-    timestamp: int
-    headers: Headers
 
 
 class _Stopped(Exception):
@@ -52,48 +42,6 @@ class _Stopped(Exception):
         super().__init__(node)
         self.node = node
         self.error = error
-
-
-class _SinkNode(Node):
-    """Writes to a topic."""
-
-    __slots__ = ("_exact", "_partitioner", "_serialize_key", "_serialize_value", "_spec", "_task", "_topic", "count")
-
-    def __init__(self, spec: SinkSpec, task: Task, topic: str | None) -> None:
-        self.count = 0
-        self._spec = spec
-        self._task = task
-        self._topic = topic
-        self._partitioner = spec.partitioner
-        self._serialize_key = (spec.key_serde or task.config.default_key_serde).serialize
-        self._serialize_value = (spec.value_serde or task.config.default_value_serde).serialize
-        self._exact = task.config.kafka_exact
-
-    def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
-        task, topic = self._task, self._topic
-        if topic is None:
-            assert callable(self._spec.topic)
-            source = task.source
-            topic = self._spec.topic(key, value, RecordMetadata(source.topic, source.partition, source.offset))
-        partitions: Iterable[int | None] = _BY_KEY
-        if self._partitioner is not None:
-            chosen = self._partitioner(topic, key, value, task.partitions_of(topic))
-            partitions = _BY_KEY if chosen is None else chosen
-        try:
-            key_data = None if key is None else self._serialize_key(key)
-            value_data = None if value is None else self._serialize_value(value)
-        except TypeError as error:
-            raise StreamsError(
-                f"{self.name}: the serdes do not fit what goes to topic {topic}: {error}", node=self.name
-            ) from error
-        except Exception as error:
-            task.judge(task.config.production_handler, self.name, error)
-            return
-        self.count += 1
-        for partition in partitions:
-            task.output.append(OutputRecord(topic, partition, key_data, value_data, timestamp, headers))
-        if self._exact:
-            task.forget_raw(timestamp, headers)
 
 
 class Task:
@@ -131,7 +79,9 @@ class Task:
         self.config = config
         self.now_ms = now_ms
         self.partition = partition
-        self.output: list[OutputRecord] = []
+        self.output: list[OutputRow] = []
+        self.value_bytes_max = sys.maxsize
+        """A sink hands larger values to the production handler."""
         self.dropped: Counter[tuple[str, str]] = Counter()
         """Records that were left out, by (node, reason)."""
         self.stores: dict[str, Any] = {}
@@ -164,7 +114,9 @@ class Task:
         self._needs_commit = False
         self._by_stream_time = PunctuationQueue()
         self._by_wall_clock = PunctuationQueue()
+        self._punctuates = False
         self._build(names)
+        self._expiring = [store for store in self.stores.values() if getattr(store, "expiry", None) is not None]
         if opened:
             self.open()
 
@@ -184,7 +136,7 @@ class Task:
             elif isinstance(spec, SinkSpec):
                 topic = spec.topic if isinstance(spec.topic, str) else None
                 full = None if topic is None else self.topology.full_topic_name(topic, self.config.application_id)
-                node = _SinkNode(spec, self, full).spawn(spec.name)
+                node = SinkNode(spec, self, full).spawn(spec.name)
             else:
                 node = PassThrough().spawn(spec.name)
                 self._add_queues(spec, node)
@@ -210,7 +162,7 @@ class Task:
         pattern = "" if spec.pattern is None else spec.pattern.pattern
         for topic in spec.topics or self._matched.get(pattern, (pattern,)):
             full = self.topology.full_topic_name(topic, config.application_id)
-            self._queues[full] = RecordQueue(full, self.partition, node, pair, extractor, self._unreadable)
+            self._queues[full] = RecordQueue(full, node, pair, extractor, self._unreadable)
 
     def _make_store(self, name: str) -> None:
         if name in self.stores:
@@ -222,13 +174,14 @@ class Task:
         if topic is not None:
             self.changelogs[topic] = name
         budget = self._budget if builder.caching and self.config.cache_max_bytes and not is_global else None
-        self.stores[name] = builder.build(StoreSetup(self.config, self, log, budget, self._engines))
+        engines = MemoryEngines() if builder.in_memory and not is_global else self._engines
+        self.stores[name] = builder.build(StoreSetup(self.config, self, log, budget, engines))
 
     def _changelog(self, topic: str) -> ChangeLog:
         partition = self.partition
 
         def log(key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
-            self.output.append(OutputRecord(topic, partition, key, value, timestamp, headers))
+            self.output.append((topic, partition, key, value, timestamp, headers))
 
         return log
 
@@ -258,6 +211,10 @@ class Task:
 
         Raises StreamsError for one that cannot be read, unless a handler says otherwise.
         """
+        self.add_sources(topic, [Source(topic, self.partition, record) for record in records])
+
+    def add_sources(self, topic: str, records: Sequence[Source]) -> None:
+        """`add_records` for records that know their topic and partition."""
         queue = self._queues[topic]
         was_empty = not queue
         queue.add(records)
@@ -286,21 +243,58 @@ class Task:
         """Process the record with the lowest timestamp. Raises StreamsError, which names the node that failed."""
         ready = self._ready
         queue = ready.pop()
-        key, value, timestamp, source = queue.take()
+        record = queue.take()
         if queue:
             ready.push(queue)
-        if timestamp == NO_TIMESTAMP:  # it could not be read
-            self._needs_commit = True
-            return
-        self.stream_time = max(self.stream_time, timestamp)
-        self.source, self.timestamp = source, timestamp
-        self.headers = headers = source.headers
-        try:
-            queue.node.forward(key, value, timestamp, headers)
-        except Exception as error:
-            where = f"{source.topic}-{source.partition} offset {source.offset}"
-            raise self._failed(error, f"{{node}} failed for the record at {where}") from _reason(error)
+        self._forward(queue.node, (record,))
+
+    def process_many(self, limit: int) -> int:
+        """`process` while the task is processable, `limit` times at most. Returns how many records it took."""
+        ready, left = self._ready, limit
+        while left > 0 and self.is_processable():
+            queue = ready.pop()
+            other, waiting = ready.peek(), len(queue)
+            if other is not None or not self._forward_columns(queue, left):
+                self._forward(queue.node, queue.take_run(left, MAX_TIME if other is None else other.head_timestamp()))
+            left -= max(1, waiting - len(queue))
+            if queue:
+                ready.push(queue)
+        return limit - left
+
+    def _forward(self, node: Node, records: Iterable[Queued]) -> None:
+        forward, expiring = node.forward, self._expiring
         self._needs_commit = True
+        for key, value, timestamp, source in records:
+            if timestamp > self.stream_time:
+                self.stream_time = timestamp
+            elif timestamp < 0:  # it could not be read
+                continue
+            self.source, self.timestamp = source, timestamp
+            self.headers = headers = source.headers
+            try:
+                if expiring:
+                    for store in expiring:
+                        store.expire(self.stream_time)
+                    self.timestamp, self.headers = timestamp, headers
+                forward(key, value, timestamp, headers)
+            except Exception as error:
+                where = f"{source.topic}-{source.partition} offset {source.offset}"
+                raise self._failed(error, f"{{node}} failed for the record at {where}") from _reason(error)
+            if self._punctuates:
+                self.punctuate_stream_time()
+
+    def _forward_columns(self, queue: RecordQueue, limit: int) -> bool:
+        """Hand a `map_batches` directly behind a source many records at once. Returns whether it did."""
+        children = queue.node.children
+        if len(children) != 1 or not isinstance(node := children[0], MapBatches) or self._punctuates or self._expiring:
+            return False
+        if self.dropped or (columns := queue.take_columns(min(limit, node.room))) is None:
+            return False  # with bad records about, most attempts would be wasted
+        self._needs_commit, self.stream_time = True, max(self.stream_time, queue.time)
+        try:
+            return node.process_columns(columns)
+        except Exception as error:
+            raise self._failed(error, "{node} failed") from _reason(error)
 
     def punctuate_stream_time(self) -> None:
         if self.stream_time != NO_TIMESTAMP and self._by_stream_time.punctuate(self.stream_time, self._punctuate):
@@ -317,8 +311,12 @@ class Task:
         """
         if not self._needs_commit:
             return
-        self._forward_held(lambda node: node.finish())
         self._needs_commit = self.commit_requested = False
+        for _ in range(len(self._holding) + 1):  # a cache may feed a node that holds records, and that node a cache
+            self._forward_held(lambda node: node.finish())
+            self._flush_stores()
+
+    def _flush_stores(self) -> None:
         first: StreamsError | None = None
         for store in self.stores.values():
             try:
@@ -352,6 +350,9 @@ class Task:
             raise ProcessorStateError(str(failed), node=failed.node) from _reason(error)
 
     def take_output(self) -> list[OutputRecord]:
+        return [OutputRecord(*row) for row in self.take_rows()]
+
+    def take_rows(self) -> list[OutputRow]:
         output, self.output = self.output, []
         return output
 
@@ -361,12 +362,20 @@ class Task:
     def needs_commit(self) -> bool:
         return self._needs_commit
 
-    def restore(self, topic: str, records: Iterable[InputRecord]) -> None:
-        """Take in records of a changelog. Only before `open`."""
-        restore = self.stores[self.changelogs[topic]].restore
-        for _, timestamp, key, value, headers in records:
-            if key is not None:
-                restore(key, value, timestamp, headers)
+    def restore(self, topic: str, records: Iterable[Source]) -> None:
+        """Take in records of a changelog. Only before `open`. Raises ProcessorStateError."""
+        store = self.changelogs[topic]
+        restore = self.stores[store].restore
+        for record in records:
+            try:
+                if record.key is not None:
+                    restore(record.key, record.value, record.timestamp, record.headers)
+            except StorageError:
+                raise
+            except Exception as error:
+                node, where = self.topology.users_of(store)[0], f"{topic}-{self.partition} offset {record.offset}"
+                text = f"{node}: the record at {where} does not fit store {store}. Did another topology write it?"
+                raise ProcessorStateError(text, node=node) from error
 
     def waiting(self) -> dict[str, tuple[int, int]]:
         """How many records of each topic wait, and the offset of the first."""
@@ -374,7 +383,7 @@ class Task:
 
     def record_counts(self) -> dict[str, int]:
         """How many records each source has read and each sink has written, by the node's name."""
-        counts = {name: node.count for name, node in self._nodes.items() if isinstance(node, _SinkNode)}
+        counts = {name: node.count for name, node in self._nodes.items() if isinstance(node, SinkNode)}
         for queue in self._queues.values():
             counts[queue.node.name] = counts.get(queue.node.name, 0) + queue.added - len(queue)
         return counts
@@ -388,6 +397,7 @@ class Task:
 
     def recall(self, times: Mapping[str, int]) -> None:
         """Go on from `times` of another task. Only behind `open`."""
+        self._needs_commit = True  # a processor's `init` may have written
         for topic, queue in self._queues.items():
             queue.time = max(queue.time, times.get(topic, NO_TIMESTAMP))
             self.stream_time = max(self.stream_time, queue.time)
@@ -415,6 +425,7 @@ class Task:
         cancellable = Cancellable()
         if time == "stream":
             queue, now, first = self._by_stream_time, self.stream_time, 0
+            self._punctuates = True
         else:
             queue, now, first = self._by_wall_clock, self.now_ms, self.now_ms + interval_ms
         if start_ms is None:
@@ -445,6 +456,8 @@ class Task:
 
     def _stops(self, handler: ErrorHandler, node: str, error: Exception) -> bool:
         """Ask a handler whether the application stops, and write a dead letter if there is a topic for them."""
+        if isinstance(error, StorageError):
+            return True
         source = self.source
         failed = FailedRecord(
             node,
@@ -497,7 +510,7 @@ class Task:
     def _guard(self, node: Node) -> Process:
         """Have the handler asked at the node that failed, so that the others get the record."""
         process = node.process
-        if isinstance(node, _SinkNode):
+        if isinstance(node, SinkNode):
             return process
 
         def guarded(key: Any, value: Any, timestamp: int, headers: Headers) -> None:
@@ -514,12 +527,12 @@ class Task:
     def _failed(self, error: Exception, message: str) -> StreamsError:
         """What to raise for an error that no handler has been asked about, or that one has judged."""
         if isinstance(error, _Stopped):
-            return StreamsError(message.format(node=error.node), node=error.node)
+            return StreamsError(f"{message.replace('{node}', error.node)}: {error.error}", node=error.node)
         node, guard = _node_of(error), _guard_of(error)
         if guard is not None:
             self._stops(log_and_fail, guard.name, error)
         name = "the topology" if node is None else node.name
-        return StreamsError(message.format(node=name), node=None if node is None else node.name)
+        return StreamsError(f"{message.replace('{node}', name)}: {error}", node=None if node is None else node.name)
 
 
 def _enter(node: Node) -> Process:
@@ -545,5 +558,5 @@ def _node_of(error: Exception) -> Node | None:
 
 def _guard_of(error: Exception) -> Node | None:
     """The node whose processing failed, as handlers see it: for a sink that is the node before. None: there is none."""
-    processing = [node for method, node in _nodes_of(error) if method == "process" and not isinstance(node, _SinkNode)]
+    processing = [node for method, node in _nodes_of(error) if method == "process" and not isinstance(node, SinkNode)]
     return processing[-1] if processing else None

@@ -16,9 +16,10 @@ from ottla.streams.operators.batched import Result
 from ottla.streams.queues import InputRecord
 from ottla.streams.records import NO_HEADERS, Headers, Record, checked_timestamp
 from ottla.streams.serdes import Serde
+from ottla.streams.sink import OutputRecord
 from ottla.streams.stores.typed import KeyValueStore, TimestampedKeyValueStore, VersionedKeyValueStore
 from ottla.streams.stores.windowed import SessionStore, WindowStore
-from ottla.streams.task import OutputRecord, Task
+from ottla.streams.task import Task
 from ottla.streams.topology import Topology
 
 K = TypeVar("K")
@@ -238,7 +239,6 @@ class TopologyTestDriver:
         self._collect()
         while task.is_processable():
             task.process()
-            task.punctuate_stream_time()
             task.commit()
             self._collect()
 

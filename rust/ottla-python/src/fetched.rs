@@ -15,20 +15,20 @@ use pyo3::types::{PyBytes, PyDict, PyString, PyTuple};
 
 use crate::records::{header_key, header_key_bytes};
 
-struct Batch {
-    topic: Py<PyString>,
-    partition: i32,
-    records: FetchedBatch,
+pub(crate) struct Batch {
+    pub topic: Py<PyString>,
+    pub partition: i32,
+    pub records: FetchedBatch,
 }
 
 #[pyclass(frozen, module = "ottla._native")]
 pub struct ConsumerRecord {
-    batch: Arc<Batch>,
+    pub(crate) batch: Arc<Batch>,
     index: u32,
 }
 
 impl ConsumerRecord {
-    fn record(&self) -> Record<'_> {
+    pub(crate) fn record(&self) -> Record<'_> {
         self.batch.records.record(self.index as usize)
     }
 }
@@ -110,7 +110,7 @@ impl ConsumerRecord {
     }
 
     #[getter]
-    fn headers<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
+    pub(crate) fn headers<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
         let headers = self.record().headers;
         let headers = headers
             .iter()

@@ -22,6 +22,7 @@ mod quorum;
 mod records;
 mod replicated;
 mod replication;
+mod source_record;
 mod tls;
 
 use pyo3::prelude::*;
@@ -60,6 +61,8 @@ mod _native {
     use crate::records::{RecordBatch, build_batch, decode_batches, find_batch, murmur2};
     #[pymodule_export]
     use crate::replicated::ReplicatedPlane;
+    #[pymodule_export]
+    use crate::source_record::{SourceRecord, source_records};
     #[pymodule_export]
     use crate::tls::TlsSettings;
 

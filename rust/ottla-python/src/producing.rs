@@ -280,6 +280,17 @@ impl RecordAccumulator {
                     let (key, value) = (pair.get_item(0)?, pair.get_item(1)?);
                     self.take(&plain(topic, &key, &value), now_us)?
                 }
+                (None, Ok(row)) if row.len() == 6 => {
+                    let (topic, headers) = (row.get_item(0)?, row.get_item(5)?);
+                    let (key, value) = (row.get_item(2)?, row.get_item(3)?);
+                    let fields = Fields {
+                        partition: row.get_item(1)?.extract()?,
+                        timestamp_ms: Some(row.get_item(4)?.extract::<i64>()?.max(0)),
+                        headers: Some(&headers),
+                        ..plain(topic.cast::<PyString>()?, &key, &value)
+                    };
+                    self.take(&fields, now_us)?
+                }
                 (Some(topic), _) if record.cast::<PyBytes>().is_ok() || record.is_none() => {
                     self.take(&plain(topic, &none, &record), now_us)?
                 }

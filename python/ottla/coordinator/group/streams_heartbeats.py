@@ -139,6 +139,7 @@ class StreamsHeartbeats:
         if _place(member) != _place(before):
             records.append(member.assignment_record(group.group_id))
         tells = joins or (member.active, member.standby) != (before.active, before.standby)
+        tells |= request.member_epoch != before.member_epoch  # the member has missed an answer
         self._renew(group.group_id, member.member_id, now, timeout_ms=config.session_timeout_ms)
         lag = self._rebalancing.config.streams_acceptable_recovery_lag
         response = StreamsGroupHeartbeatResponse(
@@ -512,7 +513,7 @@ def _described_member(member: StreamsMember, target: StreamsTarget) -> described
         process_id=metadata.process_id,
         user_endpoint=None if endpoint is None else described.Endpoint(host=endpoint.host, port=endpoint.port),
         client_tags=tuple(described.KeyValue(key=tag.key, value=tag.value) for tag in metadata.client_tags),
-        assignment=_described_tasks(member.active | member.revoking, member.standby),
+        assignment=_described_tasks(member.active, member.standby),
         target_assignment=_described_tasks(target.active, target.standby),
     )
 

@@ -51,6 +51,12 @@ class Store(NamedTuple):
     """By the user: it can be queried, and is there whether anything needs it or not."""
     options: Materialized[Any, Any]
 
+    def window_options(self) -> Materialized[Any, Any]:
+        """The options, for a store of windows or sessions. Raises ValueError."""
+        if self.options.ttl_ms is not None:
+            raise ValueError(f"store {self.name}: windows take retention_ms, not ttl_ms")
+        return self.options
+
     def key_values(self) -> StoreBuilder:
         options = self.options
         if options.history_retention_ms is not None:
@@ -63,10 +69,11 @@ class Store(NamedTuple):
                 options.key_serde,
                 options.value_serde,
                 headers=None,
+                ttl_ms=options.ttl_ms,
                 caching=options.caching,
                 logging=options.logging,
             )
-        store.log_config = options.log_config
+        store.log_config, store.in_memory = options.log_config, options.in_memory
         return store
 
 

@@ -305,7 +305,7 @@ class Plan:
         if "reuse.ktable.source.topics" in wanted:
             for node in self._nodes:
                 if isinstance(node, TableSourceStep):
-                    node.reuses_topic = True
+                    node.reuses_topic = node.store.ttl_ms is None  # only a changelog records what expired
         if "merge.repartition.topics" in wanted:
             self._merge_repartitions()
         if "single.store.self.join" in wanted:

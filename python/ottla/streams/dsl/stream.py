@@ -104,9 +104,11 @@ class KStream(Flow[K, V]):
         """Other values, many at a time: for Polars, NumPy, or a model.
 
         `function` gets a `pyarrow.RecordBatch` with the columns key, value and timestamp, and returns one value for
-        each row: an Arrow array, a Polars series, an array of NumPy, or a list. A batch ends with the next commit at
-        the latest.
+        each row: an Arrow array, a Polars series, an array of NumPy, or a list. A batch ends when no more records
+        wait, or with the next commit. If `function` raises, the processing handler judges each record of the batch.
         """
+        if max_records < 1:
+            raise ValueError(f"max_records must be at least 1, got {max_records}")
         return self._then("KSTREAM-MAPBATCHES-", MapBatches(function, max_records=max_records), name, new_value=True)
 
     def flat_map(

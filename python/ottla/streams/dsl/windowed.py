@@ -149,7 +149,7 @@ def time_aggregate(
 
 def time_store(windows: AnyTimeWindows, store: Store, *, on_close: bool = False, exact: bool = False) -> StoreBuilder:
     """The store of an aggregate. Raises ValueError if it is to forget windows that still take records."""
-    options = store.options
+    options = store.window_options()
     if isinstance(windows, CountWindows):
         return counting_store(store.name, options.key_serde, options.value_serde, logging=options.logging)
     is_sliding = isinstance(windows, SlidingWindows)
@@ -169,7 +169,7 @@ def time_store(windows: AnyTimeWindows, store: Store, *, on_close: bool = False,
         caching=options.caching and (not on_close or (exact and not is_sliding)),
         logging=options.logging,
     )
-    builder.log_config = options.log_config
+    builder.log_config, builder.in_memory = options.log_config, options.in_memory
     return builder
 
 
@@ -245,7 +245,7 @@ class SessionWindowedKStream(Generic[K, V]):
 
 def session_builder(windows: SessionWindows, store: Store, *, on_close: bool = False) -> StoreBuilder:
     """The store of an aggregate. Raises ValueError if it is to forget sessions that still take records."""
-    options = store.options
+    options = store.window_options()
     needed = windows.inactivity_gap_ms + windows.grace_ms
     retention = needed if options.retention_ms is None else options.retention_ms
     if retention < needed:
@@ -262,5 +262,5 @@ def session_builder(windows: SessionWindows, store: Store, *, on_close: bool = F
         caching=options.caching and not on_close,
         logging=options.logging,
     )
-    builder.log_config = options.log_config
+    builder.log_config, builder.in_memory = options.log_config, options.in_memory
     return builder

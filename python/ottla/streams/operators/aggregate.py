@@ -33,7 +33,9 @@ class StreamAggregate(StoredTable):
         if found is None:
             old, new_timestamp = self._initializer(), timestamp
         else:
-            old, new_timestamp = found.value, max(timestamp, found.timestamp)
+            old, new_timestamp = found.value, found.timestamp
+            if timestamp > new_timestamp:  # noqa: PLR1730  # a call of max costs several times as much
+                new_timestamp = timestamp
         self._update(key, self._aggregator(key, value, old), old, new_timestamp, timestamp, headers)
 
 

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, Protocol
 
 from ottla.streams.errors import StreamsError
-from ottla.streams.operators.node import Node, TaskView
+from ottla.streams.operators.node import Columns, Node, TaskView
 from ottla.streams.records import Headers
 
 
@@ -133,30 +133,60 @@ class MapBatches(Holding):
         except ModuleNotFoundError as error:
             raise StreamsError("map_batches needs pyarrow: pip install 'ottla[arrow]'", node=self.name) from error
         self._arrow = pyarrow
-        self._held: list[_Held] = []
+        self._held = Columns([], [], [], [], [])
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
-        self._held.append(_Held(key, value, timestamp, headers, self.task.source))
-        if len(self._held) >= self._max_records:
+        held = self._held
+        held.keys.append(key)
+        held.values.append(value)
+        held.timestamps.append(timestamp)
+        held.headers.append(headers)
+        held.sources.append(self.task.source)
+        if not self.room:
+            self.finish()
+
+    @property
+    def room(self) -> int:
+        """How many more records the batch takes."""
+        return self._max_records - len(self._held.keys)
+
+    def process_columns(self, columns: Columns) -> bool:
+        if len(columns.keys) > self.room:
+            return False
+        for place in range(len(columns)):
+            self._held[place].extend(columns[place])
+        if not self.room:
+            self.finish()
+        return True
+
+    def advance(self) -> None:
+        if not self.task.is_processable():
             self.finish()
 
     def finish(self) -> None:
-        held, self._held = self._held, []
-        if not held:
+        held, self._held = self._held, Columns([], [], [], [], [])
+        if not held.keys:
             return
-        batch = self._arrow.RecordBatch.from_pydict(
-            {
-                "key": [record.key for record in held],
-                "value": [record.value for record in held],
-                "timestamp": [record.timestamp for record in held],
-            }
-        )
-        values = self._function(batch)
-        if hasattr(values, "to_arrow"):  # of Polars
-            values = values.to_arrow()
-        values = values.to_pylist() if hasattr(values, "to_pylist") else list(values)
-        if len(values) != len(held):
-            text = f"{self.name} gave {len(values)} values for a batch of {len(held)} records"
+        try:
+            values = self._apply(held)
+        except Exception as error:
+            task = self.task
+            for task.source, task.timestamp in zip(held.sources, held.timestamps, strict=True):
+                task.judge(task.config.processing_handler, self.name, error)
+            return
+        if len(values) != len(held.keys):
+            text = f"{self.name} gave {len(values)} values for a batch of {len(held.keys)} records"
             raise StreamsError(text, node=self.name)
-        for record, value in zip(held, values, strict=True):
-            self._emit(record, record.key, value, record.timestamp)
+        results = held._replace(values=values)
+        if len(self.children) != 1 or not self.children[0].process_columns(results):
+            for record in map(_Held, *results):
+                self._emit(record, record.key, record.value, record.timestamp)
+
+    def _apply(self, held: Columns) -> list[Any]:
+        arrow = self._arrow
+        columns = {"key": held.keys, "value": held.values, "timestamp": arrow.array(held.timestamps, arrow.int64())}
+        values = self._function(arrow.RecordBatch.from_pydict(columns))
+        for name in ("to_pylist", "to_list", "tolist"):  # Arrow, Polars, NumPy
+            if hasattr(values, name):
+                return getattr(values, name)()  # type: ignore[no-any-return]
+        return list(values)

@@ -4,16 +4,34 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
 from ottla.streams.errors import StreamsError
-from ottla.streams.records import NO_TIMESTAMP, Change, Headers, ValueAndTimestamp, VersionedRecord
+from ottla.streams.records import NO_TIMESTAMP, Change, Headers, ValueAndTimestamp, VersionedRecord, new_tuple
 from ottla.streams.windows import Windowed
 
 if TYPE_CHECKING:
     from ottla.streams.config import StreamsConfig
 
 Process: TypeAlias = Callable[[Any, Any, int, Headers], None]
+
+
+class Columns(NamedTuple):
+    """Many records, with one list for each field."""
+
+    keys: list[Any]
+    values: list[Any]
+    timestamps: list[int]
+    headers: list[Headers]
+    sources: list[Any]
+
+
+def convert_all(convert: Callable[[Any], Any], column: list[Any]) -> list[Any] | None:
+    """Apply one half of a serde to a column. Returns None if that fails: the caller then goes record by record."""
+    try:
+        return [None if each is None else convert(each) for each in column]
+    except Exception:
+        return None
 
 
 class TaskView(Protocol):
@@ -32,6 +50,9 @@ class TaskView(Protocol):
 
     def store(self, name: str, node: str) -> Any:
         """Raises StreamsError if the store is not connected to the node."""
+
+    def is_processable(self) -> bool:
+        """Whether another record follows at once."""
 
     def drop(self, node: str, reason: str) -> None:
         """Count a record that is left out."""
@@ -92,6 +113,10 @@ class Node:
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         raise NotImplementedError
+
+    def process_columns(self, columns: Columns) -> bool:
+        """Take many records at once. False: the node took none, and wants them one by one."""
+        return False
 
 
 class PassThrough(Node):
@@ -217,6 +242,13 @@ class StoredTable(TableNode):
             self.store = task.store(self.store_name, self.name)
             self._cached = self.store.on_flush(self._flushed, send_old=self.sends_old)
             self._keeps_headers = self.store.keeps_headers and not task.config.kafka_exact
+            if not self.store.versioned:
+                self.store.on_expired = self._expired
+
+    def _expired(self, key: Any, timestamp: int) -> None:
+        """A row that expires is deleted like any other, so that joins and aggregates of the table follow."""
+        if (found := self.store.get(key)) is not None:
+            self._update(key, None, found.value, timestamp, timestamp, ())
 
     def _flushed(
         self,
@@ -226,7 +258,7 @@ class StoredTable(TableNode):
         timestamp: int,
         headers: Headers,
     ) -> None:
-        change = Change(None if new is None else new.value, None if old is None else old.value)
+        change = new_tuple(Change, (None if new is None else new.value, None if old is None else old.value, True))
         self.forward(key, change, timestamp if new is None else new.timestamp, headers)
 
     def _update(self, key: Any, new: Any, old: Any, new_timestamp: int, timestamp: int, headers: Headers) -> None:
@@ -234,4 +266,6 @@ class StoredTable(TableNode):
         kept = headers if self._keeps_headers else ()
         valid_to = self.store.update(key, new, new_timestamp, kept, timestamp, headers)
         if valid_to is not None and not self._cached:
-            self.forward(key, Change(new, old if self.sends_old else None, valid_to == -1), new_timestamp, headers)
+            self.forward(
+                key, new_tuple(Change, (new, old if self.sends_old else None, valid_to == -1)), new_timestamp, headers
+            )

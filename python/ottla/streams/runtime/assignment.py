@@ -185,9 +185,9 @@ def decode_state(data: bytes) -> MemberState:
 class InstanceView:
     """A member, as all others know it."""
 
-    process_id: str
+    process_id: str = ""
     host: str
-    transactional_id: str
+    transactional_id: str = ""
     active: tuple[TaskId, ...]
     standby: tuple[TaskId, ...]
 

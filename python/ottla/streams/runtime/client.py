@@ -5,39 +5,38 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Collection, Mapping
-from contextlib import AsyncExitStack
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
+from contextlib import AsyncExitStack, suppress
 from types import TracebackType
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 import anyio
 
+from ottla._native import source_records
 from ottla.client import Consumer, ConsumerRecord, NewTopic, OffsetAndMetadata
-from ottla.client.core.assignors import Assignor
-from ottla.client.core.membership import Membership
-from ottla.client.member import ClassicMember, now_ms
+from ottla.client.configs import ConfigsClient, ResourceType
+from ottla.client.member import now_ms
 from ottla.client.offsets import EARLIEST, LATEST, OffsetsClient
 from ottla.client.topics import TopicsClient
 from ottla.client.transactions import TransactionsClient
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
+from ottla.streams.queues import Source
 from ottla.streams.runtime.settings import RuntimeSettings
 
-RECORDS_MAX: Final = 2_000
-"""So many records are taken at once."""
+R = TypeVar("R")
 
-
-class Joined(NamedTuple):
-    user_data: bytes
-    identity: tuple[int, str, str | None]
-    """What commits name: the generation, the member, the instance."""
-    is_new: bool
-    """The group went on without this member in between: others may have run its tasks."""
+RECORDS_MAX: Final = 100_000
+"""A poll takes so many records at most. It should take all that was fetched: then the next fetch covers all partitions,
+and does not wait at the broker for the idle ones alone."""
+BRIEFLY_S: Final = 2.0
+DELETE_RETENTION_MS: Final = 24 * 60 * 60 * 1000
+"""Kafka's default, for an application that may not read a topic's configuration."""
 
 
 class Polled(NamedTuple):
-    inputs: list[ConsumerRecord]
-    changes: list[ConsumerRecord]
+    inputs: dict[TopicPartition, list[Source]]
+    changes: dict[TopicPartition, list[Source]]
     """Of changelogs."""
     behind: set[TopicPartition]
     """Inputs of which more is there than was read."""
@@ -52,21 +51,27 @@ class Bounds(NamedTuple):
     end: int
 
 
-class ThreadClient:
-    """Two consumers, one for input and one for changelogs, and a member of the application's group."""
+class Changelog(NamedTuple):
+    """A partition that a store restores from."""
 
-    def __init__(self, settings: RuntimeSettings, client_id: str, assignor: Assignor | None) -> None:
-        """Args: assignor: None: no group is joined."""
+    first: int
+    end: int
+    topic_id: str
+    delete_retention_ms: int
+
+
+class ThreadClient:
+    """Two consumers, one for input and one for changelogs, and requests about offsets, transactions and topics."""
+
+    def __init__(self, settings: RuntimeSettings, client_id: str) -> None:
         self._settings = settings
         self._client_id = client_id
-        self._assignor = assignor
         self._stack = AsyncExitStack()
         self._woken = anyio.Event()
         self._error: KafkaError | None = None
         self._last_poll_ms = 0
+        self._retention_ms: dict[str, int] = {}
         self._paused: set[TopicPartition] = set()
-        self._member: ClassicMember | None = None
-        self._joining: anyio.CancelScope | None = None
 
     def _consumer(self, role: str) -> Consumer:
         settings = self._settings
@@ -77,6 +82,7 @@ class ThreadClient:
             "enable.auto.commit": "false",
             "allow.auto.create.topics": "false",
             "isolation.level": "read_committed" if settings.exactly_once else "read_uncommitted",
+            "fetch.max.wait.ms": max(settings.poll_ms, 10),
             "request.timeout.ms": settings.request_timeout_ms,
         }
         return Consumer(config | dict(settings.consumer))
@@ -86,29 +92,11 @@ class ThreadClient:
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
         self._inputs = await self._stack.enter_async_context(self._consumer("consumer"))
         self._changes = await self._stack.enter_async_context(self._consumer("restore-consumer"))
-        self._network = self._inputs.network
-        self._offsets = OffsetsClient(self._network)
-        self.topics = TopicsClient(self._network)
-        self._transactions = TransactionsClient(self._network)
+        self.network = self._inputs.network
+        self._offsets = OffsetsClient(self.network)
+        self.topics = TopicsClient(self.network)
+        self._transactions = TransactionsClient(self.network)
         self._last_poll_ms = now_ms()
-        if self._assignor is not None:
-            settings = self._settings
-            membership = Membership(
-                group_id=settings.application_id,
-                assignors=(self._assignor,),
-                session_timeout_ms=settings.session_timeout_ms,
-                rebalance_timeout_ms=settings.max_poll_interval_ms,
-                heartbeat_interval_ms=settings.heartbeat_interval_ms,
-                group_instance_id=settings.group_instance_id,
-            )
-            self._member = ClassicMember(
-                self._network,
-                membership,
-                idle_ms=lambda: now_ms() - self._last_poll_ms,
-                max_poll_interval_ms=settings.max_poll_interval_ms,
-                on_news=self._on_news,
-            )
-            self._tasks.start_soon(self._member.run)
         return self
 
     async def __aexit__(
@@ -117,69 +105,47 @@ class ThreadClient:
         self._tasks.cancel_scope.cancel()
         await self._stack.aclose()
 
-    # ---- the group ----
+    # ---- for the group ----
 
-    @property
-    def member(self) -> ClassicMember:
-        assert self._member is not None
-        return self._member
+    def start(self, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run a coroutine as long as the client lives."""
+        self._tasks.start_soon(function)
 
-    @property
-    def must_join(self) -> bool:
-        return not self.member.is_settled
+    def idle_ms(self) -> int:
+        """How long ago the thread polled last."""
+        return now_ms() - self._last_poll_ms
 
-    def subscribe(self, topics: list[str]) -> None:
-        self.member.subscribe(topics)
-
-    async def join(self) -> Joined | None:
-        """Wait for a place in the group; None after `give_up`. Raises KafkaError."""
-        member = self.member
-        losses = member.losses
+    async def joining(self, join: Callable[[], Awaitable[R]]) -> R:
+        """A join counts as a poll."""
         self._last_poll_ms = now_ms()
-        with anyio.CancelScope() as scope:
-            self._joining = scope
-            await member.join()
-        self._joining = None
-        if scope.cancelled_caught:
-            return None
+        joined = await join()
         self._last_poll_ms = now_ms()
-        return Joined(member.user_data or b"", member.identity, member.losses != losses)
+        return joined
 
-    def give_up(self) -> None:
-        """End a `join` that waits. From any thread."""
-        self._loop.call_soon_threadsafe(self._give_up)
+    async def briefly(self, function: Callable[..., Awaitable[R]], *arguments: Any) -> R | None:
+        """Try something that the thread can do without. Returns None if it fails or takes long."""
+        with suppress(KafkaError), anyio.move_on_after(BRIEFLY_S):
+            return await function(*arguments)
+        return None
 
-    def _give_up(self) -> None:
-        if self._joining is not None:
-            self._joining.cancel()
-
-    async def leave(self) -> None:
-        """Raises KafkaError."""
-        await self.member.leave()
-
-    def on_refused(self, code: ErrorCode) -> None:
-        """A commit was refused: what the member knows of the group may be old."""
-        if code in (ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION):
-            self.member.on_commit_error(code)
-
-    def _on_news(self, error: KafkaError | None) -> None:
+    def on_news(self, error: KafkaError | None) -> None:
         self._error = error or self._error
         self._woken.set()
 
     def wake(self) -> None:
         """End a `poll` that waits. From any thread."""
-        self._loop.call_soon_threadsafe(self._on_news, None)
+        self._loop.call_soon_threadsafe(self.on_news, None)
 
     # ---- records ----
 
-    async def assign(self, inputs: Mapping[TopicPartition, int], changes: Mapping[TopicPartition, int]) -> None:
-        """Read these partitions from these offsets on; those that are read already go on where they are."""
+    async def assign(self, inputs: Mapping[TopicPartition, int | None], changes: Mapping[TopicPartition, int]) -> None:
+        """Read these partitions from these offsets on. None: go on where the consumer is."""
         for consumer, wanted in ((self._inputs, inputs), (self._changes, changes)):
-            before = set(consumer.assignment())
-            if before != set(wanted):
+            if set(consumer.assignment()) != set(wanted):
                 await consumer.assign(wanted)
-            for partition in wanted.keys() - before:
-                consumer.seek(partition, wanted[partition])
+            for partition, offset in wanted.items():
+                if offset is not None and offset != consumer.position(partition):
+                    consumer.seek(partition, offset)
         self._paused &= set(inputs)
 
     async def poll(self, timeout_ms: int, full: set[TopicPartition]) -> Polled:
@@ -203,8 +169,8 @@ class ThreadClient:
             error, self._error = self._error, None
             raise error.with_traceback(None)
         return Polled(
-            found[0],
-            found[1],
+            _by_partition(found[0]),
+            _by_partition(found[1]),
             {partition for partition in inputs.assignment() if inputs.lag(partition) != 0},
             {partition: position for partition in restoring if (position := changes.position(partition)) is not None},
             {partition: lag for partition in restoring if (lag := changes.lag(partition)) is not None},
@@ -237,9 +203,30 @@ class ThreadClient:
 
     # ---- offsets ----
 
-    async def bounds(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, Bounds]:
-        """The first offset of each partition, and the one behind the last record that counts. Raises KafkaError."""
-        committed = self._settings.exactly_once
+    async def changelogs(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, Changelog]:
+        """Their ends are high watermarks: committed records may lie behind an open transaction. Raises KafkaError."""
+        bounds = await self.bounds(partitions, stable=False)
+        topics: dict[str, tuple[str, int]] = {}
+        for topic in await self.topics.describe({partition.topic for partition in partitions}) if partitions else ():
+            if topic.name not in self._retention_ms:
+                self._retention_ms[topic.name] = await self._delete_retention_ms(topic.name)
+            topics[topic.name] = str(topic.topic_id), self._retention_ms[topic.name]
+        return {partition: Changelog(*bounds[partition], *topics[partition.topic]) for partition in partitions}
+
+    async def _delete_retention_ms(self, topic: str) -> int:
+        try:
+            found = await ConfigsClient(self.network).describe(ResourceType.TOPIC, topic, keys=["delete.retention.ms"])
+        except KafkaError as error:
+            if error.retriable:
+                raise
+            found = []
+        return next((int(entry.value) for entry in found if entry.value), DELETE_RETENTION_MS)
+
+    async def bounds(
+        self, partitions: Collection[TopicPartition], *, stable: bool = True
+    ) -> dict[TopicPartition, Bounds]:
+        """The first offset of each partition, and the one behind the last readable record. Raises KafkaError."""
+        committed = stable and self._settings.exactly_once
         first = await self._offsets.list_offsets(dict.fromkeys(partitions, EARLIEST))
         end = await self._offsets.list_offsets(dict.fromkeys(partitions, LATEST), read_committed=committed)
         return {partition: Bounds(first[partition].offset, end[partition].offset) for partition in partitions}
@@ -263,23 +250,20 @@ class ThreadClient:
                 group_instance_id=group_instance_id,
             )
 
-        await self._network.retrying(once)
+        await self.network.retrying(once)
 
-    async def fence_all_but(self, alive: Collection[str]) -> None:
+    async def fence(self, departed: Callable[[list[str]], Awaitable[list[str]]]) -> None:
         """End the transactions of instances that are gone, instead of waiting until their time is over.
 
-        Args: alive: Transactional ids of the group's members.
+        Args: departed: Picks the transactional ids of such instances.
         Raises: KafkaError.
         """
         # Another application's id may begin with this one's and a hyphen.
         own = re.compile(re.escape(self._settings.application_id) + r"-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}-\d+")
-
-        async def once() -> None:
-            for found in await self._transactions.list_transactions(states=["Ongoing"]):
-                if own.fullmatch(found.transactional_id) and found.transactional_id not in alive:
-                    await self._transactions.fence(found.transactional_id)
-
-        await self._network.retrying(once)
+        ongoing = await self._transactions.list_transactions(states=["Ongoing"])
+        if found := [each.transactional_id for each in ongoing if own.fullmatch(each.transactional_id)]:
+            for transactional_id in await departed(found):
+                await self._transactions.fence(transactional_id)
 
     # ---- topics ----
 
@@ -294,6 +278,13 @@ class ThreadClient:
         except KafkaError as error:
             if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                 raise
-        await self._network.refresh_until_known(
+        await self.network.refresh_until_known(
             [topic.name], auto_create=False, timeout_ms=self._settings.request_timeout_ms
         )
+
+
+def _by_partition(records: list[ConsumerRecord]) -> dict[TopicPartition, list[Source]]:
+    found: dict[TopicPartition, list[Source]] = {}
+    for run in source_records(records):
+        found.setdefault(TopicPartition(run[0].topic, run[0].partition), []).extend(cast("list[Source]", run))
+    return found

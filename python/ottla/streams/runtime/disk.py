@@ -14,6 +14,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
+from ottla.streams.errors import StorageError
 from ottla.streams.stores.engine import LATEST
 
 FILE_NAME: Final = "state.db"
@@ -21,16 +22,23 @@ _BEFORE_TIME: Final = -1
 _MAX: Final = (1 << 63) - 1
 _ROWS_FIRST: Final = 256
 """So many rows of a range are read at once; who wants more gets all the others together."""
+_BUFFERED_BYTES: Final = 200
+"""What Python needs for a buffered row besides its key and value."""
+_UNKNOWN: Final[Any] = object()
 
 
 class TaskDatabase:
-    """The stores of one task. Makes engines as `MemoryEngines` does. One thread at a time."""
+    """The stores of one task. Makes engines as `MemoryEngines` does. One thread at a time.
 
-    def __init__(self, directory: Path, *, cache_bytes: int = 4 * 1024 * 1024) -> None:
-        """Open, or begin anew if the file is damaged. Raises sqlite3.Error, OSError."""
+    After an error SQLite may have rolled its transaction back. So the first StorageError is final: every later
+    statement raises it again.
+    """
+
+    def __init__(self, directory: Path, *, node: str | None = None) -> None:
+        """Open, or begin anew if the file is damaged. Errors name `node`. Raises sqlite3.Error, OSError."""
         directory.mkdir(parents=True, exist_ok=True)
         self.directory = directory
-        self.cache_bytes = cache_bytes
+        self._node = node
         try:
             self._open()
         except sqlite3.DatabaseError as error:
@@ -43,26 +51,71 @@ class TaskDatabase:
             self.directory / FILE_NAME, isolation_level=None, check_same_thread=False, cached_statements=1_000
         )
         self._connection = connection
-        self.execute = connection.execute
+        self._failure: StorageError | None = None
         connection.execute("PRAGMA journal_mode=WAL")
         connection.execute("PRAGMA synchronous=NORMAL")
-        connection.execute(f"PRAGMA cache_size=-{max(self.cache_bytes // 1024, 64)}")
+        connection.execute("BEGIN")
         connection.execute("CREATE TABLE IF NOT EXISTS changelogs (topic TEXT PRIMARY KEY, position INTEGER)")
         connection.execute("CREATE TABLE IF NOT EXISTS clocks (store TEXT PRIMARY KEY, latest INTEGER)")
+        connection.execute("CREATE TABLE IF NOT EXISTS facts (name TEXT PRIMARY KEY, value)")
         self._timed: dict[str, _Timed] = {}
+        self._buffered: list[DiskKeyValues] = []
         self.stores: set[str] = set()
         """Those that are kept here."""
-        connection.execute("BEGIN")
+        self._half_bytes = self.room_bytes = 0
+        self.resize(4 * 1024 * 1024)
+
+    def execute(self, statement: str, values: Any = (), *, many: bool = False) -> sqlite3.Cursor:
+        """Raises StorageError."""
+        if self._failure is not None:
+            raise self._failure
+        try:
+            return (
+                self._connection.executemany(statement, values) if many else self._connection.execute(statement, values)
+            )
+        except sqlite3.Error as error:
+            text = f"{self._node}: the stores in {self.directory} ({', '.join(sorted(self.stores))}) failed: {error}"
+            self._failure = StorageError(text, node=self._node)
+            raise self._failure from error
+
+    def resize(self, memory_bytes: int) -> None:
+        """Keep so much in memory at most: half in SQLite's pages, half in buffered rows."""
+        if memory_bytes // 2 != self._half_bytes:
+            self._half_bytes = memory_bytes // 2
+            self.execute(f"PRAGMA cache_size=-{max(self._half_bytes // 1024, 1)}")
+            self.make_room()
+
+    def make_room(self) -> None:
+        """Write the buffered rows and forget them."""
+        for engine in self._buffered:
+            engine.flush()
+            engine.rows.clear()
+        self.room_bytes = self._half_bytes
+
+    def flush(self) -> None:
+        """Write the buffered rows. Raises StorageError, also one that a processor has caught before."""
+        if self._failure is not None:
+            raise self._failure
+        for engine in self._buffered:
+            engine.flush()
 
     def positions(self) -> dict[str, int]:
         """Topic -> the offset behind the last record that is in the store."""
         return dict(self.execute("SELECT topic, position FROM changelogs"))
 
+    def facts(self) -> dict[str, Any]:
+        """What `note` was given."""
+        return dict(self.execute("SELECT name, value FROM facts"))
+
+    def note(self, facts: Mapping[str, str | int]) -> None:
+        """Keep facts about the stores, from the next commit on."""
+        self.execute("INSERT OR REPLACE INTO facts VALUES (?, ?)", facts.items(), many=True)
+
     def commit(self, positions: Mapping[str, int]) -> None:
-        """Have all that was written since the last commit count. Raises sqlite3.Error."""
+        """Have all that was written since the last commit count. Raises StorageError."""
+        self.flush()
         execute = self.execute
-        for topic, position in positions.items():
-            execute("INSERT OR REPLACE INTO changelogs VALUES (?, ?)", (topic, position))
+        execute("INSERT OR REPLACE INTO changelogs VALUES (?, ?)", positions.items(), many=True)
         for name, engine in self._timed.items():
             execute("INSERT OR REPLACE INTO clocks VALUES (?, ?)", (name, engine.clock))
         execute("COMMIT")
@@ -73,6 +126,7 @@ class TaskDatabase:
         with suppress(sqlite3.Error):
             self._connection.rollback()
         self._connection.close()
+        self._buffered = []
 
     def wipe(self) -> None:
         """Forget everything."""
@@ -89,7 +143,8 @@ class TaskDatabase:
 
     def key_values(self, name: str) -> DiskKeyValues:
         self.stores.add(name)
-        return DiskKeyValues(self, _table(name))
+        self._buffered.append(DiskKeyValues(self, _table(name)))
+        return self._buffered[-1]
 
     def windows(
         self, name: str, retention_ms: int, *, duplicates: bool = False, counts_deletes: bool = True
@@ -129,9 +184,14 @@ def _index(table: str) -> str:
 
 
 class DiskKeyValues:
-    __slots__ = ("_delete", "_execute", "_get", "_put", "_table")
+    """Buffers rows in a dictionary and writes them together: a call of SQLite costs more than the rest of a record."""
+
+    __slots__ = ("_database", "_delete", "_dirty", "_execute", "_get", "_put", "_table", "rows")
 
     def __init__(self, database: TaskDatabase, table: str) -> None:
+        self.rows: dict[bytes, bytes | None] = {}
+        self._dirty: set[bytes] = set()
+        self._database = database
         self._execute = database.execute
         self._table = table
         self._get = f"SELECT value FROM {table} WHERE key = ?"
@@ -140,14 +200,36 @@ class DiskKeyValues:
         self._execute(f"CREATE TABLE IF NOT EXISTS {table} (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID")
 
     def get(self, key: bytes) -> bytes | None:
-        row = self._execute(self._get, (key,)).fetchone()
-        return None if row is None else row[0]
+        value: bytes | None = self.rows.get(key, _UNKNOWN)
+        if value is _UNKNOWN:
+            row = self._execute(self._get, (key,)).fetchone()
+            value = self.rows[key] = None if row is None else row[0]
+            self._grow(_BUFFERED_BYTES + len(key) + len(value or b""))
+        return value
 
     def put(self, key: bytes, value: bytes | None) -> None:
-        if value is None:
-            self._execute(self._delete, (key,))
-        else:
-            self._execute(self._put, (key, value))
+        old = self.rows.get(key, _UNKNOWN)
+        self.rows[key] = value
+        self._dirty.add(key)
+        if old is _UNKNOWN:
+            self._grow(_BUFFERED_BYTES + len(key) + len(value or b""))
+        elif grown := len(value or b"") - len(old or b""):
+            self._grow(grown)
+
+    def _grow(self, size_bytes: int) -> None:
+        self._database.room_bytes -= size_bytes
+        if self._database.room_bytes < 0:
+            self._database.make_room()
+
+    def flush(self) -> None:
+        if self._dirty:
+            rows, keys = self.rows, sorted(self._dirty)
+            self._execute(self._put, [(key, rows[key]) for key in keys if rows[key] is not None], many=True)
+            self._execute(self._delete, [(key,) for key in keys if rows[key] is None], many=True)
+            self._dirty.clear()
+
+    def first_key(self) -> bytes | None:
+        return next((key for key, _ in self._rows([], False, 1)), None)
 
     def range(self, first: bytes | None, last: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Reads the first rows at once, and all others when they are asked for."""
@@ -159,6 +241,7 @@ class DiskKeyValues:
         return chain(rows, _later(lambda: self._rows(bounds, reverse, -1)))
 
     def _rows(self, bounds: list[tuple[str, bytes | None]], reverse: bool, limit: int) -> list[tuple[bytes, bytes]]:
+        self.flush()
         given = [(test, bound) for test, bound in bounds if bound is not None]
         where = " AND ".join(test for test, _ in given) or "1"
         order = "DESC" if reverse else "ASC"
@@ -166,6 +249,7 @@ class DiskKeyValues:
         return self._execute(query, [bound for _, bound in given]).fetchall()
 
     def __len__(self) -> int:
+        self.flush()
         return int(self._execute(f"SELECT COUNT(*) FROM {self._table}").fetchone()[0])
 
 
@@ -340,6 +424,9 @@ class DiskVersions(_Timed):
         if (oldest := self._before(key, self._expired)) is not None:  # still valid when the history begins
             self._execute(f"DELETE FROM {self._table} WHERE key = ? AND time < ?", (key, oldest[0]))
         return LATEST if valid_to is None else valid_to
+
+    def history(self, key: bytes) -> list[tuple[int, bytes | None]]:
+        return self._execute(self._around + "<= ? ORDER BY time DESC", (key, _MAX)).fetchall()
 
     def latest(self) -> Iterator[tuple[bytes, int, bytes]]:
         query = f"SELECT key, MAX(time), value FROM {self._table} GROUP BY key ORDER BY key"

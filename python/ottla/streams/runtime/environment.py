@@ -10,11 +10,15 @@ from typing import TYPE_CHECKING, Any
 from ottla.client import NewTopic, TopicPartition
 from ottla.streams.config import StreamsConfig
 from ottla.streams.errors import StreamsError
+from ottla.streams.records import Headers
 from ottla.streams.runtime.assignment import Assigned
 from ottla.streams.runtime.layout import Layout, TaskId, lay_out
 from ottla.streams.runtime.settings import RuntimeSettings
 from ottla.streams.runtime.snapshots import Snapshots
 from ottla.streams.runtime.state_directory import StateDirectory
+from ottla.streams.stores.builders import StoreSetup
+from ottla.streams.stores.cache import ENTRY_MEMORY_BYTES, CacheBudget
+from ottla.streams.stores.memory import MemoryEngines
 from ottla.streams.topology import SourceSpec, Topology
 
 if TYPE_CHECKING:
@@ -66,6 +70,8 @@ class Environment:
         self.is_paused = False
         self.assigned: Assigned | None = None
         """Who has what, as of the last rebalance."""
+        self.thread_count = settings.threads
+        self._shapes: dict[str, Any] = {}
         self._preparing = threading.Lock()
         self._is_prepared = False
 
@@ -76,8 +82,8 @@ class Environment:
                 self.refresh(call, client)
                 self._is_prepared = True
 
-    def refresh(self, call: Callable[..., Any], client: ThreadClient) -> bool:
-        """`prepare` again, as topics may have come. Returns whether anything is new."""
+    def refresh(self, call: Callable[..., Any], client: ThreadClient) -> None:
+        """`prepare` again, as topics may have come."""
         counts: dict[str, int] = call(client.partition_counts)
         layout = lay_out(self.topology, self.config, counts)
         for name, plan in sorted(layout.internal.items()):
@@ -95,19 +101,33 @@ class Environment:
                     f"topic {name} has {counts[name]} partitions, but the application needs {plan.partitions}: "
                     f"`ottla streams reset` deletes it"
                 )
-        changed = not hasattr(self, "layout") or layout.inputs != self.layout.inputs
         self.layout = layout
-        return changed
+
+    def stores(self, task: TaskId) -> list[str]:
+        """The names of a task's stores."""
+        nodes = set(self.topology.subtopologies()[task.subtopology])
+        return [store for store in self.topology.stores if not nodes.isdisjoint(self.topology.users_of(store))]
 
     def changelogs(self, task: TaskId) -> list[TopicPartition]:
         """What the stores of a task are restored from."""
-        nodes, topology = self.topology.subtopologies()[task.subtopology], self.topology
-        topics = {
-            topology.changelog_topic(store, self.settings.application_id)
-            for store in topology.stores
-            if any(user in nodes for user in topology.users_of(store))
-        }
+        topics = {self.topology.changelog_topic(store, self.settings.application_id) for store in self.stores(task)}
         return [TopicPartition(topic, task.partition) for topic in sorted(filter(None, topics))]
+
+    def shape(self, name: str) -> Any:
+        """A store of this name that knows the serdes: empty, unless it is a global one. Raises StreamsError."""
+        if name in self.global_stores:
+            return self.global_stores[name]
+        if name not in self.topology.stores:
+            raise StreamsError(f"there is no store {name}: {', '.join(sorted(self.topology.stores)) or 'none'}")
+        if name not in self._shapes:
+            setup = StoreSetup(self.config, _NoRecord(), None, None, MemoryEngines())
+            self._shapes[name] = self.topology.stores[name].build(setup)
+        return self._shapes[name]
+
+    def store_format(self, name: str) -> str:
+        """The kind of a store, then whatever else decides how its rows look on disk."""
+        shape = self.shape(name)
+        return " ".join([type(shape).__name__, *(n for n in ("keeps_headers", "expiry") if getattr(shape, n, None))])
 
     def offset_reset(self, topic: str) -> str:
         """Where to begin with a topic of which nothing was committed."""
@@ -126,6 +146,22 @@ class Environment:
     def partition_count(self, topic: str) -> int:
         return self.layout.counts.get(topic, 1)
 
-    def database_cache_bytes(self) -> int:
-        """What one task's stores may keep in memory."""
-        return self.settings.state_memory_bytes // max(4, len(self.layout.inputs))
+    # ---- state.memory.max.bytes: half for the threads' record caches, half for the tasks' databases ----
+
+    def size_caches(self, budget: CacheBudget) -> None:
+        """Give a thread's record caches their part: a quarter of it for contents, the rest for Python's objects."""
+        part = self.settings.state_memory_bytes // 2 // self.thread_count
+        budget.max_bytes = min(self.config.cache_max_bytes // self.thread_count, part // 4)
+        budget.max_entries = (part - budget.max_bytes) // ENTRY_MEMORY_BYTES
+
+    def database_bytes(self) -> int:
+        """The part of each open task."""
+        return self.settings.state_memory_bytes // 2 // max(1, len(self.state.owned()))
+
+
+class _NoRecord:
+    """The context of a store that is never written."""
+
+    timestamp = -1
+    headers: Headers = ()
+    source = None

@@ -13,7 +13,7 @@ from ottla.errors import KafkaError
 from ottla.streams.errors import StreamsError
 from ottla.streams.runtime.client import ThreadClient
 from ottla.streams.runtime.environment import Environment
-from ottla.streams.runtime.stream_task import input_record, wall_ms
+from ottla.streams.runtime.stream_task import wall_ms
 from ottla.streams.stores.memory import MemoryEngines, MemoryKeyValues
 from ottla.streams.task import Task
 
@@ -32,6 +32,10 @@ class _SharedKeyValues(MemoryKeyValues):
     def put(self, key: bytes, value: bytes | None) -> None:
         with self._lock:
             super().put(key, value)
+
+    def first_key(self) -> bytes | None:
+        with self._lock:
+            return super().first_key()
 
     def range(self, first: bytes | None, last: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         with self._lock:
@@ -54,7 +58,7 @@ class GlobalThread:
         self._environment = environment
         self._on_error = on_error
         name = f"{environment.settings.application_id}-global"
-        self._client = ThreadClient(environment.settings, name, None)
+        self._client = ThreadClient(environment.settings, name)
         self._is_stopping = False
         self._thread = threading.Thread(target=self._main, name=name, daemon=True)
         environment.global_stores = self._task.stores
@@ -101,13 +105,13 @@ class GlobalThread:
 
     def _read(self, call: Callable[..., Any], ends: dict[TopicPartition, int]) -> None:
         task = self._task
-        for record in call(self._client.poll, self._environment.settings.poll_ms, set()).inputs:
+        for partition, records in call(self._client.poll, self._environment.settings.poll_ms, set()).inputs.items():
             task.now_ms = wall_ms()
-            task.add_records(record.topic, [input_record(record)])
+            task.add_sources(partition.topic, records)
             while task.has_records():
                 task.process()
             task.commit()
-            task.take_output()
+            task.take_rows()
         if not self._environment.has_global_stores.is_set():
             positions = call(self._client.positions)
             if all(positions.get(partition, 0) >= end for partition, end in ends.items()):

@@ -3,6 +3,7 @@
 POST /stores/NAME?partition=N        a query between instances, as `ottla.streams.queries` writes it
 GET /stores/NAME/KEY                 the value of a key as JSON, for people and other programs
 GET /stores/NAME?first=A&last=B      a range as JSON
+GET /stores/NAME/KEY?first_ms=A      windows, sessions or versions; also last_ms, as_of_ms
 GET /status                          topology, tasks, counts and restore progress as JSON
 """
 
@@ -19,12 +20,22 @@ from urllib.parse import parse_qs, quote, unquote, urlsplit
 
 from ottla.client.partitioner import partition_for
 from ottla.streams.errors import StreamsError
-from ottla.streams.queries import KeyQuery, Query, RangeQuery, Row, decode_query, decode_rows, encode_query, encode_rows
-from ottla.streams.records import Headers
+from ottla.streams.queries import (
+    KeyQuery,
+    Query,
+    RangeQuery,
+    Row,
+    VersionsQuery,
+    WindowQuery,
+    answer,
+    decode_query,
+    decode_rows,
+    encode_query,
+    encode_rows,
+)
 from ottla.streams.runtime.environment import Environment
 from ottla.streams.runtime.layout import TaskId
-from ottla.streams.stores.builders import StoreSetup
-from ottla.streams.stores.memory import MemoryEngines
+from ottla.streams.stores.windowed import SessionStore, WindowStore
 
 TIMEOUT_S: Final = 10.0
 QUERY_BYTES_MAX: Final = 1024 * 1024
@@ -37,27 +48,15 @@ class Interactive:
     def __init__(self, environment: Environment, local: Local) -> None:
         self._environment = environment
         self._local = local
-        self._shapes: dict[str, Any] = {}
-
-    def shape(self, name: str) -> Any:
-        """An empty store of this name, which knows the serdes. Raises StreamsError if there is none."""
-        environment = self._environment
-        if name in environment.global_stores:
-            return environment.global_stores[name]
-        if name not in environment.topology.stores:
-            raise StreamsError(f"there is no store {name}: {', '.join(sorted(environment.topology.stores)) or 'none'}")
-        if name not in self._shapes:
-            setup = StoreSetup(environment.config, _Nobody(), None, None, MemoryEngines())
-            self._shapes[name] = environment.topology.stores[name].build(setup)
-        return self._shapes[name]
+        self.shape = environment.shape
 
     def query(self, name: str, query: Query, *, partition: int | None = None, standby: bool = False) -> list[Row]:
         """Rows of all partitions that may have some. Raises StreamsError if one cannot be asked."""
         shape, environment = self.shape(name), self._environment
         if name in environment.global_stores:
-            from ottla.streams.queries import answer
-
             return answer(shape, query)
+        if not hasattr(environment, "layout"):
+            raise StreamsError(f"store {name} is not available: the instance is starting")
         subtopology = self._subtopology(name)
         partitions = [task.partition for task in environment.layout.inputs if task.subtopology == subtopology]
         key = getattr(query, "key", None)
@@ -103,14 +102,6 @@ class Interactive:
             connection.close()
 
 
-class _Nobody:
-    """The context of a store that is never written."""
-
-    timestamp = -1
-    headers: Headers = ()
-    source = None
-
-
 class QueryServer:
     """Serves the stores of an instance at its `application.server`."""
 
@@ -119,13 +110,37 @@ class QueryServer:
         host, _, port = address.rpartition(":")
         self._server = ThreadingHTTPServer((host.strip("[]"), int(port)), _handler(interactive, local, status))
         self._server.daemon_threads = True
-        self._thread = threading.Thread(target=self._server.serve_forever, name="ottla-streams-queries", daemon=True)
+        self._thread = threading.Thread(
+            target=self._server.serve_forever, args=(0.1,), name="ottla-streams-queries", daemon=True
+        )
         self._thread.start()
 
     def close(self) -> None:
         self._server.shutdown()
         self._server.server_close()
         self._thread.join()
+
+
+def _query_of(shape: Any, key: str | None, options: dict[str, str]) -> Query:
+    """The query that a GET means for this kind of store. Raises ValueError, TypeError."""
+
+    def typed(text: str | None) -> Any:
+        if text is None:
+            return None
+        with suppress(ValueError, TypeError, AttributeError):  # a number, or a key that is JSON
+            if shape.key_serde.deserialize(shape.key_serde.serialize(parsed := json.loads(text))) == parsed:
+                return parsed
+        return shape.key_serde.deserialize(text.encode())
+
+    times = {name: int(options[name]) for name in ("first_ms", "last_ms") if name in options}
+    if isinstance(shape, WindowStore | SessionStore):
+        return WindowQuery(key=typed(key), **times)
+    if key is None:
+        reverse = options.get("reverse") in ("1", "true")
+        return RangeQuery(first=typed(options.get("first")), last=typed(options.get("last")), reverse=reverse)
+    if times:
+        return VersionsQuery(key=typed(key), **times)
+    return KeyQuery(key=typed(key), as_of_ms=int(options["as_of_ms"]) if "as_of_ms" in options else None)
 
 
 def _handler(interactive: Interactive, local: Local, status: Callable[[], object]) -> type[BaseHTTPRequestHandler]:
@@ -157,17 +172,9 @@ def _handler(interactive: Interactive, local: Local, status: Callable[[], object
             name, key, options = self._place()
 
             def respond() -> bytes:
-                shape = interactive.shape(name)
-
-                def typed(text: str | None) -> Any:
-                    return None if text is None else shape.key_serde.deserialize(text.encode())
-
-                query = (
-                    RangeQuery(first=typed(options.get("first")), last=typed(options.get("last")))
-                    if key is None
-                    else KeyQuery(key=typed(key))
-                )
-                rows = [{"key": found, "value": value} for found, value in interactive.query(name, query)]
+                query = _query_of(interactive.shape(name), key, options)
+                found = interactive.query(name, query, standby=options.get("standby") in ("1", "true"))
+                rows = [{"key": row[0], "value": row[1]} for row in found]
                 return json.dumps(rows, default=str).encode()
 
             self._respond(respond)

@@ -69,8 +69,9 @@ def lay_out(topology: Topology, config: StreamsConfig, counts: Mapping[str, int]
     Raises: StreamsError for a topic that is missing; TopologyError for topics that need the same number of partitions.
     """
     known = dict(counts)
+    own = {topic.name for topic in topology.internal_topics(config)}
     matched = {
-        spec.pattern.pattern: tuple(sorted(topic for topic in counts if spec.pattern.fullmatch(topic)))
+        spec.pattern.pattern: tuple(sorted(topic for topic in counts.keys() - own if spec.pattern.fullmatch(topic)))
         for spec in topology.nodes.values()
         if isinstance(spec, SourceSpec) and spec.pattern is not None
     }
@@ -87,7 +88,7 @@ def lay_out(topology: Topology, config: StreamsConfig, counts: Mapping[str, int]
     repartitions = _repartition_counts(topology, known, groups, topics_of)
     known |= repartitions
     for sources in topology.copartitioned:
-        _check_copartitioned(topics_of(sources), known)
+        _check_copartitioned(sorted(sources), topics_of(sources), known)
 
     application_id = config.application_id
     inputs: dict[TaskId, tuple[TopicPartition, ...]] = {}
@@ -114,7 +115,7 @@ def lay_out(topology: Topology, config: StreamsConfig, counts: Mapping[str, int]
             changelog = topology.changelog_topic(store, application_id)
             if changelog is not None:
                 stateful.add(number)
-                if topology.stores[store].logging and store not in topology.changelogs:
+                if tasks[number] and topology.stores[store].logging and store not in topology.changelogs:
                     configs = by_name[changelog].config
                     internal[changelog] = InternalTopicPlan(
                         partitions=tasks[number], configs=configs, is_changelog=True
@@ -174,7 +175,8 @@ def _repartition_counts(
     return counts
 
 
-def _check_copartitioned(topics: Collection[str], counts: Mapping[str, int]) -> None:
+def _check_copartitioned(sources: list[str], topics: Collection[str], counts: Mapping[str, int]) -> None:
     if len({counts[topic] for topic in topics}) > 1:
         shown = ", ".join(f"{topic} has {counts[topic]}" for topic in sorted(set(topics)))
-        raise TopologyError(f"topics that are joined need the same number of partitions: {shown}")
+        text = f"the topics of {' and '.join(sources)} are joined and need the same number of partitions: {shown}"
+        raise TopologyError(text, node=sources[0])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import logging
 import tempfile
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -14,6 +15,8 @@ from ottla.streams import config as topology_config
 _MIB: Final = 1024 * 1024
 _CLIENT_PREFIXES: Final = ("security.", "sasl.", "ssl.")
 _PREFIXES: Final = ("producer.", "consumer.", "topic.", "client.tag.")
+
+logger = logging.getLogger("ottla.streams")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,12 +53,20 @@ class RuntimeSettings:
     snapshot_interval_ms: int = 600_000
     cleanup_delay_ms: int = 600_000
     """`state.cleanup.delay.ms`: the state of a task that runs elsewhere is deleted after so long."""
-    state_memory_bytes: int = 64 * _MIB
-    """`state.memory.max.bytes`: what stores on disk may keep in memory, all of a process together."""
+    state_memory_bytes: int = 256 * _MIB
+    """`state.memory.max.bytes`: what record caches and stores on disk keep in memory, all threads together."""
+    group_protocol: str = "classic"
+    metadata_max_age_ms: int = 30_000
+    """How often the instance looks for new partitions, and for new topics of a pattern."""
     tags: Mapping[str, str] = field(default_factory=dict)
     topic_configs: Mapping[str, str] = field(default_factory=dict)
     producer: Mapping[str, object] = field(default_factory=dict)
     consumer: Mapping[str, object] = field(default_factory=dict)
+
+    @property
+    def max_request_bytes(self) -> int:
+        """`producer.max.request.size`, with Kafka's default."""
+        return int(str(self.producer.get("max.request.size", _MIB)))
 
     @classmethod
     def parse(cls, settings: Mapping[str, Any]) -> RuntimeSettings:
@@ -78,6 +89,12 @@ class RuntimeSettings:
         for name, key in (("application_id", "application.id"), ("bootstrap_servers", "bootstrap.servers")):
             if not values.get(name):
                 raise ValueError(f"{key} is missing")
+        if values.get("group_protocol") == "streams":
+            if values.get("group_instance_id"):
+                raise ValueError("group.instance.id: a streams group has no static members")
+            for key in ("num.standby.replicas", "session.timeout.ms"):
+                if key in settings:
+                    logger.warning("%s has no effect in a streams group: set streams.%s of the group", key, key)
         if values.get("exactly_once"):
             values.setdefault("commit_interval_ms", 100)
         return cls(
@@ -93,6 +110,22 @@ def _guarantee(value: Any) -> bool:
     if value not in ("at_least_once", "exactly_once_v2"):
         raise ValueError(f"at_least_once or exactly_once_v2 expected, got {value!r}")
     return bool(value == "exactly_once_v2")
+
+
+def _one_of(*names: str) -> Callable[[Any], str]:
+    def read(value: Any) -> str:
+        if str(value).lower() not in names:
+            raise ValueError(f"{' or '.join(names)} expected, got {value!r}")
+        return str(value).lower()
+
+    return read
+
+
+def _address(value: Any) -> str:
+    host, _, port = str(value).rpartition(":")
+    if value and not (host and port.isdigit() and int(port) < 65536):
+        raise ValueError(f"host:port expected, got {value!r}")
+    return str(value)
 
 
 def _positive(value: Any) -> int:
@@ -113,7 +146,7 @@ _READERS: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "application.id": ("application_id", str),
     "bootstrap.servers": ("bootstrap_servers", _servers),
     "client.id": ("client_id", str),
-    "application.server": ("application_server", str),
+    "application.server": ("application_server", _address),
     "state.dir": ("state_dir", Path),
     "num.stream.threads": ("threads", _positive),
     "processing.guarantee": ("exactly_once", _guarantee),
@@ -130,11 +163,13 @@ _READERS: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "max.poll.interval.ms": ("max_poll_interval_ms", _positive),
     "request.timeout.ms": ("request_timeout_ms", _positive),
     "transaction.timeout.ms": ("transaction_timeout_ms", _positive),
-    "auto.offset.reset": ("auto_offset_reset", str),
+    "auto.offset.reset": ("auto_offset_reset", _one_of("earliest", "latest", "none")),
+    "group.protocol": ("group_protocol", _one_of("classic", "streams")),
+    "metadata.max.age.ms": ("metadata_max_age_ms", _positive),
     "group.instance.id": ("group_instance_id", str),
     "rack.aware.assignment.tags": ("rack_aware_tags", _names),
     "state.snapshot.dir": ("snapshot_dir", str),
     "state.snapshot.interval.ms": ("snapshot_interval_ms", _positive),
     "state.cleanup.delay.ms": ("cleanup_delay_ms", _positive),
-    "state.memory.max.bytes": ("state_memory_bytes", int),
+    "state.memory.max.bytes": ("state_memory_bytes", _positive),
 }

@@ -32,10 +32,13 @@ class Snapshots:
         self._interval_s = interval_ms / 1000
         self._files: Any = None
         self._root = f"{self._place}/{application_id}"
-        if "://" in place:
+        if place.startswith("file://"):  # fsspec would write in place, and a reader could see half a copy
+            self._root = self._root.removeprefix("file://")
+        elif "://" in place:
             import fsspec
 
             self._files, self._root = fsspec.core.url_to_fs(self._root)
+        self._started_s = time.monotonic()
         self._made_s: dict[TaskId, float] = {}
         self._copying: dict[TaskId, Future[None]] = {}
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="ottla-streams-snapshots") if place else None
@@ -54,7 +57,7 @@ class Snapshots:
                 self._files.get_file(f"{self._root}/{task}.db", str(partial))
         except FileNotFoundError:
             return False
-        except OSError as error:
+        except Exception as error:  # drivers of object stores have errors of their own
             logger.warning("the snapshot of task %s cannot be read: %s", task, error)
             partial.unlink(missing_ok=True)
             return False
@@ -65,9 +68,7 @@ class Snapshots:
 
     def on_commit(self, task: TaskId, directory: Path) -> None:
         """Make a copy if the last one is old enough."""
-        if self._thread is None or time.monotonic() - self._made_s.setdefault(task, time.monotonic()) < (
-            self._interval_s
-        ):
+        if self._thread is None or time.monotonic() - self._made_s.get(task, self._started_s) < self._interval_s:
             return
         if (before := self._copying.get(task)) is None or before.done():
             self._made_s[task] = time.monotonic()
@@ -83,7 +84,7 @@ class Snapshots:
                 finally:
                     connection.close()
                 self._put(copy, f"{self._root}/{task}.db")
-        except (OSError, sqlite3.Error) as error:
+        except Exception as error:
             logger.warning("no snapshot of task %s: %s", task, error)
 
     def _put(self, source: Path, target: str) -> None:

@@ -13,13 +13,10 @@ import uuid
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from typing import IO, Final
+from typing import IO
 
-from ottla.streams.runtime.disk import FILE_NAME, TaskDatabase
+from ottla.streams.runtime.disk import TaskDatabase
 from ottla.streams.runtime.layout import TaskId
-
-OLDEST_MS: Final = 24 * 60 * 60 * 1000
-"""Older state may miss deletes that the changelog has forgotten (delete.retention.ms)."""
 
 
 class StateDirectory:
@@ -38,8 +35,9 @@ class StateDirectory:
         """How far the state of each task is: the sum of its positions in changelogs."""
         self._owned: dict[TaskId, str] = {}
         self._changed = threading.Condition()
-        self.delete_old(OLDEST_MS)
-        for directory in self.path.glob("*_*"):
+        self._started_s = time.monotonic()
+        self._released_s: dict[TaskId, float] = {}
+        for directory in self.path.glob("[0-9]*_*[0-9]"):
             with suppress(Exception):
                 database = TaskDatabase(directory)
                 self.progress[TaskId.parse(directory.name)] = sum(database.positions().values())
@@ -58,7 +56,7 @@ class StateDirectory:
     def _read_process_id(self) -> str:
         """An instance that starts again is known to the group by the same id."""
         path = self.path / "process-id"
-        if not path.exists():
+        if not path.exists() or not path.read_text():
             path.write_text(str(uuid.uuid4()))
         return path.read_text()
 
@@ -73,18 +71,23 @@ class StateDirectory:
     def release(self, task: TaskId) -> None:
         with self._changed:
             self._owned.pop(task, None)
+            self._released_s[task] = time.monotonic()
             self._changed.notify_all()
 
     def delete_old(self, older_than_ms: int) -> None:
         """Delete the state of tasks that were not here for so long."""
         with self._changed:
-            for directory in self.path.glob("*_*"):
+            for directory in self.path.glob("[0-9]*_*[0-9]"):
                 task = TaskId.parse(directory.name)
-                with suppress(OSError):
-                    changed_s = max(path.stat().st_mtime for path in directory.glob(f"{FILE_NAME}*"))
-                    if task not in self._owned and (time.time() - changed_s) * 1000 > older_than_ms:
-                        shutil.rmtree(directory)
-                        self.progress.pop(task, None)
+                idle_s = time.monotonic() - self._released_s.get(task, self._started_s)
+                if task not in self._owned and idle_s * 1000 > older_than_ms:
+                    shutil.rmtree(directory, ignore_errors=True)
+                    self.progress.pop(task, None)
+
+    def owned(self) -> list[TaskId]:
+        """The tasks that are open."""
+        with self._changed:
+            return list(self._owned)
 
     def close(self) -> None:
         self._lock.close()

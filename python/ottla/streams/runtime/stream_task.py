@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
+import logging
 import sqlite3
 import time
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Final
 
-from ottla.client import ConsumerRecord, OffsetAndMetadata
+from ottla.client import OffsetAndMetadata
+from ottla.client.sync import Deliveries
 from ottla.common.topic_partition import TopicPartition
-from ottla.streams.errors import ProcessorStateError, StreamsError
-from ottla.streams.queues import InputRecord
+from ottla.streams.errors import ProcessorStateError, StorageError
 from ottla.streams.runtime.background import EventLoop
-from ottla.streams.runtime.client import Bounds
+from ottla.streams.runtime.client import Changelog, Polled
 from ottla.streams.runtime.disk import TaskDatabase
 from ottla.streams.runtime.environment import Environment, Restoration
 from ottla.streams.runtime.layout import TaskId
@@ -22,62 +22,56 @@ from ottla.streams.runtime.progress import decode_times, encode_times
 from ottla.streams.stores.cache import CacheBudget
 from ottla.streams.task import Task
 
-if TYPE_CHECKING:
-    from ottla.client import Delivery
+IDLE_CHECKPOINT_MS: Final = 30_000
+"""A task without work notes this often that its stores are still current."""
+_CURRENT: Final = "current at"
+_FAMILIES: Final = {"TimestampedKeyValueStore": "KeyValueStore"}
+"""Kinds of store that can restore from the changelog of another kind."""
+
+logger = logging.getLogger("ottla.streams")
 
 
 def wall_ms() -> int:
     return int(time.time() * 1000)
 
 
-def input_record(record: ConsumerRecord) -> InputRecord:
-    return InputRecord(record.offset, record.timestamp_ms, record.key, record.value, record.headers)
-
-
 class StreamTask:
-    """Restores its stores first; then it is opened and runs, or, as a standby, goes on restoring."""
+    """Begins as a standby, which follows its changelogs. After `activate` it restores to their ends, and can `run`."""
 
     def __init__(
         self,
         task_id: TaskId,
         environment: Environment,
         owner: str,
-        *,
-        is_standby: bool,
-        bounds: Mapping[TopicPartition, Bounds],
+        changelogs: Mapping[TopicPartition, Changelog],
         budget: CacheBudget,
     ) -> None:
-        """Args:
-            owner: The thread, for the lock on the directory.
-            bounds: Of its changelogs. `end` is how far a task that shall run has to restore.
+        """Args: owner: The thread, for the lock on the directory.
+
         Raises: StreamsError.
         """
         self.task_id = task_id
-        self.is_standby = is_standby
-        self.is_running = False
-        self.inputs = environment.layout.inputs[task_id]
-        self.offsets: dict[TopicPartition, int] = {}
-        """Where to read the input from."""
+        self.is_standby, self.is_running = True, False
+        layout = environment.layout
+        self.inputs = layout.inputs[task_id]
         self.committed: dict[TopicPartition, int] = {}
-        self.times: dict[str, int] = {}
-        self.logged: dict[str, Delivery] = {}
-        """The last record that was written to each changelog."""
-        self.changelogs: dict[TopicPartition, int] = {}
-        """Where to restore from on."""
-        self.ends = {partition: found.end for partition, found in bounds.items()}
-        self.began_ms = wall_ms()
-        self.restored_records = 0
-        self._state = environment.state
-        self._snapshots = environment.snapshots
+        self.sent: list[Deliveries] = []
+        """What the task wrote since its last checkpoint."""
+        self.slice_records = 1
+        """How many records it processes in one turn."""
+        self.checkpoint_ms = self._began_ms = wall_ms()
+        self._current_ms = self._began_ms
+        """The stores have all deletes that were written before this time."""
+        self._times: dict[str, int] = {}
+        self._restored_records = 0
+        self._environment = environment
         self._database: TaskDatabase | None = None
-        directory = self._state.acquire(task_id, owner)
+        stores = environment.stores(task_id)
+        node = environment.topology.users_of(stores[0])[0] if stores else None
+        directory = environment.state.acquire(task_id, owner)
         try:
-            if not environment.config.in_memory:
-                self._database = TaskDatabase(directory, cache_bytes=environment.database_cache_bytes())
-                if bounds and not self._database.positions():
-                    self._fetch_snapshot(directory)
-                self._check_positions(bounds)
-            positions = self._positions()
+            if stores and not environment.config.in_memory:
+                self._open_database(directory, changelogs, node)
             self.task = Task(
                 environment.topology,
                 environment.config,
@@ -87,67 +81,121 @@ class StreamTask:
                 budget=budget,
                 global_stores=environment.global_stores,
                 engines=self._database,
-                matched_topics=environment.layout.matched,
+                matched_topics=layout.matched,
                 partition_count=environment.partition_count,
                 background=EventLoop(),
                 opened=False,
             )
+            kept: dict[str, int] = {} if self._database is None else self._database.positions()
         except BaseException as error:
             self._let_go()
             if isinstance(error, sqlite3.Error | OSError):
-                raise ProcessorStateError(f"the stores of task {task_id} cannot be opened: {error}") from error
+                raise StorageError(f"{node}: the stores in {directory} cannot be opened: {error}", node=node) from error
             raise
-        for partition, found in bounds.items():
-            if is_standby and partition in self.inputs:
-                continue  # it counts as far as the input was processed, which only the task that runs knows
-            kept = self._is_on_disk(partition.topic)
-            self.changelogs[partition] = positions.get(partition.topic, found.first) if kept else found.first
+        self.task.value_bytes_max = environment.settings.max_request_bytes
+        self.positions = {
+            p: kept.get(p.topic, found.first) if self._is_on_disk(p.topic) else found.first
+            for p, found in changelogs.items()
+        }
+        """How far the stores have each changelog."""
+        self.ends = {p: self.positions[p] if p in self.inputs else found.end for p, found in changelogs.items()}
+        """How far to restore. For an input that is a changelog too: the committed offset, once it is known."""
 
-    def _fetch_snapshot(self, directory: Path) -> None:
-        assert self._database is not None
-        database, self._database = self._database, None
-        database.close()
-        self._snapshots.fetch(self.task_id, directory)
-        self._database = TaskDatabase(directory, cache_bytes=database.cache_bytes)
+    def _open_database(self, directory: Path, changelogs: Mapping[TopicPartition, Changelog], node: str | None) -> None:
+        """Begin with this machine's file, or else with a snapshot, or else empty."""
+        environment = self._environment
+        facts = {f"id of {p.topic}": found.topic_id for p, found in changelogs.items()}
+        facts |= {f"format of {store}": environment.store_format(store) for store in environment.stores(self.task_id)}
+        database = self._database = TaskDatabase(directory, node=node)
+        self._wipe_if_unusable(database, changelogs, facts)
+        if changelogs and not database.positions() and environment.settings.snapshot_dir:
+            database.close()
+            environment.snapshots.fetch(self.task_id, directory)
+            database = self._database = TaskDatabase(directory, node=node)
+            self._wipe_if_unusable(database, changelogs, facts)
+        self._current_ms = database.facts().get(_CURRENT, self._current_ms)
+        database.note(facts)
+        database.resize(environment.database_bytes())
 
-    def _positions(self) -> dict[str, int]:
-        return {} if self._database is None else self._database.positions()
+    def _wipe_if_unusable(
+        self, database: TaskDatabase, changelogs: Mapping[TopicPartition, Changelog], facts: Mapping[str, str]
+    ) -> None:
+        known, positions = database.facts(), database.positions()
+        changed = [name for name, value in facts.items() if known.get(name, value) != value]
+        reasons = [f"the {name} has changed" for name in changed]
+        if all(name.startswith("format of ") for name in changed):
+            for name in changed:
+                self._check_kind(name.removeprefix("format of "), known[name].split()[0], facts[name].split()[0])
+        for partition, found in changelogs.items():
+            if (position := positions.get(partition.topic)) is None:
+                continue
+            if not found.first <= position <= max(found.end, found.first):
+                reasons.append(f"{partition} does not go on from offset {position}")
+            elif position < found.end and wall_ms() - known.get(_CURRENT, 0) > found.delete_retention_ms:
+                reasons.append(f"compaction of {partition} may have dropped deletes since (delete.retention.ms)")
+        if reasons:
+            logger.warning("task %s discards a copy of its state: %s", self.task_id, reasons[0])
+            database.wipe()
 
-    def _check_positions(self, bounds: Mapping[TopicPartition, Bounds]) -> None:
-        """Begin anew if a changelog does not go on from where the stores are: it was deleted, or is another one."""
-        assert self._database is not None
-        positions = self._database.positions()
-        for partition, found in bounds.items():
-            position = positions.get(partition.topic)
-            if position is not None and not found.first <= position <= max(found.end, found.first):
-                self._database.wipe()
-                return
+    def _check_kind(self, store: str, before: str, now: str) -> None:
+        if _FAMILIES.get(before, before) != _FAMILIES.get(now, now):
+            node = self._environment.topology.users_of(store)[0]
+            raise ProcessorStateError(
+                f"{node}: store {store} is a {now}, but another topology wrote it as a {before}. "
+                "Give it another name, or run `ottla streams reset`.",
+                node=node,
+            )
 
     def _is_on_disk(self, topic: str) -> bool:
         return self._database is not None and self.task.changelogs[topic] in self._database.stores
 
     # ---- restoring ----
 
-    def restore(self, partition: TopicPartition, records: list[InputRecord], position: int) -> None:
-        """Take records of a changelog in, up to `position`."""
-        try:
-            self.task.restore(partition.topic, records)
-        except sqlite3.Error as error:
-            store = self.task.changelogs[partition.topic]
-            raise ProcessorStateError(f"store {store} of task {self.task_id} cannot be restored: {error}") from error
-        self.restored_records += len(records)
-        self.changelogs[partition] = position
+    def activate(
+        self, changelogs: Mapping[TopicPartition, Changelog], committed: Mapping[TopicPartition, OffsetAndMetadata]
+    ) -> None:
+        """Become the task that runs, from the committed offsets on."""
+        self.is_standby = False
+        self.ends = {partition: found.end for partition, found in changelogs.items()}
+        self._began_ms, self._restored_records = wall_ms(), 0
+        for partition in self.inputs:
+            if (offset := committed.get(partition)) is not None:
+                self.committed[partition] = offset.offset
+                for name, known_ms in decode_times(partition.topic, offset.metadata).items():
+                    self._times[name] = max(known_ms, self._times.get(name, known_ms))
 
-    @property
-    def is_restored(self) -> bool:
-        return all(position >= self.ends[partition] for partition, position in self.changelogs.items())
+    def to_read(self) -> dict[TopicPartition, int]:
+        """The changelogs that the task needs more of, and from which offsets."""
+        return {
+            partition: position
+            for partition, position in self.positions.items()
+            if position < self.ends[partition] or (self.is_standby and partition not in self.inputs)
+        }
+
+    def restore(self, polled: Polled) -> bool:
+        """Take in what came of the task's changelogs. Returns whether anything did. Raises StreamsError."""
+        before = dict(self.positions)
+        for partition in self.to_read().keys() & polled.restored.keys():
+            records, position = polled.changes.get(partition, []), polled.restored[partition]
+            if partition in self.inputs:  # the records behind the committed offset are still to be processed
+                position = min(position, self.ends[partition])
+                records = [record for record in records if record.offset < position]
+            elif self.is_standby and partition in polled.missing:
+                self.ends[partition] = position + polled.missing[partition]
+            self.task.restore(partition.topic, records)
+            self._restored_records += len(records)
+            self.positions[partition] = position
+        if self.positions == before:
+            return False
+        self.checkpoint()
+        return True
 
     def restoration(self) -> Restoration:
         return Restoration(
             task=str(self.task_id),
-            restored_records=self.restored_records,
-            remaining_records=sum(max(0, self.ends[p] - position) for p, position in self.changelogs.items()),
-            elapsed_ms=wall_ms() - self.began_ms,
+            restored_records=self._restored_records,
+            remaining_records=sum(max(0, self.ends[p] - position) for p, position in self.positions.items()),
+            elapsed_ms=wall_ms() - self._began_ms,
         )
 
     def run(self) -> None:
@@ -155,51 +203,53 @@ class StreamTask:
         self.checkpoint()
         self.task.now_ms = wall_ms()
         self.task.open()
-        self.task.recall(self.times)
+        self.task.recall(self._times)
         self.is_running = True
-
-    def recall(self, found: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
-        """Take over what was committed for the input."""
-        for partition in self.inputs:
-            if (offset := found.get(partition)) is not None:
-                self.offsets[partition] = self.committed[partition] = offset.offset
-                for name, known_ms in decode_times(partition.topic, offset.metadata).items():
-                    self.times[name] = max(known_ms, self.times.get(name, known_ms))
 
     # ---- committing ----
 
+    def prepare_commit(self) -> None:
+        """Write what caches and buffers hold. Raises StreamsError, so that no result of a failed store is committed."""
+        self.task.commit()
+        if self._database is not None:
+            self._database.flush()
+
     def next_offsets(self, positions: Mapping[TopicPartition, int]) -> dict[TopicPartition, OffsetAndMetadata]:
-        """What to commit. `positions` are the consumer's."""
+        """What to commit. `positions` are the consumer's.
+
+        Offsets that have not moved are part of it: the group's coordinator must get the chance to refuse a member that
+        has lost the task, also if only a punctuation wrote something.
+        """
         waiting, times = self.task.waiting(), self.task.times()
         offsets: dict[TopicPartition, OffsetAndMetadata] = {}
         for partition in self.inputs:
             first = waiting.get(partition.topic)
             offset = positions.get(partition) if first is None else first[1]
-            if offset is not None and offset != self.committed.get(partition):
+            if offset is not None:
                 offsets[partition] = OffsetAndMetadata(offset, metadata=encode_times(partition.topic, times))
         return offsets
 
     def checkpoint(self) -> None:
         """Have the stores count as they are, after what they were written from was committed. Raises StreamsError."""
-        for topic, delivery in self.logged.items():
-            if (place := delivery.place()) is not None:
-                self.changelogs[TopicPartition(topic, self.task_id.partition)] = place[0] + 1
-        self.logged.clear()
-        positions = {
-            partition.topic: position
-            for partition, position in self.changelogs.items()
-            if self._is_on_disk(partition.topic)
-        }
-        if self._database is not None:
-            try:
-                self._database.commit(positions)
-            except sqlite3.Error as error:
-                text = f"the stores of task {self.task_id} cannot be written: {error}"
-                raise ProcessorStateError(text) from error
+        environment = self._environment
+        if self.is_running:
+            for deliveries in self.sent:
+                self.positions |= {p: end for p, end in deliveries.end_offsets().items() if p in self.positions}
+            self.positions |= {p: offset for p, offset in self.committed.items() if p in self.positions}
+            self.ends = dict(self.positions)
+            self.sent.clear()
+        self.checkpoint_ms = wall_ms()
+        if not self.restoration().remaining_records:
+            self._current_ms = self.checkpoint_ms
+        if (database := self._database) is not None:
+            positions = {p.topic: position for p, position in self.positions.items() if self._is_on_disk(p.topic)}
+            database.note({_CURRENT: self._current_ms})
+            database.commit(positions)
+            database.resize(environment.database_bytes())
             if self.is_running and positions:
-                self._snapshots.on_commit(self.task_id, self._database.directory)
-        if self.changelogs:
-            self._state.progress[self.task_id] = sum(self.changelogs.values())
+                environment.snapshots.on_commit(self.task_id, database.directory)
+        if self.positions:
+            environment.state.progress[self.task_id] = sum(self.positions.values())
 
     def close(self) -> None:
         """End the processors. The stores stay as of the last `checkpoint`. Raises StreamsError."""
@@ -207,18 +257,12 @@ class StreamTask:
             if self.is_running:
                 self.task.close()
         finally:
+            if not any(self._is_on_disk(partition.topic) for partition in self.positions):
+                self._environment.state.progress.pop(self.task_id, None)
             self._let_go()
-
-    def abandon(self) -> None:
-        """`close` after an error, of which there is enough."""
-        with suppress(StreamsError):
-            self.close()
 
     def _let_go(self) -> None:
         if self._database is not None:
             self._database.close()
             self._database = None
-        self._state.release(self.task_id)
-
-    def store(self, name: str) -> Any:
-        return self.task.stores[name]
+        self._environment.state.release(self.task_id)

@@ -12,44 +12,38 @@ import logging
 import queue
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, Literal, TypeAlias, TypeVar
 
-from ottla.client import TopicPartition
-from ottla.client.core.assignors import Assignor, Subscriptions
+from ottla.client import OffsetAndMetadata, TopicPartition
 from ottla.client.sync import Producer, event_loop
 from ottla.errors import ErrorCode, KafkaError
 from ottla.streams.errors import StreamsError
 from ottla.streams.queries import Query, Row, answer
-from ottla.streams.queues import InputRecord
 from ottla.streams.runtime.assignment import (
-    PROTOCOL,
-    Assigned,
     MemberState,
-    Rules,
-    assign,
-    decode_assigned,
-    decode_state,
-    encode_assigned,
-    encode_state,
+    Share,
 )
-from ottla.streams.runtime.client import Bounds, Polled, ThreadClient
+from ottla.streams.runtime.client import ThreadClient
 from ottla.streams.runtime.environment import Environment
+from ottla.streams.runtime.group import ClassicGroup, Group
 from ottla.streams.runtime.layout import TaskId
-from ottla.streams.runtime.stream_task import StreamTask, input_record, wall_ms
-from ottla.streams.stores.cache import CacheBudget
+from ottla.streams.runtime.stream_task import IDLE_CHECKPOINT_MS, StreamTask, wall_ms
+from ottla.streams.runtime.streams_group import StreamsGroup
+from ottla.streams.runtime.task_manager import TaskManager
 
 R = TypeVar("R")
 State: TypeAlias = Literal["created", "rebalancing", "restoring", "running", "stopped", "failed"]
 
-BATCH: Final = 500
-"""A task processes so many records until the next one has its turn."""
+SLICE_MS: Final = 20
+"""A task processes records for about so long, and then the next task has its turn."""
+SLICE_RECORDS_MAX: Final = 16_384
 WORK_MS: Final = 100
 """So long records are processed until new ones are asked for."""
 BACKOFF_S: Final = 0.1
-REFRESH_MS: Final = 30_000
 
 _BEGIN_ANEW: Final = frozenset(
     {
@@ -63,13 +57,18 @@ _BEGIN_ANEW: Final = frozenset(
         ErrorCode.TRANSACTION_ABORTABLE,
         ErrorCode.ILLEGAL_GENERATION,
         ErrorCode.UNKNOWN_MEMBER_ID,
+        ErrorCode.STALE_MEMBER_EPOCH,
+        ErrorCode.FENCED_MEMBER_EPOCH,
         ErrorCode.REBALANCE_IN_PROGRESS,
-        ErrorCode.OFFSET_OUT_OF_RANGE,
     }
 )
 """Errors after which the thread goes on from what was committed. So it does after all that a client may try again."""
 
 logger = logging.getLogger("ottla.streams")
+
+
+class _Stopping(Exception):
+    """The thread was asked to stop while it waited for brokers, with nothing left to commit."""
 
 
 class StreamThread:
@@ -87,7 +86,6 @@ class StreamThread:
         settings = environment.settings
         self.name = f"{settings.client_id or settings.application_id}-{environment.state.process_id[:8]}-{number}"
         self.state: State = "created"
-        self.tasks: dict[TaskId, StreamTask] = {}
         self.is_stopping = False
         self.stops_application = False
         """Set when an error here shall end all instances."""
@@ -95,24 +93,25 @@ class StreamThread:
         self._on_state, self._on_error = on_state, on_error
         self._number = number
         self._transactional_id = f"{settings.application_id}-{environment.state.process_id}-{number}"
-        self._client = ThreadClient(settings, self.name, self._assignor())
+        self._client = ThreadClient(settings, self.name)
+        self._manager = TaskManager(environment, self.name, self._client, self._call)
+        self.tasks = self._manager.tasks
         self._producer: Producer
-        self._budget = CacheBudget(environment.config.cache_max_bytes // settings.threads)
-        self._questions: queue.SimpleQueue[tuple[Future[Any], Callable[[StreamThread], Any]]] = queue.SimpleQueue()
-        self._assigned: Assigned | None = None
-        self._identity: tuple[int, str, str | None] = (-1, "", None)
+        self._group: Group
+        self._questions: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+        """Queries of other threads. None only wakes this thread."""
+        self._inputs: Mapping[TaskId, object] | None = None
+        """The tasks and their partitions, as this thread last saw them."""
+        self._share = Share()
         self._has_tasks = False
-        """Whether the tasks are those that were assigned."""
-        self._warming: set[TaskId] = set()
-        """Standbys that shall run when they have the state."""
+        """Whether the tasks are those of the share."""
+        self._is_interruptible = False
         self._is_reported = False
-        self._must_read = False
-        """Whether other partitions are to be read than before."""
         self._is_fresh = True
         """Whether the producer may have left something open."""
         self._in_transaction = False
-        self._behind: set[TopicPartition] = set()
-        self._commit_at_ms = self._purge_at_ms = self._refresh_at_ms = 0
+        self._commit_at_ms = self._purge_at_ms = 0
+        self._refresh_at_ms = wall_ms() + settings.metadata_max_age_ms
         self._purgeable: dict[TopicPartition, int] = {}
         self._thread = threading.Thread(target=self._main, name=self.name, daemon=True)
         self._loop = event_loop()
@@ -125,10 +124,13 @@ class StreamThread:
     def stop(self) -> None:
         """Ask it to commit, leave the group and end."""
         self.is_stopping = True
+        self._questions.put(None)
         self.wake()
-        if self.state not in ("created", "stopped", "failed"):
-            with suppress(RuntimeError, AttributeError):
-                self._client.give_up()
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs in this thread: a listener, a handler or a processor."""
+        return threading.current_thread() is self._thread
 
     def join(self, timeout_s: float | None = None) -> bool:
         """Returns whether it has ended."""
@@ -140,33 +142,72 @@ class StreamThread:
             with suppress(RuntimeError, AttributeError):
                 self._client.wake()
 
-    def ask(self, question: Callable[[StreamThread], R]) -> Future[R]:
-        """Have something looked up between two records."""
-        future: Future[R] = Future()
-        self._questions.put((future, question))
-        self.wake()
+    def query(self, store: str, query: Query, partition: int | None, standby: bool) -> Future[list[list[Row]]]:
+        """Ask this thread's tasks. The thread answers between two records, and whenever it waits."""
+        future: Future[list[list[Row]]] = Future()
+
+        def look() -> None:
+            self._manager.budget.is_frozen = True
+            try:
+                future.set_result(
+                    [
+                        answer(task.task.stores[store], query)
+                        for task in self.tasks.values()
+                        if store in task.task.stores
+                        and (task.is_running or (standby and task.is_standby))
+                        and partition in (None, task.task_id.partition)
+                    ]
+                )
+            except Exception as error:
+                future.set_exception(error)
+            finally:
+                self._manager.budget.is_frozen = False
+
+        if not any(
+            store in task.task.stores and partition in (None, t.partition) for t, task in self.tasks.copy().items()
+        ):
+            future.set_result([])
+            return future
+        self._questions.put(look)
         if self.state in ("stopped", "failed"):
             self._answer()
         return future
 
     # ---- the thread ----
 
+    def wait_for(self, future: Future[R]) -> R:
+        """Wait in this thread, and answer queries meanwhile."""
+        future.add_done_callback(lambda _: self._questions.put(None))
+        while not future.done():
+            if self.is_stopping and self._is_interruptible:
+                future.cancel()
+                raise _Stopping
+            if (look := self._questions.get()) is not None:
+                look()
+        return future.result()
+
+    def _answer(self) -> None:
+        with suppress(queue.Empty):
+            while True:
+                if (look := self._questions.get_nowait()) is not None:
+                    look()
+
     def _main(self) -> None:
         try:
             with self._loop.wrap_async_context_manager(self._client), self._make_producer() as self._producer:
+                self._call(self._enter_group)
                 try:
                     self._set_state("rebalancing")
-                    while not self.is_stopping:
-                        self._turn()
-                    self._end()
+                    with suppress(_Stopping):
+                        while not self.is_stopping:
+                            self._turn()
+                    self._try_commit()
+                    self._manager.release(Share())
                 except BaseException:
                     self._abandon()
-                    with suppress(KafkaError):
-                        if self.stops_application:  # joining once more tells the others
-                            self._call(self._client.member.on_partitions_changed)
-                            self._call(self._client.join)
-                        self._call(self._client.leave)
                     raise
+                finally:
+                    self._leave()
         except BaseException as error:
             logger.error("%s ends: %s", self.name, error)
             self.state = "failed"
@@ -183,7 +224,7 @@ class StreamThread:
             "bootstrap.servers": settings.bootstrap_servers,
             "client.id": f"{self.name}-producer",
             "request.timeout.ms": settings.request_timeout_ms,
-            "linger.ms": 100 if settings.exactly_once else 5,
+            "linger.ms": 100 if settings.exactly_once else 20,
         }
         if settings.exactly_once:
             config |= {
@@ -194,7 +235,7 @@ class StreamThread:
 
     def _call(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Have the event loop of the clients do something."""
-        return self._loop.call(function, *arguments)
+        return self.wait_for(self._loop.start_task_soon(function, *arguments))
 
     def _set_state(self, state: State) -> None:
         if state != self.state:
@@ -205,17 +246,15 @@ class StreamThread:
         if not self._environment.has_global_stores.wait(BACKOFF_S):
             return
         try:
-            self._environment.prepare(self._call, self._client)
-            if self._assigned is None:
-                self._call(self._client.subscribe, self._environment.layout.topics)
-            if self._client.must_join:
+            if (
+                self._inputs is None
+                or self._inputs != self._environment.layout.inputs
+                or self._group.must_join
+                or not self._has_tasks
+            ):
                 self._rebalance()
-            if self._assigned is None or self.is_stopping:
-                return
-            if not self._has_tasks:
-                self._take_tasks()
-            self._answer()
-            self._work()
+            else:
+                self._work()
         except KafkaError as error:
             if not error.retriable and error.code not in _BEGIN_ANEW:
                 raise StreamsError(f"a broker refuses what {self.name} asks for: {error}") from error
@@ -229,68 +268,28 @@ class StreamThread:
             self._begin_anew(error)
 
     def _begin_anew(self, error: Exception) -> None:
-        self._abandon()
+        self._abandon(keep_standbys=isinstance(error, KafkaError))
         self._set_state("rebalancing")
-        if isinstance(error, KafkaError) and self._assigned is not None:
-            self._call(self._client.on_refused, error.code)
+        if isinstance(error, KafkaError):
+            self._call(self._group.on_refused, error.code)
         if not self.is_stopping:
             time.sleep(BACKOFF_S)
 
-    def _end(self) -> None:
-        """Leave nothing behind. Raises StreamsError."""
-        with suppress(KafkaError):
-            self._commit()
-        for task in list(self.tasks.values()):
-            self._close(task)
-        with suppress(KafkaError):
-            self._call(self._client.leave)
-
-    def query(self, store: str, query: Query, *, partition: int | None, standby: bool) -> list[list[Row]]:
-        """Ask the tasks of this thread that have the store. Only by way of `ask`. Raises StreamsError."""
-        return [
-            answer(task.task.stores[store], query)
-            for task in self.tasks.values()
-            if store in task.task.stores
-            and (task.is_running or (standby and task.is_standby))
-            and partition in (None, task.task_id.partition)
-        ]
-
-    def _answer(self) -> None:
-        while not self._questions.empty():
-            future, question = self._questions.get_nowait()
-            if future.set_running_or_notify_cancel():
-                try:
-                    future.set_result(question(self))
-                except Exception as error:
-                    future.set_exception(error)
-
     # ---- the group ----
 
-    def _assignor(self) -> Assignor:
-        shares: dict[str, bytes] = {}
+    def _enter_group(self) -> None:
+        if self._settings.group_protocol == "streams":
+            self._group = StreamsGroup(self._environment, self._client)
+        else:
+            self._group = ClassicGroup(self._environment, self._client, self._number, self._member_state)
+        self._client.start(self._group.run)
 
-        def assign_tasks(subscriptions: Subscriptions, counts: Any) -> dict[str, list[TopicPartition]]:
-            layout, settings = self._environment.layout, self._settings
-            members = {member: decode_state(s.user_data or b"") for member, s in subscriptions.items()}
-            rules = Rules(
-                standby_replicas=settings.standby_replicas,
-                acceptable_lag=settings.acceptable_recovery_lag,
-                max_warmups=settings.max_warmup_replicas,
-                rack_aware_tags=settings.rack_aware_tags,
-            )
-            found = assign(members, layout.inputs, layout.stateful, rules)
-            shares.clear()
-            shares.update({member: encode_assigned(member, found, members) for member in found})
-            return {
-                member: [p for task in share.active for p in layout.inputs[task]] for member, share in found.items()
-            }
-
-        return Assignor(
-            PROTOCOL,
-            assign_tasks,
-            user_data=lambda owned, generation_id: encode_state(self._member_state()),
-            assigned_user_data=shares.get,
-        )
+    def _leave(self) -> None:
+        if self.stops_application:
+            with suppress(KafkaError):
+                self._call(self._client.network.retrying, partial(self._group.leave, True))
+        else:
+            self._call(self._client.briefly, self._group.leave, False)
 
     def _member_state(self) -> MemberState:
         state = self._environment.state
@@ -305,212 +304,175 @@ class StreamThread:
         )
 
     def _rebalance(self) -> None:
-        """Commit, so that others can go on, and join the group again."""
+        """Commit, so that other members can go on; then get an assignment, and close and open tasks for it."""
         self._set_state("rebalancing")
+        self._try_commit()
+        self._has_tasks, self._is_interruptible = False, True
         try:
-            self._commit()
-        except KafkaError as error:
-            logger.warning("%s could not commit before a rebalance: %s", self.name, error)
+            self._join()
+            self._take_tasks()
+        except _Stopping:
+            self._is_interruptible = False
             self._abandon()
-        joined = None if self.is_stopping else self._call(self._client.join)
-        if joined is None:
+            raise
+        finally:
+            self._is_interruptible = False
+        self._has_tasks = True
+        self._commit_at_ms = wall_ms() + self._settings.commit_interval_ms
+        self._set_state("restoring" if self._manager.is_restoring else "running")
+
+    def _join(self) -> None:
+        environment = self._environment
+        environment.prepare(self._call, self._client)
+        if self._is_fresh and self._settings.exactly_once:
+            self._producer.init_transactions()
+            self._is_fresh = False
+        if self._inputs != environment.layout.inputs:
+            self._inputs = environment.layout.inputs
+            self._call(self._group.request_assignment)
+        if not self._group.must_join:
             return
+        joined = self._call(self._client.joining, self._group.join)
         if joined.is_new:
-            self._abandon()
-        self._identity = joined.identity
-        self._assigned = self._environment.assigned = decode_assigned(joined.user_data)
-        self._has_tasks = False
-        if self._assigned.is_stopping and not self.stops_application:
-            self._environment.on_stopped_by_others(StreamsError("an error elsewhere has ended the whole application"))
+            self._manager.abandon(keep_standbys=True)
+        self._share = joined.assigned.share
+        if joined.assigned.is_stopping:
+            environment.on_stopped_by_others(StreamsError("an error elsewhere has ended the whole application"))
 
     def _take_tasks(self) -> None:
-        """Let go of tasks that others run now, and take over new ones."""
-        assert self._assigned is not None
-        share, environment = self._assigned.share, self._environment
-        active, standby = set(share.active), {*share.standby, *share.warmup}
-        if not active | standby <= environment.layout.inputs.keys():
+        share, environment = self._share, self._environment
+        if not {*share.active, *share.standby, *share.warmup} <= environment.layout.inputs.keys():
             environment.refresh(self._call, self._client)
-            active, standby = active & environment.layout.inputs.keys(), standby & environment.layout.inputs.keys()
-        for task in list(self.tasks.values()):
-            if task.task_id not in (standby if task.is_standby else active):
-                self._close(task)
-        starting = [task_id for task_id in sorted(active) if task_id not in self.tasks]
-        following = [task_id for task_id in sorted(standby) if task_id not in self.tasks]
-        if starting and self._settings.exactly_once:
-            if self._is_fresh:
-                self._producer.init_transactions()
-                self._is_fresh = False
-            alive = {member.transactional_id for member in self._assigned.members.values()}
-            self._call(self._client.fence_all_but, alive)
-        self._warming = set(share.warmup) & standby
-        inputs = [partition for task_id in starting for partition in environment.layout.inputs[task_id]]
-        committed = self._call(self._client.committed, inputs)
-        changelogs = {task_id: environment.changelogs(task_id) for task_id in [*starting, *following]}
-        bounds = self._call(self._client.bounds, [p for partitions in changelogs.values() for p in partitions])
-        for task_id in [*starting, *following]:
-            found = {partition: bounds[partition] for partition in changelogs[task_id]}
-            for partition in found.keys() & set(environment.layout.inputs[task_id]):
-                # Input that is a changelog too counts as far as it was processed.
-                end = committed[partition].offset if partition in committed else found[partition].first
-                found[partition] = Bounds(found[partition].first, end)
-            task = StreamTask(
-                task_id,
-                environment,
-                self.name,
-                is_standby=task_id in standby,
-                bounds=found,
-                budget=self._budget,
-            )
-            task.recall(committed)
-            self.tasks[task_id] = task
-        self._must_read = self._has_tasks = True
-        self._run_restored()
-        self._commit_at_ms = wall_ms() + self._settings.commit_interval_ms
+        self._manager.release(share)
+        self._call(self._group.on_released, share)
+        if self._settings.exactly_once and self._manager.starting(share):
+            # If this fails, the restore waits until the coordinator ends the transaction by its time-out.
+            self._call(self._client.briefly, self._client.fence, self._group.departed)
+        environment.size_caches(self._manager.budget)
+        self._manager.take(share)
 
-    def _close(self, task: StreamTask) -> None:
-        del self.tasks[task.task_id]
-        task.close()
-
-    def _abandon(self) -> None:
-        """Forget what was not committed, and let go of all tasks."""
-        if self._settings.exactly_once:
-            if self._in_transaction:
-                self._producer.abort_transaction()
-            self._in_transaction, self._is_fresh = False, True
-        for task in self.tasks.values():
-            task.abandon()
-        self.tasks.clear()
-        self._has_tasks = False
-        with suppress(KafkaError):
-            self._call(self._client.assign, {}, {})
+    def _abandon(self, *, keep_standbys: bool = False) -> None:
+        """Forget what was not committed, and let go of the tasks."""
+        if self._in_transaction:
+            self._producer.abort_transaction()
+        elif not self._settings.exactly_once:
+            with suppress(KafkaError):  # the next restore has to see all that reaches the changelogs
+                self._producer.flush()
+        self._in_transaction, self._is_fresh, self._has_tasks = False, True, False
+        self._manager.abandon(keep_standbys=keep_standbys)
 
     # ---- records ----
 
     def _work(self) -> None:
-        running = [task for task in self.tasks.values() if task.is_running]
-        paused = self._environment.is_paused
-        now_ms = wall_ms()
-        timeout_ms = min(self._settings.poll_ms, max(0, self._commit_at_ms - now_ms))
-        if not paused and any(task.task.is_processable() for task in running):
+        manager, environment = self._manager, self._environment
+        timeout_ms = self._settings.poll_ms
+        if any(task.task.needs_commit for task in manager.running):
+            timeout_ms = min(timeout_ms, max(0, self._commit_at_ms - wall_ms()))
+        if not environment.is_paused and any(task.task.is_processable() for task in manager.running):
             timeout_ms = 0
-        polled: Polled = self._call(self._client.poll, timeout_ms, self._full(running))
-        self._take_inputs(polled)
-        self._take_changes(polled)
-        if not paused:
-            self._process([task for task in self.tasks.values() if task.is_running])
+        if manager.on_polled(self._call(self._client.poll, timeout_ms, manager.full())):
+            self._call(self._group.request_assignment)
+        self._set_state("restoring" if manager.is_restoring else "running")
+        environment.size_caches(manager.budget)
+        if not environment.is_paused:
+            self._process(manager.running)
         now_ms = wall_ms()
-        if now_ms >= self._commit_at_ms or any(task.task.commit_requested for task in running):
+        if now_ms >= self._commit_at_ms or any(task.task.commit_requested for task in manager.running):
             self._commit()
         if now_ms >= self._purge_at_ms:
             self._purge_at_ms = now_ms + self._settings.purge_interval_ms
             self._purge()
-            self._environment.state.delete_old(self._settings.cleanup_delay_ms)
-        if now_ms >= self._refresh_at_ms and self._number == 1:
-            self._look_for_topics(now_ms)
-
-    def _look_for_topics(self, now_ms: int) -> None:
-        """Have the group assign again if there are more partitions, or more topics that a pattern matches."""
-        is_first, self._refresh_at_ms = not self._refresh_at_ms, now_ms + REFRESH_MS
-        if is_first:
-            return
-        try:
-            changed = self._environment.refresh(self._call, self._client)
-        except StreamsError as error:
-            logger.warning("%s goes on with the partitions that it has: %s", self.name, error)
-            return
-        if changed:
-            self._call(self._client.subscribe, self._environment.layout.topics)
-
-    def _full(self, running: list[StreamTask]) -> set[TopicPartition]:
-        """Partitions of which enough records wait."""
-        if self._environment.is_paused:
-            return {partition for task in running for partition in task.inputs}
-        limit = self._settings.buffered_records
-        return {
-            TopicPartition(topic, task.task_id.partition)
-            for task in running
-            for topic, (size, _) in task.task.waiting().items()
-            if size >= limit
-        }
-
-    def _take_inputs(self, polled: Polled) -> None:
-        readers = {partition: task for task in self.tasks.values() if task.is_running for partition in task.inputs}
-        for partition, records in _by_partition(polled.inputs).items():
-            if (task := readers.get(partition)) is not None:
-                task.task.add_records(partition.topic, records)
-        if self._environment.config.max_task_idle_ms >= 0 and polled.behind != self._behind:
-            self._behind = polled.behind
-            for task in self.tasks.values():
-                task.task.behind = {partition.topic for partition in task.inputs if partition in polled.behind}
+            environment.state.delete_old(self._settings.cleanup_delay_ms)
+        if now_ms >= self._refresh_at_ms:
+            self._refresh_at_ms = now_ms + self._settings.metadata_max_age_ms
+            try:
+                environment.refresh(self._call, self._client)
+            except StreamsError as error:
+                logger.warning("%s goes on with the partitions that it has: %s", self.name, error)
 
     def _process(self, running: list[StreamTask]) -> None:
         """Process what is there, the tasks in turn, for a while."""
         until_ms = min(wall_ms() + WORK_MS, self._commit_at_ms)
-        is_busy = True
-        while is_busy:
-            is_busy = False
-            for stream_task in running:
-                task = stream_task.task
+        while True:
+            for each in running:
+                task = each.task
                 task.now_ms = wall_ms()
-                for _ in range(BATCH):
-                    if not task.is_processable():
-                        break
-                    task.process()
-                    task.punctuate_stream_time()
-                else:
-                    is_busy = True
+                count = task.process_many(each.slice_records)
+                if (took_ms := wall_ms() - task.now_ms) > 2 * SLICE_MS:
+                    each.slice_records = max(1, count // 2)
+                elif count >= each.slice_records and took_ms < SLICE_MS:
+                    each.slice_records = min(2 * count, SLICE_RECORDS_MAX)
                 task.advance()
                 task.punctuate_wall_clock()
-                self._send(stream_task)
-            if wall_ms() >= until_ms:
-                break
+                self._send(each)
+                self._answer()
+            if wall_ms() >= until_ms or not any(each.task.is_processable() for each in running):
+                return
 
-    def _send(self, stream_task: StreamTask) -> None:
-        output = stream_task.task.take_output()
-        if not output:
-            return
+    def _begin_transaction(self) -> None:
         if self._settings.exactly_once and not self._in_transaction:
             self._producer.begin_transaction()
             self._in_transaction = True
-        send, changelogs, logged = self._producer.send, stream_task.task.changelogs, stream_task.logged
-        for topic, partition, key, value, timestamp, headers in output:
-            try:
-                delivery = send(
-                    topic, value, key=key, partition=partition, headers=headers, timestamp_ms=max(timestamp, 0)
-                )
-            except KafkaError as error:
-                if error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
-                    raise StreamsError(f"task {stream_task.task_id} writes to topic {topic}: {error}") from error
+
+    def _send(self, task: StreamTask) -> None:
+        if not (rows := task.task.take_rows()):
+            return
+        self._begin_transaction()
+        try:
+            deliveries = self._producer.send_many(rows)
+        except KafkaError as error:
+            if error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+                raise StreamsError(f"task {task.task_id} cannot write: {error}") from error
+            raise
+        except TypeError as error:
+            raise StreamsError(f"task {task.task_id} cannot write what a serde or a processor made: {error}") from error
+        if task.positions:
+            task.sent.append(deliveries)
+
+    def _try_commit(self) -> None:
+        try:
+            self._commit()
+        except KafkaError as error:
+            if not error.retriable and error.code not in _BEGIN_ANEW:
                 raise
-            if topic in changelogs:
-                logged[topic] = delivery
+            logger.warning("%s could not commit: %s", self.name, error)
+            self._abandon(keep_standbys=True)
 
     def _commit(self) -> None:
         """Write what caches hold, and commit output and offsets. Raises KafkaError, StreamsError."""
-        self._commit_at_ms = wall_ms() + self._settings.commit_interval_ms
-        due = [task for task in self.tasks.values() if task.is_running and task.task.needs_commit]
+        idle_ms = wall_ms() - IDLE_CHECKPOINT_MS
+        due = [task for task in self._manager.running if task.task.needs_commit or task.checkpoint_ms < idle_ms]
         for task in due:
-            task.task.commit()
+            task.prepare_commit()
             self._send(task)
-        if not due and not self._in_transaction:
-            return
-        positions = self._call(self._client.positions)
-        offsets = {task: task.next_offsets(positions) for task in due}
-        together = {partition: offset for found in offsets.values() for partition, offset in found.items()}
+        if due:
+            positions = self._call(self._client.positions)
+            offsets = {p: offset for task in due for p, offset in task.next_offsets(positions).items()}
+            identity = self._call(self._group.identity)
+            try:
+                self._commit_as(identity, offsets)
+            except KafkaError as error:
+                # In a streams group the member's epoch moves on beside the thread, while its tasks stay.
+                is_stale = error.code in (ErrorCode.ILLEGAL_GENERATION, ErrorCode.STALE_MEMBER_EPOCH)
+                if not is_stale or (newer := self._call(partial(self._group.identity, refresh=True))) == identity:
+                    raise
+                self._commit_as(newer, offsets)
+            for task in due:
+                task.committed |= {p: offsets[p].offset for p in task.inputs if p in offsets}
+                task.checkpoint()
+                self._purgeable |= task.committed
+        self._commit_at_ms = wall_ms() + self._settings.commit_interval_ms
+
+    def _commit_as(
+        self, identity: tuple[int, str, str | None], offsets: dict[TopicPartition, OffsetAndMetadata]
+    ) -> None:
         if self._settings.exactly_once:
-            if not self._in_transaction:
-                self._producer.begin_transaction()
-                self._in_transaction = True
-            self._producer.commit_transaction(self._settings.application_id, together, self._identity)
+            self._begin_transaction()
+            self._producer.commit_transaction(self._settings.application_id, offsets, identity)
             self._in_transaction = False
         else:
             self._producer.flush()
-            if together:
-                self._call(self._client.commit, together, self._identity)
-        for task, found in offsets.items():
-            task.committed |= {partition: offset.offset for partition, offset in found.items()}
-            task.checkpoint()
-        self._purgeable |= {partition: offset.offset for partition, offset in together.items()}
+            self._call(self._client.commit, offsets, identity)
 
     def _purge(self) -> None:
         """Have brokers delete what was read of the application's own topics, which they keep forever."""
@@ -518,71 +480,4 @@ class StreamThread:
         done = {p: offset for p, offset in self._purgeable.items() if p.topic in internal}
         self._purgeable.clear()
         if done:
-            with suppress(KafkaError):
-                self._call(self._client.topics.delete_records, done)
-
-    # ---- changelogs ----
-
-    def _take_changes(self, polled: Polled) -> None:
-        if not polled.restored:
-            return
-        readers = {p: task for task in self.tasks.values() if not task.is_running for p in task.changelogs}
-        changes = _by_partition(polled.changes)
-        touched = set()
-        for partition, position in polled.restored.items():
-            task = readers.get(partition)
-            if task is not None and position > task.changelogs[partition]:
-                task.restore(partition, changes.get(partition, []), position)
-                touched.add(task)
-        for task in touched:
-            task.checkpoint()
-            if not task.is_standby:
-                self._environment.on_restored(task.restoration())
-        if touched:
-            self._run_restored()
-        for task_id in list(self._warming):
-            task = self.tasks.get(task_id)
-            lags = [] if task is None else [polled.missing.get(partition) for partition in task.changelogs]
-            if None not in lags and sum(filter(None, lags)) <= self._settings.acceptable_recovery_lag:
-                # It has the state that it was to have: the leader may give it the task.
-                self._warming.discard(task_id)
-                self._call(self._client.member.on_partitions_changed)
-
-    def _run_restored(self) -> None:
-        """Have tasks run that have their state, and read what is to be read now."""
-        for task in self.tasks.values():
-            if not task.is_standby and not task.is_running and task.is_restored:
-                task.run()
-                self._must_read = True
-        if self._must_read:
-            self._assign_partitions()
-            self._must_read = False
-        restoring = any(not task.is_running and not task.is_standby for task in self.tasks.values())
-        self._set_state("restoring" if restoring else "running")
-
-    def _assign_partitions(self) -> None:
-        inputs: dict[TopicPartition, int] = {}
-        changes: dict[TopicPartition, int] = {}
-        unknown = [p for task in self.tasks.values() if task.is_running for p in task.inputs if p not in task.offsets]
-        bounds = self._call(self._client.bounds, unknown) if unknown else {}
-        for task in self.tasks.values():
-            if not task.is_running:
-                changes |= task.changelogs
-                continue
-            for partition in task.inputs:
-                if partition in bounds:
-                    latest = self._environment.offset_reset(partition.topic) == "latest"
-                    task.offsets[partition] = bounds[partition].end if latest else bounds[partition].first
-                inputs[partition] = task.offsets[partition]
-        self._call(self._client.assign, inputs, changes)
-        self._behind = set(inputs)
-        for task in self.tasks.values():
-            if self._environment.config.max_task_idle_ms >= 0:
-                task.task.behind = {partition.topic for partition in task.inputs}
-
-
-def _by_partition(records: list[Any]) -> dict[TopicPartition, list[InputRecord]]:
-    found: dict[TopicPartition, list[InputRecord]] = {}
-    for record in records:
-        found.setdefault(TopicPartition(record.topic, record.partition), []).append(input_record(record))
-    return found
+            self._call(self._client.briefly, self._client.topics.delete_records, done)

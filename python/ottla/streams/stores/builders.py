@@ -10,6 +10,7 @@ from ottla.streams.config import StreamsConfig
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.cache import CacheBudget
 from ottla.streams.stores.engine import Engines
+from ottla.streams.stores.expiry import ExpiryIndex
 from ottla.streams.stores.typed import (
     ChangeLog,
     KeyValueStore,
@@ -45,6 +46,9 @@ class StoreSetup:
     def value_serde(self, serde: Serde[Any] | None) -> Serde[Any]:
         return serde or self.config.default_value_serde
 
+    def expiry(self, store: str, ttl_ms: int | None) -> ExpiryIndex | None:
+        return None if ttl_ms is None else ExpiryIndex(self.engines.key_values(f"{store}/expiry"), ttl_ms)
+
 
 @dataclass(slots=True, kw_only=True)
 class StoreBuilder:
@@ -56,11 +60,18 @@ class StoreBuilder:
     """Decides on the settings of the changelog topic."""
     retention_ms: int = 0
     """Of windows and sessions, and of the history of a versioned store."""
+    ttl_ms: int | None = None
+    in_memory: bool = False
+    """Keep this store in memory, whatever `dsl.store.suppliers.class` says."""
     caching: bool = False
     logging: bool = True
     log_config: dict[str, str] = field(default_factory=dict)
     origin: object = None
     """Builders with the same origin describe the same store, which several nodes then share."""
+
+    def __post_init__(self) -> None:
+        if self.ttl_ms is not None and self.ttl_ms < 1:
+            raise ValueError(f"store {self.name}: ttl_ms must be at least 1, got {self.ttl_ms}")
 
     def changelog_config(self, additional_ms: int = _DAY_MS) -> dict[str, str]:
         """The settings of the changelog topic, which keeps windows longer than the store does."""
@@ -77,10 +88,15 @@ def key_value_store(
     key_serde: Serde[Any] | None = None,
     value_serde: Serde[Any] | None = None,
     *,
+    ttl_ms: int | None = None,
     caching: bool = False,
     logging: bool = True,
+    in_memory: bool = False,
 ) -> StoreBuilder:
-    """A `KeyValueStore`. Serdes that are not given are the application's defaults, here and below."""
+    """A `KeyValueStore`. Serdes that are not given are the application's defaults, here and below.
+
+    With `ttl_ms`, the store deletes a key when stream time is that far ahead of the key's last write.
+    """
 
     def build(setup: StoreSetup) -> StateStore:
         return KeyValueStore(
@@ -91,9 +107,10 @@ def key_value_store(
             context=setup.context,
             log=setup.log,
             budget=setup.budget,
+            expiry=setup.expiry(name, ttl_ms),
         )
 
-    return StoreBuilder(name=name, build=build, caching=caching, logging=logging)
+    return StoreBuilder(name=name, build=build, ttl_ms=ttl_ms, caching=caching, logging=logging, in_memory=in_memory)
 
 
 def timestamped_key_value_store(
@@ -102,8 +119,10 @@ def timestamped_key_value_store(
     value_serde: Serde[Any] | None = None,
     *,
     headers: bool | None = False,
+    ttl_ms: int | None = None,
     caching: bool = False,
     logging: bool = True,
+    in_memory: bool = False,
 ) -> StoreBuilder:
     """A `TimestampedKeyValueStore`. `headers` has it keep those of its values too; None: as `dsl.store.format` says."""
 
@@ -117,9 +136,10 @@ def timestamped_key_value_store(
             context=setup.context,
             log=setup.log,
             budget=setup.budget,
+            expiry=setup.expiry(name, ttl_ms),
         )
 
-    return StoreBuilder(name=name, build=build, caching=caching, logging=logging)
+    return StoreBuilder(name=name, build=build, ttl_ms=ttl_ms, caching=caching, logging=logging, in_memory=in_memory)
 
 
 def versioned_key_value_store(
@@ -129,6 +149,7 @@ def versioned_key_value_store(
     value_serde: Serde[Any] | None = None,
     *,
     logging: bool = True,
+    in_memory: bool = False,
 ) -> StoreBuilder:
     """A `VersionedKeyValueStore`, which also takes records that are up to `history_retention_ms` late."""
     if history_retention_ms < 0:
@@ -145,7 +166,14 @@ def versioned_key_value_store(
             log=setup.log,
         )
 
-    return StoreBuilder(name=name, build=build, kind="versioned", retention_ms=history_retention_ms, logging=logging)
+    return StoreBuilder(
+        name=name,
+        build=build,
+        kind="versioned",
+        retention_ms=history_retention_ms,
+        logging=logging,
+        in_memory=in_memory,
+    )
 
 
 def window_store(
@@ -160,6 +188,7 @@ def window_store(
     headers: bool | None = False,
     caching: bool = False,
     logging: bool = True,
+    in_memory: bool = False,
 ) -> StoreBuilder:
     """A `WindowStore`. `duplicates` has it keep all values of a key and time instead of the last.
 
@@ -190,7 +219,13 @@ def window_store(
         )
 
     return StoreBuilder(
-        name=name, build=build, kind="windowed", retention_ms=retention_ms, caching=caching, logging=logging
+        name=name,
+        build=build,
+        kind="windowed",
+        retention_ms=retention_ms,
+        caching=caching,
+        logging=logging,
+        in_memory=in_memory,
     )
 
 
@@ -204,6 +239,7 @@ def session_store(
     by_time: bool = False,
     caching: bool = False,
     logging: bool = True,
+    in_memory: bool = False,
 ) -> StoreBuilder:
     """A `SessionStore`.
 
@@ -228,5 +264,11 @@ def session_store(
         )
 
     return StoreBuilder(
-        name=name, build=build, kind="windowed", retention_ms=retention_ms, caching=caching, logging=logging
+        name=name,
+        build=build,
+        kind="windowed",
+        retention_ms=retention_ms,
+        caching=caching,
+        logging=logging,
+        in_memory=in_memory,
     )

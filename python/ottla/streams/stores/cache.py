@@ -7,9 +7,11 @@ Source: Kafka's ThreadCache and NamedCache. All caches of a thread share one bud
 
 from __future__ import annotations
 
+import sys
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, TypeAlias
+from dataclasses import dataclass
+from typing import Any, Final, TypeAlias
 
 from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, Headers
 
@@ -18,9 +20,14 @@ Place: TypeAlias = Any
 
 _ENTRY_BYTES: Final = 45
 """What Kafka reckons for an entry besides key, value, topic and headers."""
+_SOURCE_BYTES: Final = 256
+"""An update keeps the record that caused it. A larger record counts for the entry's size."""
+ENTRY_MEMORY_BYTES: Final = 512 + _SOURCE_BYTES
+"""What Python needs for an entry besides its counted size."""
 
 
-class Entry(NamedTuple):
+@dataclass(slots=True)
+class Entry:
     value: bytes | None
     """None is a delete that still has to be written."""
     timestamp: int
@@ -33,11 +40,14 @@ class Entry(NamedTuple):
 class CacheBudget:
     """What the caches of one thread hold together."""
 
-    __slots__ = ("max_bytes", "used_bytes")
+    __slots__ = ("entries", "is_frozen", "max_bytes", "max_entries", "used_bytes")
 
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
-        self.used_bytes = 0
+        self.max_entries = sys.maxsize
+        self.used_bytes = self.entries = 0
+        self.is_frozen = False
+        """Set during a query: its reads must not evict, since an eviction forwards records."""
 
 
 class Cache:
@@ -74,27 +84,35 @@ class Cache:
         size = _ENTRY_BYTES + key_bytes + len(source.topic or "")
         if value is not None:
             size += len(value)
-        for name, content in headers:
-            size += len(name) + len(content or b"")
+        if source.value is not None and len(source.value) > _SOURCE_BYTES:
+            size += len(source.value)
+        if headers:
+            for name, content in headers:
+                size += len(name) + len(content or b"")
         dirty = self._dirty
         dirty.pop(place, None)
         dirty[place] = None  # last, as the youngest
-        self._keep(place, Entry(value, timestamp, headers, source, size))
+        entry = self.entries.get(place)
+        if entry is None or entry.size != size:
+            self._keep(place, Entry(value, timestamp, headers, source, size))
+            return
+        entry.value, entry.timestamp = value, timestamp
+        entry.headers, entry.source = headers, source
+        self.entries.move_to_end(place)
 
     def remember(self, place: Place, key_bytes: int, value: bytes) -> None:
         """Keep what was read from the store."""
-        size = _ENTRY_BYTES + key_bytes + len(value)
-        self._keep(place, Entry(value, NO_TIMESTAMP, NO_HEADERS, None, size))
+        if not self._budget.is_frozen:
+            self._keep(place, Entry(value, NO_TIMESTAMP, NO_HEADERS, None, _ENTRY_BYTES + key_bytes + len(value)))
 
     def flush(self) -> None:
         if self._dirty:
-            before = self._bytes
             self._write_all()
-            self._budget.used_bytes += self._bytes - before
 
     def clear(self) -> None:
         """Forget all, also what was not written: the store ends."""
         self._budget.used_bytes -= self._bytes
+        self._budget.entries -= len(self.entries)
         self._bytes = 0
         self._dirty.clear()
         self.entries.clear()
@@ -107,12 +125,12 @@ class Cache:
         if old is not None:
             entries.move_to_end(place)
             grown -= old.size
+        else:
+            budget.entries += 1
         self._bytes += grown
         budget.used_bytes += grown
-        while budget.used_bytes > budget.max_bytes and entries:
-            before = self._bytes
+        while (budget.used_bytes > budget.max_bytes or budget.entries > budget.max_entries) and entries:
             self._evict()
-            budget.used_bytes += self._bytes - before
 
     def _evict(self) -> None:
         place = next(iter(self.entries))
@@ -134,6 +152,8 @@ class Cache:
     def _remove(self, place: Place) -> Entry:
         entry = self.entries.pop(place)
         self._bytes -= entry.size
+        self._budget.used_bytes -= entry.size
+        self._budget.entries -= 1
         if self._forget is not None:
             self._forget(place)
         return entry

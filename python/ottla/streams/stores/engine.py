@@ -18,6 +18,9 @@ class KeyValueEngine(Protocol):
     def range(self, first: bytes | None, last: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """From `first` to `last`, both included, in the order of the keys' bytes."""
 
+    def first_key(self) -> bytes | None:
+        """The lowest key."""
+
     def __len__(self) -> int: ...
 
 
@@ -61,6 +64,9 @@ class VersionedEngine(Protocol):
 
     def put(self, key: bytes, value: bytes | None, timestamp: int) -> int | None:
         """Returns when the next version begins, LATEST if there is none, or None: too old to be kept."""
+
+    def history(self, key: bytes) -> list[tuple[int, bytes | None]]:
+        """All kept versions of a key, deletes included, the latest first: (timestamp, value)."""
 
     def latest(self) -> Iterator[tuple[bytes, int, bytes]]:
         """The latest versions, by key: (key, timestamp, value)."""

@@ -43,6 +43,11 @@ class MemoryKeyValues:
             keys.reverse()
         return iter([(key, self._values[key]) for key in keys])
 
+    def first_key(self) -> bytes | None:
+        if self._ordered is None:
+            self._ordered = sorted(self._values)
+        return self._ordered[0] if self._ordered else None
+
     def __len__(self) -> int:
         return len(self._values)
 
@@ -257,6 +262,10 @@ class MemoryVersions:
         if oldest > 0:
             del times[:oldest], values[:oldest]
         return valid_to
+
+    def history(self, key: bytes) -> list[tuple[int, bytes | None]]:
+        times, values = self._versions.get(key, ([], []))
+        return list(zip(times, values, strict=True))[::-1]
 
     def latest(self) -> Iterator[tuple[bytes, int, bytes]]:
         return iter(

@@ -6,10 +6,11 @@ from collections.abc import Callable, Iterable, Iterator
 from struct import Struct
 from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
 
-from ottla.streams.records import NO_HEADERS, Headers, ValueAndTimestamp, VersionedRecord
+from ottla.streams.records import NO_HEADERS, Headers, ValueAndTimestamp, VersionedRecord, new_tuple
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.cache import Cache, CacheBudget, Entry
 from ottla.streams.stores.engine import LATEST, KeyValueEngine, VersionedEngine
+from ottla.streams.stores.expiry import ExpiryIndex
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -17,6 +18,7 @@ V = TypeVar("V")
 _TIME: Final = Struct(">q")
 _TIME_AND_SIZE: Final = Struct(">qi")
 _SIZE: Final = Struct(">i")
+_pack_time, _unpack_time = _TIME.pack, _TIME.unpack_from
 
 
 class StoreContext(Protocol):
@@ -53,7 +55,18 @@ def _serialize(serde: Serde[Any], value: Any) -> bytes | None:
 class _KeyValues(Generic[K, V]):
     """A key-value store without a say on what its values look like as bytes."""
 
-    __slots__ = ("_cache", "_context", "_engine", "_listener", "_log", "_send_old", "key_serde", "name")
+    __slots__ = (
+        "_cache",
+        "_context",
+        "_engine",
+        "_listener",
+        "_log",
+        "_send_old",
+        "expiry",
+        "key_serde",
+        "name",
+        "on_expired",
+    )
 
     def __init__(
         self,
@@ -64,8 +77,12 @@ class _KeyValues(Generic[K, V]):
         context: StoreContext,
         log: ChangeLog | None = None,
         budget: CacheBudget | None = None,
+        expiry: ExpiryIndex | None = None,
     ) -> None:
         self.name = name
+        self.expiry = expiry
+        self.on_expired: Callable[[K, int], None] | None = None
+        """Deletes a key that has expired, in place of the store: a table forwards the delete."""
         self._engine = engine
         self.key_serde = key_serde
         self._context = context
@@ -93,6 +110,18 @@ class _KeyValues(Generic[K, V]):
 
     def restore(self, key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
         self._engine.put(key, None if value is None else self._restored(value, timestamp, headers))
+        if self.expiry is not None:
+            self.expiry.touch(key, None if value is None else timestamp)
+
+    def expire(self, stream_time: int) -> None:
+        """Delete the keys whose time to live has ended, the oldest first."""
+        expiry = self.expiry
+        while expiry is not None and expiry.next_ms <= stream_time and (due := expiry.pop(stream_time)):
+            key = self.key_serde.deserialize(due[0])
+            if self.on_expired is None:
+                self._put(key, None, due[1], NO_HEADERS)
+            else:
+                self.on_expired(key, due[1])
 
     def _restored(self, value: bytes, timestamp: int, headers: Headers) -> bytes:
         """The opposite of `_logged`."""
@@ -109,8 +138,9 @@ class _KeyValues(Generic[K, V]):
         cache = self._cache
         if cache is None:
             return self._engine.get(data)
-        entry = cache.get(data)
+        entry = cache.entries.get(data)
         if entry is not None:
+            cache.entries.move_to_end(data)
             return entry.value
         value = self._engine.get(data)
         if value is not None:
@@ -119,6 +149,8 @@ class _KeyValues(Generic[K, V]):
 
     def _put(self, key: K, value: bytes | None, timestamp: int, headers: Headers) -> None:
         data = self.key_serde.serialize(key)
+        if self.expiry is not None:
+            self.expiry.touch(data, None if value is None else self._logged(value, timestamp)[1])
         if self._cache is None:
             self._write(data, value, timestamp)
         else:
@@ -259,7 +291,11 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
 
     def get(self, key: K) -> ValueAndTimestamp[V] | None:
         data = self._read(key)
-        return None if data is None else decode_timestamped(self.value_serde, data, self.keeps_headers)
+        if data is None or self.keeps_headers:
+            return None if data is None else self._decode(data)
+        found: ValueAndTimestamp[V]
+        found = new_tuple(ValueAndTimestamp, (self.value_serde.deserialize(data[8:]), _unpack_time(data)[0], ()))
+        return found
 
     def put(self, key: K, value: ValueAndTimestamp[V] | None) -> None:
         """None deletes."""
@@ -273,14 +309,20 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
         self, key: K, value: V | None, value_timestamp: int, value_headers: Headers, timestamp: int, headers: Headers
     ) -> int | None:
         """Put for the operators of the DSL, who know the record. Returns LATEST, as a versioned store may."""
-        data = (
-            None
-            if value is None
-            else encode_timestamped(
-                self.value_serde, value, value_timestamp, value_headers if self.keeps_headers else None
-            )
-        )
-        self._put(key, data, timestamp, headers)
+        if value is None:
+            self._put(key, None, timestamp, headers)
+        elif self.keeps_headers or self.expiry is not None:
+            kept = value_headers if self.keeps_headers else None
+            self._put(key, encode_timestamped(self.value_serde, value, value_timestamp, kept), timestamp, headers)
+        else:  # the same with fewer calls: most records of most applications come here
+            content, data = self.value_serde.serialize(value), self.key_serde.serialize(key)
+            stored = _pack_time(value_timestamp) + content
+            if self._cache is not None:
+                self._cache.put(data, len(data), stored, timestamp, headers, self._context.source)
+            else:
+                self._engine.put(data, stored)
+                if self._log is not None:
+                    self._log(data, content, value_timestamp, NO_HEADERS)
         return LATEST
 
     def put_if_absent(self, key: K, value: ValueAndTimestamp[V] | None) -> ValueAndTimestamp[V] | None:
@@ -385,6 +427,14 @@ class VersionedKeyValueStore(Generic[K, V]):
             return None
         valid_to = None if self._hides_valid_to else found[2]
         return VersionedRecord(self.value_serde.deserialize(found[1]), found[0], valid_to)
+
+    def versions(self, key: K, first_ms: int, last_ms: int) -> Iterator[VersionedRecord[V]]:
+        """The versions that were valid at some time from `first_ms` to `last_ms`, the latest first."""
+        valid_to = None
+        for timestamp, value in self._engine.history(self.key_serde.serialize(key)):
+            if value is not None and timestamp <= last_ms and (valid_to is None or valid_to > first_ms):
+                yield VersionedRecord(self.value_serde.deserialize(value), timestamp, valid_to)
+            valid_to = timestamp
 
     def all(self) -> Iterator[tuple[K, ValueAndTimestamp[V]]]:
         """The latest versions, by key."""

@@ -292,9 +292,17 @@ class SessionStore(_Windows[K, V]):
         return self.find_sessions(key, 0, MAX_TIME)
 
     def find_ended(self, first: int, last: int) -> Iterator[tuple[Windowed[K], V]]:
-        """All keys' sessions that ended from `first` to `last`, both included, by end. Does not look into caches."""
-        for key, start, end, value in self._engine.find_ended(first, last):
-            yield Windowed(self.key_serde.deserialize(key), Window(start, end)), self.value_serde.deserialize(value)
+        """All keys' sessions that ended from `first` to `last`, both included, by end."""
+        found: Iterable[tuple[bytes, int, int, bytes | None]] = self._engine.find_ended(first, last)
+        if self._cache is not None and self._cache.entries:
+            merged = {(end, start, key): value for key, start, end, value in found}
+            for (key, (end, start)), entry in self._cache.entries.items():
+                if first <= end <= last:
+                    merged[end, start, key] = entry.value
+            found = [(key, start, end, value) for (end, start, key), value in sorted(merged.items())]
+        for key, start, end, value in found:
+            if value is not None:
+                yield Windowed(self.key_serde.deserialize(key), Window(start, end)), self.value_serde.deserialize(value)
 
     def _write(self, key: bytes, start: int, end: int, value: bytes | None, timestamp: int) -> None:
         self._engine.put(key, start, end, value)

@@ -1,0 +1,152 @@
+"""A stream thread's place in the application's group, and how the classic protocol gives it one.
+
+All methods run on the event loop of the clients, so heartbeats go on while the thread computes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Any, NamedTuple, Protocol
+
+from ottla.client import TopicPartition
+from ottla.client.core.assignors import Assignor, Subscriptions
+from ottla.client.core.membership import Membership
+from ottla.client.member import ClassicMember
+from ottla.errors import ErrorCode
+from ottla.streams.runtime.assignment import (
+    PROTOCOL,
+    Assigned,
+    MemberState,
+    Rules,
+    Share,
+    assign,
+    decode_assigned,
+    decode_state,
+    encode_assigned,
+    encode_state,
+)
+from ottla.streams.runtime.client import ThreadClient
+from ottla.streams.runtime.environment import Environment
+
+
+class Joined(NamedTuple):
+    assigned: Assigned
+    is_new: bool
+    """The group went on without this member since it last joined: other members may have run its tasks."""
+
+
+class Group(Protocol):
+    """The coroutines raise KafkaError."""
+
+    @property
+    def must_join(self) -> bool:
+        """Whether the thread has to commit and call `join`."""
+
+    async def run(self) -> None:
+        """Send heartbeats."""
+
+    async def join(self) -> Joined:
+        """Wait for an assignment."""
+
+    async def identity(self, *, refresh: bool = False) -> tuple[int, str, str | None]:
+        """What a commit names: generation or epoch, member id, instance id. `refresh`: the last one was refused."""
+
+    async def departed(self, transactional_ids: Collection[str]) -> list[str]:
+        """Those of these producers whose instances are no longer in the group."""
+
+    async def leave(self, stops_application: bool) -> None: ...
+
+    def on_released(self, share: Share) -> None:
+        """The thread has closed all tasks but these."""
+
+    def request_assignment(self) -> None:
+        """Topics changed, or a warm-up has caught up."""
+
+    def on_refused(self, code: ErrorCode) -> None:
+        """A request of the thread failed with this code."""
+
+
+class ClassicGroup:
+    """`group.protocol=classic`: the group's leader assigns the tasks."""
+
+    def __init__(
+        self, environment: Environment, client: ThreadClient, number: int, state: Callable[[], MemberState]
+    ) -> None:
+        settings = environment.settings
+        self._environment = environment
+        self._shares: dict[str, bytes] = {}
+        self._alive: set[str] = set()
+        self._identity: tuple[int, str, str | None] = (-1, "", None)
+        assignor = Assignor(
+            PROTOCOL,
+            self._assign,
+            user_data=lambda owned, generation_id: encode_state(state()),
+            assigned_user_data=self._shares.get,
+        )
+        membership = Membership(
+            group_id=settings.application_id,
+            assignors=(assignor,),
+            session_timeout_ms=settings.session_timeout_ms,
+            rebalance_timeout_ms=settings.max_poll_interval_ms,
+            heartbeat_interval_ms=settings.heartbeat_interval_ms,
+            group_instance_id=f"{settings.group_instance_id}-{number}" if settings.group_instance_id else None,
+        )
+        self._member = ClassicMember(
+            client.network,
+            membership,
+            idle_ms=client.idle_ms,
+            max_poll_interval_ms=settings.max_poll_interval_ms,
+            on_news=client.on_news,
+        )
+
+    def _assign(self, subscriptions: Subscriptions, counts: Any) -> dict[str, list[TopicPartition]]:
+        layout, settings = self._environment.layout, self._environment.settings
+        members = {member: decode_state(s.user_data or b"") for member, s in subscriptions.items()}
+        rules = Rules(
+            standby_replicas=settings.standby_replicas,
+            acceptable_lag=settings.acceptable_recovery_lag,
+            max_warmups=settings.max_warmup_replicas,
+            rack_aware_tags=settings.rack_aware_tags,
+        )
+        found = assign(members, layout.inputs, layout.stateful, rules)
+        self._shares.clear()
+        self._shares.update({member: encode_assigned(member, found, members) for member in found})
+        return {member: [p for task in share.active for p in layout.inputs[task]] for member, share in found.items()}
+
+    @property
+    def must_join(self) -> bool:
+        return not self._member.is_settled
+
+    async def run(self) -> None:
+        await self._member.run()
+
+    async def join(self) -> Joined:
+        await self._member.join()
+        before, now = self._identity, self._member.identity
+        self._identity = now
+        assigned = self._environment.assigned = decode_assigned(self._member.user_data or b"")
+        self._alive = {member.transactional_id for member in assigned.members.values()}
+        # A generation whose assignment this member never saw may have moved its tasks away, and the next one back.
+        return Joined(assigned, is_new=now[1] != before[1] or now[0] > before[0] + 1)
+
+    async def identity(self, *, refresh: bool = False) -> tuple[int, str, str | None]:
+        return self._identity
+
+    async def departed(self, transactional_ids: Collection[str]) -> list[str]:
+        return [each for each in transactional_ids if each not in self._alive]
+
+    async def leave(self, stops_application: bool) -> None:
+        if stops_application and self._identity[1]:  # the member's state tells the others
+            self.request_assignment()
+            await self._member.join()
+        await self._member.leave()
+
+    def on_released(self, share: Share) -> None:
+        """Every member has committed before it joined, so no member waits for this."""
+
+    def request_assignment(self) -> None:
+        self._member.subscribe(self._environment.layout.topics)
+
+    def on_refused(self, code: ErrorCode) -> None:
+        if code in (ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION):
+            self._member.on_commit_error(code)

@@ -1,0 +1,149 @@
+"""The tasks of one stream thread: opens, restores, promotes and closes them, and says what the consumers read.
+
+Source: Kafka's TaskManager and StoreChangelogReader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+from ottla.client import TopicPartition
+from ottla.errors import KafkaError
+from ottla.streams.errors import StreamsError
+from ottla.streams.runtime.assignment import Share
+from ottla.streams.runtime.client import Polled, ThreadClient
+from ottla.streams.runtime.environment import Environment
+from ottla.streams.runtime.layout import TaskId
+from ottla.streams.runtime.stream_task import StreamTask, wall_ms
+from ottla.streams.stores.cache import CacheBudget
+
+LIMITS_MS: Final = 2_000
+"""How often standbys ask how far they may read source topics that are changelogs too."""
+
+
+class TaskManager:
+    """The methods raise KafkaError and StreamsError."""
+
+    def __init__(self, environment: Environment, owner: str, client: ThreadClient, call: Callable[..., Any]) -> None:
+        """Args: call: Runs a function on the event loop of the clients."""
+        self.tasks: dict[TaskId, StreamTask] = {}
+        self.budget = CacheBudget(0)
+        self._environment, self._owner, self._client, self._call = environment, owner, client, call
+        self._warming: set[TaskId] = set()
+        """Standbys that shall run when they have the state."""
+        self._limits_at_ms = 0
+
+    @property
+    def running(self) -> list[StreamTask]:
+        return [task for task in self.tasks.values() if task.is_running]
+
+    @property
+    def is_restoring(self) -> bool:
+        return any(not task.is_running and not task.is_standby for task in self.tasks.values())
+
+    def release(self, share: Share) -> None:
+        """Close the tasks that go elsewhere, and those that have other topics to read now. All work is committed."""
+        for task_id, task in list(self.tasks.items()):
+            stays = task_id in share.active or (task.is_standby and task_id in (*share.standby, *share.warmup))
+            if not stays or task.inputs != self._environment.layout.inputs.get(task_id):
+                self.tasks.pop(task_id).close()
+
+    def starting(self, share: Share) -> list[TaskId]:
+        """The tasks that become active here."""
+        return [task_id for task_id in share.active if task_id not in self.tasks or self.tasks[task_id].is_standby]
+
+    def take(self, share: Share) -> None:
+        """Open the new tasks. A standby that becomes active keeps its stores, also those in memory."""
+        environment, known = self._environment, self._environment.layout.inputs
+        starting = [task_id for task_id in self.starting(share) if task_id in known]
+        following = [t for t in (*share.standby, *share.warmup) if t in known and t not in self.tasks]
+        self._warming = set(share.warmup) & known.keys()
+        committed = self._call(self._client.committed, [p for task_id in starting for p in known[task_id]])
+        partitions = {task_id: environment.changelogs(task_id) for task_id in [*starting, *following]}
+        found = self._call(self._client.changelogs, [p for each in partitions.values() for p in each])
+        for task_id, own in partitions.items():
+            changelogs = {partition: found[partition] for partition in own}
+            if task_id in starting:
+                for partition in changelogs.keys() & known[task_id]:
+                    # An input that is a changelog too counts as far as it was processed.
+                    end = committed[partition].offset if partition in committed else found[partition].first
+                    changelogs[partition] = found[partition]._replace(end=min(end, found[partition].end))
+            task = self.tasks.get(task_id)
+            if task is not None and any(task.positions[p] > each.end for p, each in changelogs.items()):
+                self.tasks.pop(task_id).close()
+            if task_id not in self.tasks:
+                self.tasks[task_id] = StreamTask(task_id, environment, self._owner, changelogs, self.budget)
+            if task_id in starting:
+                self.tasks[task_id].activate(changelogs, committed)
+        self._run_restored()
+
+    def abandon(self, *, keep_standbys: bool = False) -> None:
+        """Close the tasks, and forget what they have not committed. Never raises."""
+        for task in list(self.tasks.values()):
+            if not (keep_standbys and task.is_standby):
+                with suppress(StreamsError):
+                    self.tasks.pop(task.task_id).close()
+        with suppress(KafkaError):
+            self._call(self._client.assign, {}, {})
+
+    def full(self) -> set[TopicPartition]:
+        """Input partitions of which enough records wait."""
+        if self._environment.is_paused:
+            return {partition for task in self.running for partition in task.inputs}
+        return {
+            TopicPartition(topic, task.task_id.partition)
+            for task in self.running
+            for topic, (size, _) in task.task.waiting().items()
+            if size >= self._environment.settings.buffered_records
+        }
+
+    def on_polled(self, polled: Polled) -> bool:
+        """Hand the records to their tasks. Returns whether a warm-up has caught up."""
+        waits = self._environment.config.max_task_idle_ms >= 0
+        must_assign = False
+        for task in self.tasks.values():
+            if task.is_running:
+                for partition in task.inputs:
+                    if partition in polled.inputs:
+                        task.task.add_sources(partition.topic, polled.inputs[partition])
+                task.task.behind = {p.topic for p in task.inputs if waits and p in polled.behind}
+                continue
+            before = task.to_read().keys()
+            if task.restore(polled) and not task.is_standby:
+                self._environment.on_restored(task.restoration())
+            must_assign |= task.to_read().keys() != before
+        if self._raise_limits() or must_assign:
+            self._run_restored()
+        acceptable = self._environment.settings.acceptable_recovery_lag
+        warm = {t for t in self._warming if self.tasks[t].restoration().remaining_records <= acceptable}
+        self._warming -= warm
+        return bool(warm)
+
+    def _raise_limits(self) -> bool:
+        """Let standbys read source topics up to the offsets that the active tasks have committed."""
+        if wall_ms() < self._limits_at_ms:
+            return False
+        self._limits_at_ms = wall_ms() + LIMITS_MS
+        readers = {p: task for task in self.tasks.values() if task.is_standby for p in task.inputs if p in task.ends}
+        if readers:
+            for partition, offset in (self._call(self._client.briefly, self._client.committed, readers) or {}).items():
+                readers[partition].ends[partition] = offset.offset
+        return bool(readers)
+
+    def _run_restored(self) -> None:
+        """Start the tasks that have their state, and tell the consumers what to read."""
+        inputs: dict[TopicPartition, int | None] = {p: None for task in self.running for p in task.inputs}
+        ready = [task for task in self.tasks.values() if not (task.is_standby or task.is_running or task.to_read())]
+        unknown = [p for task in ready for p in task.inputs if p not in task.committed]
+        for partition, bounds in self._call(self._client.bounds, unknown).items():
+            reset = self._environment.offset_reset(partition.topic)
+            if reset == "none":
+                raise StreamsError(f"{partition} has no committed offset, and its offset reset is none")
+            inputs[partition] = bounds.end if reset == "latest" else bounds.first
+        for task in ready:
+            inputs |= task.committed
+            task.run()
+        changes = {p: offset for task in self.tasks.values() for p, offset in task.to_read().items()}
+        self._call(self._client.assign, inputs, changes)

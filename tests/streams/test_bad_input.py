@@ -1,0 +1,94 @@
+"""Bad records, foreign state and a full disk end in an error that names the node, and lose nothing."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+import pytest
+
+from ottla.client.sync import Producer
+from ottla.streams import (
+    Materialized,
+    Streams,
+    StreamsBuilder,
+    StreamsError,
+    TimeWindows,
+    Topology,
+)
+from ottla.streams.runtime.disk import TaskDatabase
+from tests.streams.lab import TEXT, TIMEOUT_S, Lab, until
+
+
+def failure(topology: Topology, config: dict[str, Any]) -> StreamsError:
+    with pytest.raises(StreamsError) as failed, Streams(topology, config) as streams:
+        streams.wait("NOT_RUNNING", timeout_s=TIMEOUT_S)
+    return failed.value
+
+
+def test_unreadable_late_and_keyless_records(lab: Lab) -> None:
+    clicks, now = lab.topic("clicks", 1), int(time.time() * 1000)
+    builder = StreamsBuilder()
+    builder.stream(clicks, name="read").group_by_key().windowed_by(TimeWindows(size_ms=10)).count(name="count")
+    topology = builder.build()
+    with Producer(lab.servers) as producer:
+        for key, value, age_ms in ((b"a", b"1", 0), (b"a", b"{", 0), (None, b"1", 0), (b"a", b"1", 100)):
+            producer.send(clicks, value, key=key, timestamp_ms=now - age_ms)
+    error = failure(topology, lab.config())
+    assert error.node == "read"
+    assert f"{clicks}-0 offset 1" in str(error)
+    with Streams(topology, lab.config(deserialization_exception_handler="log-and-continue")) as streams:
+        until(
+            lambda: (
+                sorted(d["node"] for t in streams.status()["tasks"] for d in t["dropped"]) == ["count", "count", "read"]
+            )
+        )
+
+
+def test_a_result_that_is_too_large_goes_to_the_production_handler(lab: Lab) -> None:
+    sizes, out = lab.topic("sizes", 1), lab.topic("out")
+    builder = StreamsBuilder()
+    builder.stream(sizes).map_values(lambda size: "x" * size).to(out, name="write", **TEXT)
+    topology = builder.build()
+    lab.write(sizes, ("a", "2000000"), ("a", "2"))
+    assert failure(topology, lab.config()).node == "write"
+    with Streams(topology, lab.config(production_exception_handler="log-and-continue")):
+        assert [record.value for record in lab.read(out, bool)] == [b"xx"]
+
+
+def test_the_store_of_another_topology_is_refused(lab: Lab) -> None:
+    keys, counts = lab.topic("keys", 1), lab.topic("counts")
+    before, after = StreamsBuilder(), StreamsBuilder()
+    before.stream(keys).group_by_key().count(Materialized(name="counts")).to_stream().to(counts)
+    after.stream(keys).group_by_key().windowed_by(TimeWindows(size_ms=10)).count(Materialized(name="counts"), name="n")
+    lab.write(keys, ("a", "1"))
+    with Streams(before.build(), lab.config()):
+        lab.totals(counts, {"a": 1})
+    topology = after.build()
+    for state_dir in ("state", "elsewhere"):  # on disk, and in the changelog
+        error = failure(topology, lab.config(state_dir=lab.directory / state_dir))
+        assert error.node == "n"
+        assert "another topology" in str(error)
+
+
+@pytest.mark.parametrize("memory_bytes", [10_000, 100_000_000], ids=["at a record", "at a commit"])
+def test_no_handler_skips_a_full_disk(lab: Lab, monkeypatch: pytest.MonkeyPatch, memory_bytes: int) -> None:
+    keys, counts = lab.topic("keys", 1), lab.topic("counts")
+    builder = StreamsBuilder()
+    builder.stream(keys).group_by_key().count(name="count").to_stream().to(counts)
+    topology, names = builder.build(), [f"{number:0200}" for number in range(500)]
+    config = lab.config(processing_exception_handler="log-and-continue", state_memory_max_bytes=memory_bytes)
+    lab.write(keys, *((name, "1") for name in names))
+
+    class Small(TaskDatabase):
+        def _open(self) -> None:
+            super()._open()
+            self.execute("PRAGMA max_page_count=16")  # beyond it SQLite reports a full disk
+
+    with monkeypatch.context() as patch:
+        patch.setattr("ottla.streams.runtime.stream_task.TaskDatabase", Small)
+        error = failure(topology, config)
+    assert error.node == "count"
+    assert "disk is full" in str(error)
+    with Streams(topology, config):
+        lab.totals(counts, dict.fromkeys(names, 1))
