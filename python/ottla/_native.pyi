@@ -13,6 +13,7 @@ from ottla._native_producing import *  # and this
 from ottla._native_quorum import *  # and this
 from ottla._native_records import *  # and of this
 from ottla._native_replication import *  # and this
+from ottla._native_tls import *  # and this
 from ottla._native_types import *  # every shape is part of this module, too
 
 def build_info() -> dict[str, str]:
@@ -292,27 +293,6 @@ class DataPlane(ReplicatedPlane):
 
     def metrics(self) -> DataPlaneMetrics:
         """What was counted since the start. QUICK."""
-
-@final
-class TlsSettings:
-    """What a listener speaks TLS with. Connections keep the one that they began with."""
-
-    def __new__(
-        cls,
-        *,
-        certificates: Sequence[bytes],
-        key: bytes,
-        trusted: Sequence[bytes],
-        client_auth: str,
-        protocols: Sequence[str],
-        cipher_suites: Sequence[str],
-    ) -> TlsSettings:
-        """Certificates are DER, the own one first, and the key PKCS#8. QUICK.
-
-        `client_auth` is that of ssl.client.auth: required, requested or none; `trusted` sign clients' certificates.
-        `protocols` and `cipher_suites` (none: all good ones) go by Java's names.
-        Raises: ValueError (the key is not the certificate's, or one of the values makes no sense).
-        """
 
 @final
 class CachedAnswer:

@@ -2,6 +2,8 @@
 
 from collections.abc import Mapping, Sequence
 
+from ottla._native_tls import TlsSession
+
 class ReplicatedPlane:
     """Which partitions this broker leads, whom it follows for the others, and who is in sync. Made as `DataPlane`."""
 
@@ -61,6 +63,24 @@ class ReplicatedPlane:
         Host and port are those of the inter-broker listener. The broker epoch is -1 for one that may not join an ISR
         now: it is fenced, or shuts down.
         """
+
+    def delegate_links(self) -> int:
+        """Leave connecting to leaders to Python, for TLS or SASL; call this before `follow`. QUICK.
+
+        Returns a descriptor that is readable when `take_link_requests` has something. Raises: OSError.
+        """
+
+    def take_link_requests(self) -> list[tuple[int, str, int]]:
+        """The leaders to connect to, as (node id, host, port). Each needs one `give_link` or `refuse_link`. QUICK."""
+
+    def give_link(self, leader_id: int, fd: int, tls: TlsSession | None, lifetime_ms: int) -> None:
+        """Hand a socket and its TLS session to a leader's fetcher, after the handshake and the login. QUICK.
+
+        The fetcher owns both from now on. It asks for another link after `lifetime_ms`; 0: never. Raises: OSError.
+        """
+
+    def refuse_link(self, leader_id: int, reason: str) -> None:
+        """Tell a fetcher that connecting failed. It asks again after a pause. QUICK."""
 
     def set_racks(self, racks: Mapping[int, str]) -> None:
         """Have consumers that name a rack read from a replica in sync there (KIP-392). QUICK.

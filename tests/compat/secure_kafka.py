@@ -12,15 +12,10 @@ from pathlib import Path
 from typing import Final
 
 import trustme
-from cryptography.hazmat.primitives.serialization import (
-    Encoding,
-    NoEncryption,
-    PrivateFormat,
-    load_pem_private_key,
-)
 
 from bench.servers import ApacheKafka, free_port
 from tests.compat.batteries import TOOLS
+from tests.kit.certificates import pem
 
 USER, PASSWORD = "ann", "cor=rect horse"
 LISTENERS: Final = ("SSL", "MUTUAL", "SASL_PLAINTEXT", "SASL_SSL")
@@ -47,13 +42,6 @@ def token(subject: str, *, lifetime_s: float = 3600) -> str:
         return base64.urlsafe_b64encode(json.dumps(fields).encode()).decode().rstrip("=")
 
     return f"{part({'alg': 'none'})}.{part({'sub': subject, 'iat': now_s, 'exp': now_s + lifetime_s})}."
-
-
-def pem(certificate: trustme.LeafCert) -> str:
-    """Key and certificates as Kafka reads them: PKCS #8."""
-    key = load_pem_private_key(certificate.private_key_pem.bytes(), None)
-    text = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
-    return text + "".join(blob.bytes().decode() for blob in certificate.cert_chain_pems)
 
 
 @contextmanager

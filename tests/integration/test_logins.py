@@ -145,13 +145,6 @@ def test_scram_lets_in_users_of_the_metadata(broker: EmbeddedBroker, mechanism: 
 
 
 def test_a_token_of_the_provider_lets_in_until_it_expires(broker: EmbeddedBroker) -> None:
-    for _ in range(100):
-        with connect(broker) as connection:
-            shake_hands(connection, "OAUTHBEARER")
-            answer = send(connection, token())
-            if answer.auth_bytes == b"":
-                break
-            time.sleep(0.05)  # the keys are still being fetched
     with connect(broker) as connection:
         shake_hands(connection, "OAUTHBEARER")
         answer = send(connection, token())

@@ -50,6 +50,11 @@ for name in "$@"; do
   exec 9>"$tools/$name.lock"
   flock 9
   case $name in
+    franz_login) (cd "$here/$name" && PATH=$tools/../go/bin:$PATH go build -o "$tools/$name" .) ;;
+    kerberos)
+      package krb5kdc krb5-kdc krb5-admin-server krb5-user libkrb5-dev libsasl2-modules-gssapi-mit
+      .venv/bin/python -m pip install --quiet --constraint constraints.txt --group kerberos
+      ;;
     mariadb) package mariadbd mariadb-server ;;
     mongodb) conda mongodb mongodb=8.0 ;;
     mysql) conda mysql mysql-server=9.6 ;;

@@ -10,7 +10,16 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from ottla.broker.security.listener_security import PLAINTEXT, PROTOCOLS, SASL_SSL, SSL, ListenerSecurity, protocol_map
+from ottla.broker.security.listener_security import (
+    PLAINTEXT,
+    PROTOCOLS,
+    SASL_SSL,
+    SSL,
+    ListenerSecurity,
+    controller_listener_names,
+    controller_security,
+    protocol_map,
+)
 from ottla.common.config import BrokerConfig, InvalidConfig
 from ottla.common.endpoints import Endpoint, parse_endpoints
 from ottla.common.frozen import frozen
@@ -60,7 +69,8 @@ def _check_protocols(listeners: Iterable[Endpoint], config: BrokerConfig) -> Non
             raise InvalidConfig(f"listener.security.protocol.map gives no protocol for listener {listener.name}.")
         security = ListenerSecurity(name=listener.name, protocol=protocol)
         security.check(config)
-    if config.text("ssl.client.auth") != "none" and not any(protocols[e.name] in (SSL, SASL_SSL) for e in listeners):
+    names = [*(e.name for e in listeners), *controller_listener_names(config)]
+    if config.text("ssl.client.auth") != "none" and not any(protocols.get(name) in (SSL, SASL_SSL) for name in names):
         raise InvalidConfig("ssl.client.auth asks for certificates, and no listener speaks TLS.")
     wanted = config.string("security.inter.broker.protocol")
     if wanted != PLAINTEXT and wanted not in {protocols[listener.name] for listener in listeners}:
@@ -82,6 +92,15 @@ class Membership:
     def is_controller(self) -> bool:
         return self.node_id in self.voters
 
+    def listeners(self, config: BrokerConfig) -> list[Endpoint]:
+        """All listeners of this node's controller: a cluster that changes its protocol has two for a while."""
+        return [] if self.listener is None else _controller_listeners(config) or [self.listener]
+
+
+def _controller_listeners(config: BrokerConfig) -> list[Endpoint]:
+    listeners = parse_endpoints(config.text("listeners") or "")
+    return [e for name in config.names("controller.listener.names") for e in listeners if e.name == name.upper()]
+
 
 def membership(config: BrokerConfig, *, node_id: int) -> Membership | None:
     """Return what the node is in its cluster; None: it is all there is, broker and controller, and nobody can join.
@@ -92,7 +111,7 @@ def membership(config: BrokerConfig, *, node_id: int) -> Membership | None:
     is_broker, is_controller = not roles or "broker" in roles, not roles or "controller" in roles
     voters = _voters(config.names("controller.quorum.voters"))
     names = [name.upper() for name in config.names("controller.listener.names")]
-    listener = next((e for e in parse_endpoints(config.text("listeners") or "") if e.name in names), None)
+    listener = next(iter(_controller_listeners(config)), None)
     if not voters:
         if len(config.names("controller.quorum.bootstrap.servers")) > 1 or not (is_broker and is_controller):
             raise InvalidConfig("controller.quorum.voters is missing: it names all controllers, as id@host:port.")
@@ -105,13 +124,7 @@ def membership(config: BrokerConfig, *, node_id: int) -> Membership | None:
         if len(voters) == 1 and is_broker:
             return None
         listener = Endpoint(name=names[0] if names else "CONTROLLER", host="", port=voters[node_id][1])
-    # As in Kafka, controllers speak plain text where no map says anything.
-    if listener is not None and "listener.security.protocol.map" in config.static:
-        protocol = protocol_map(config).get(listener.name)
-        if protocol != PLAINTEXT:
-            raise InvalidConfig(
-                f"Listener {listener} speaks {protocol}; between nodes only {PLAINTEXT} is served so far."
-            )
+    controller_security(config)
     return Membership(node_id=node_id, is_broker=is_broker, voters=voters, listener=listener if is_controller else None)
 
 

@@ -131,6 +131,7 @@ class Server:
         self.connections: dict[int, Connection] = {}
         self.plane: DataPlane | None = None
         """While it runs."""
+        self._metrics = Metrics()
         self._stop = trio.Event()
         self._stopped = trio.Event()
         self._is_ready = False
@@ -190,15 +191,17 @@ class Server:
     ) -> None:
         """Take part in the quorum, and be a broker once the cluster has an id and a controller."""
         from ottla.broker.metadata.node import ClusterNode  # a lone broker does without
+        from ottla.broker.security.cluster_security import ClusterSecurity
 
         sockets, listeners = self._open_listeners(resources) if member.is_broker else ([], {})
         lock = resources.enter_context(await in_thread(partial(lock_directory, metadata_dir)))
+        listening = {e.name: resources.enter_context(open_listener(e)) for e in member.listeners(self.config)}
         node = ClusterNode(
             member,
             config=self.config,
             metadata_log=str(Path(metadata_dir) / METADATA_PARTITION),
             cluster_id=cluster_id,
-            listening=None if member.listener is None else resources.enter_context(open_listener(member.listener)),
+            security=await in_thread(partial(ClusterSecurity, self.config, member, listening, self._metrics)),
         )
         async with trio.open_nursery() as quorum:
             await quorum.start(node.run)
@@ -373,7 +376,7 @@ class Server:
             image=lambda: publisher.image,
             on_moved=share_partitions.forget_moved,
         )
-        metrics = Metrics()
+        metrics = self._metrics
         disk_threads = [trio.CapacityLimiter(DISK_THREADS) for _ in identity.directory_ids]
         share_fetches = ShareFetches(
             share_partitions,

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ottla.client.acls import AclsClient
-from ottla.client.core.sasl import SCRAM_HASHES
 from ottla.client.network import Network
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.held_records import AccessControlEntryRecord
@@ -32,6 +31,7 @@ from ottla.security.acl import Operation as AclOperation
 from ottla.security.acl import PatternType as AclPattern
 from ottla.security.acl import Permission as AclPermission
 from ottla.security.acl import ResourceType as AclResource
+from ottla.transport.sasl import SCRAM_HASHES
 
 MECHANISMS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
 ITERATIONS: Final = 8192

@@ -14,12 +14,9 @@ from typing import Any, cast, get_args
 
 import anyio.to_thread
 
-from ottla.client.core import sasl
 from ottla.client.core.security_settings import GetToken, Mechanism, Protocol, SecuritySettings
-from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
-from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
 from ottla.protocol.versions import ApiKey
+from ottla.transport import sasl
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,38 +26,22 @@ class Security:
     context: ssl.SSLContext | None = None
     checks_hostname: bool = True
     mechanism: str | None = None
-    begin: Callable[[], Awaitable[sasl.Exchange]] | None = field(default=None, repr=False)
-    """Begins an exchange of that mechanism."""
+    begin: Callable[[str], Awaitable[sasl.Exchange]] | None = field(default=None, repr=False)
+    """Begins an exchange of that mechanism with a host."""
 
     async def authenticate(self, name: str, ask: Callable[[ApiKey, Any], Awaitable[Any]]) -> int:
         """Prove to a broker who this is.
 
         Args:
+            name: The broker, as host:port.
             ask: Sends the broker a request and returns its response.
         Returns: So many milliseconds the session lasts; 0: for ever.
         Raises: KafkaError (SASL_AUTHENTICATION_FAILED, UNSUPPORTED_SASL_MECHANISM).
         """
         assert self.mechanism is not None
         assert self.begin is not None
-        offered: SaslHandshakeResponse = await ask(
-            ApiKey.SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=self.mechanism)
-        )
-        if offered.error_code is not ErrorCode.NONE:
-            text = f"{name} does not take {self.mechanism}, but {', '.join(offered.mechanisms) or 'nothing'}"
-            raise KafkaError(offered.error_code, text)
-        exchange = await self.begin()
-        message = next(exchange)
-        while True:
-            response: SaslAuthenticateResponse = await ask(
-                ApiKey.SASL_AUTHENTICATE, SaslAuthenticateRequest(auth_bytes=message)
-            )
-            if response.error_code is not ErrorCode.NONE:
-                text = response.error_message or response.error_code.name
-                raise KafkaError(response.error_code, f"{name} refuses this client: {text}")
-            try:
-                message = exchange.send(response.auth_bytes)
-            except StopIteration:
-                return response.session_lifetime_ms
+        host = name.rpartition(":")[0].strip("[]")
+        return await sasl.log_in(name, self.mechanism, await self.begin(host), ask)
 
 
 def security_of(settings: SecuritySettings) -> Security:
@@ -140,7 +121,17 @@ def _load_own_certificate(context: ssl.SSLContext, settings: SecuritySettings) -
             raise FileNotFoundError(error.errno, "the client's certificate or key does not exist", files) from None
 
 
-def _beginning(mechanism: str, settings: SecuritySettings) -> Callable[[], Awaitable[sasl.Exchange]]:
+def _beginning(mechanism: str, settings: SecuritySettings) -> Callable[[str], Awaitable[sasl.Exchange]]:
+    if mechanism == "GSSAPI":
+        from ottla.transport.kerberos import KerberosLogin
+
+        login = KerberosLogin(
+            service=settings.get("sasl_kerberos_service_name", "kafka"),
+            principal=settings.get("sasl_kerberos_principal"),
+            keytab=os.fspath(settings.get("sasl_kerberos_keytab", "")),
+            ticket_cache=settings.get("sasl_kerberos_ticket_cache"),
+        )
+        return lambda host: anyio.to_thread.run_sync(login.begin, host, abandon_on_cancel=True)
     if mechanism == "OAUTHBEARER":
         return partial(_begin_oauthbearer, _token_source(settings), dict(settings.get("sasl_extensions", {})))
     try:
@@ -148,7 +139,7 @@ def _beginning(mechanism: str, settings: SecuritySettings) -> Callable[[], Await
     except KeyError as error:
         raise ValueError(f"sasl_mechanism={mechanism!r} needs {error.args[0]}") from None
 
-    async def begin() -> sasl.Exchange:
+    async def begin(_host: str) -> sasl.Exchange:
         if mechanism == "PLAIN":
             return sasl.plain(username, password)
         is_token = settings.get("sasl_is_delegation_token", False)
@@ -164,7 +155,7 @@ def _token_source(settings: SecuritySettings) -> GetToken:
     if token is not None:
         return token
     try:
-        from ottla.client.oauth import ClientCredentials
+        from ottla.transport.oauth import ClientCredentials
 
         return ClientCredentials(
             settings["sasl_token_endpoint_url"],
@@ -178,6 +169,6 @@ def _token_source(settings: SecuritySettings) -> GetToken:
         raise ValueError(f"sasl_mechanism='OAUTHBEARER' needs {text}") from None
 
 
-async def _begin_oauthbearer(get_token: GetToken, extensions: Mapping[str, str]) -> sasl.Exchange:
+async def _begin_oauthbearer(get_token: GetToken, extensions: Mapping[str, str], _host: str) -> sasl.Exchange:
     token = await anyio.to_thread.run_sync(get_token)  # it may ask somebody
     return sasl.oauthbearer(token if isinstance(token, str) else await token, extensions)

@@ -28,6 +28,7 @@ from ottla.common.config import (
     topic_setting,
     validate_topic_configs,
 )
+from ottla.common.config.effective import listener_key
 from ottla.common.config.group import (
     DEAD_LETTER_TOPIC,
     InvalidSubscription,
@@ -45,6 +46,8 @@ from ottla.metadata.image import ConfigResource
 from ottla.metadata.records import NO_LEADER, ConfigRecord, MetadataRecord, PartitionChangeRecord
 from ottla.protocol.messages import alter_configs, incremental_alter_configs
 from ottla.protocol.messages.create_topics import CreatableTopicConfigs
+from ottla.security.jaas import SASL_MECHANISMS, parse_login
+from ottla.security.principals import parse_kerberos_rules
 
 CLUSTER_BROKERS: Final = ConfigResource(ResourceType.BROKER, "")
 """What is set for all brokers."""
@@ -316,6 +319,8 @@ class ConfigurationControl:
         for name in changed:
             key = BROKER_KEYS.get(name)
             if key is None:
+                if name in configs:
+                    _check_listener_setting(name, configs[name], for_all=not resource.name)
                 continue
             if key.mode is UpdateMode.READ_ONLY or name in _READ_AT_START:
                 raise InvalidConfig(f"{name} is read at start only and cannot be changed while the broker runs.")
@@ -329,6 +334,27 @@ class ConfigurationControl:
         check_protection({name: configs[name] for name in changed if name in configs})
         default = configs if not resource.name else self._metadata.config(*CLUSTER_BROKERS)
         check_broker_config(self._config.with_dynamic(default=default, broker=configs if resource.name else {}))
+
+
+def _check_listener_setting(name: str, text: str, *, for_all: bool) -> None:
+    """Check a key with the prefix `listener.name.`, as far as that needs no files. Raises: InvalidConfig."""
+    key = listener_key(name)
+    if key is None:
+        return
+    if key.mode is UpdateMode.READ_ONLY:
+        raise InvalidConfig(f"{name} is read at start only and cannot be changed while the broker runs.")
+    if key.mode is UpdateMode.PER_BROKER and for_all:
+        raise InvalidConfig(f"{name} belongs to each broker and cannot be set for all.")
+    value = key.parse(text)
+    try:
+        if key.name == "sasl.jaas.config":
+            parse_login(text)
+        elif key.name == "sasl.kerberos.principal.to.local.rules":
+            parse_kerberos_rules(value)
+        elif key.name == "sasl.enabled.mechanisms" and not (value and set(value) <= set(SASL_MECHANISMS)):
+            raise ValueError(f"the mechanisms are {', '.join(SASL_MECHANISMS)}")
+    except ValueError as error:
+        raise InvalidConfig(f"{name}: {error}.") from None
 
 
 def _check_values(changes: Sequence[tuple[str, Operation, str | None]]) -> None:

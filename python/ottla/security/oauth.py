@@ -29,6 +29,11 @@ class TokenRules:
     issuer: str | None = None
     subject_claim: str = "sub"
     clock_skew_s: int = 30
+    any_audience: bool = False
+    """Without `audiences`: whether a token may name one. Such a token may have been meant for another service."""
+    scope_claim: str = "scope"
+    scopes: tuple[str, ...] = ()
+    """A token must have all of these."""
 
 
 @frozen
@@ -53,7 +58,6 @@ def read_keys(data: Mapping[str, Any]) -> Any:
 def check_token(token: str, keys: Any, rules: TokenRules, *, now_s: int) -> Bearer:
     """Raises: AuthenticationFailed."""
     from joserfc import jwt
-    from joserfc.errors import JoseError
 
     wanted: dict[str, Any] = {"exp": {"essential": True}, rules.subject_claim: {"essential": True}}
     if rules.issuer:
@@ -66,8 +70,13 @@ def check_token(token: str, keys: Any, rules: TokenRules, *, now_s: int) -> Bear
         name = claims[rules.subject_claim]
         if not isinstance(name, str) or not name:
             raise AuthenticationFailed(f"the token's {rules.subject_claim} is no name")
+        if claims.get("aud") and not rules.audiences and not rules.any_audience:
+            raise AuthenticationFailed("the token names an audience, and sasl.oauthbearer.expected.audience is not set")
+        scopes = claims.get(rules.scope_claim) or ()
+        if missing := set(rules.scopes).difference(scopes.split() if isinstance(scopes, str) else scopes):
+            raise AuthenticationFailed(f"the token of {name!r} lacks the scope {', '.join(sorted(missing))}")
         return Bearer(name=name, expires_wall_ms=int(claims["exp"]) * 1000)
-    except (JoseError, ValueError, TypeError) as error:
+    except Exception as error:  # a token is foreign input: whatever the library raises, the login fails
         raise AuthenticationFailed(f"the token is refused: {error}") from None
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Mapping
+from hashlib import sha256
 from typing import Final
 
 from ottla.security.scram import AuthenticationFailed
@@ -37,9 +38,9 @@ class PlainServer:
             act_as, self.name = parts[0].decode(), parts[1].decode()
         except UnicodeDecodeError:
             raise AuthenticationFailed("a PLAIN message is no text") from None
-        # Whoever guesses names is to wait as long as who guesses passwords.
+        # Digests have one length, so the time tells neither whether the name exists nor how long its password is.
         known = self._passwords.get(self.name)
-        is_right = hmac.compare_digest((known if known is not None else "\0").encode(), parts[2])
+        is_right = hmac.compare_digest(sha256((known or "").encode()).digest(), sha256(parts[2]).digest())
         if known is None or not is_right:
             raise AuthenticationFailed(f"the password of {self.name!r} is wrong, or there is no such user")
         if act_as not in ("", self.name):

@@ -126,14 +126,21 @@ def parse_kerberos_rules(texts: Sequence[str]) -> tuple[KerberosRule, ...]:
             KerberosRule(
                 components=int(found[2] or 0),
                 form=found[3],
-                match=None if found[4] is None else re.compile(found[4]),
-                pattern=None if found[5] is None else re.compile(found[5]),
+                match=None if found[4] is None else _compiled(found[4]),
+                pattern=None if found[5] is None else _compiled(found[5]),
                 replacement=_replacement(found[6] or ""),
                 repeats=found[7] is not None,
                 case=found[8],
             )
         )
     return tuple(rules)
+
+
+def _compiled(pattern: str) -> re.Pattern[str]:
+    try:
+        return re.compile(pattern)
+    except re.error as error:
+        raise InvalidRules(f"sasl.kerberos.principal.to.local.rules has {pattern!r}: {error}") from error
 
 
 def name_of_kerberos(principal: str, rules: Sequence[KerberosRule], *, realm: str) -> str:
@@ -157,5 +164,7 @@ def name_of_kerberos(principal: str, rules: Sequence[KerberosRule], *, realm: st
             continue
         if rule.pattern is not None:
             base = rule.pattern.sub(rule.replacement, base, count=0 if rule.repeats else 1)
+        if "/" in base or "@" in base:
+            raise InvalidRules(f"sasl.kerberos.principal.to.local.rules makes {base} of {principal}: no short name")
         return _in_case(base, rule.case)
     raise InvalidRules(f"no rule of sasl.kerberos.principal.to.local.rules is for {principal}")

@@ -9,11 +9,13 @@ Source: Kafka's `ClientQuotaManager` (KIP-13, KIP-55, KIP-124, KIP-219, KIP-599)
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterable, Mapping
-from typing import Final, NamedTuple
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final, Generic, NamedTuple, TypeVar
 
 from ottla.metadata.held_records import ClientQuotaRecord
+
+T = TypeVar("T")
 
 USER: Final = "user"
 CLIENT_ID: Final = "client-id"
@@ -40,6 +42,37 @@ class Sharer(NamedTuple):
     key: str
     user: str
     client_id: str
+
+
+class RecentSharers(Generic[T]):
+    """A value for each sharer, in bounded memory: clients choose their own ids, and may never repeat one."""
+
+    def __init__(self, bytes_max: int = 32 << 20) -> None:
+        self.values: OrderedDict[Sharer, T] = OrderedDict()
+        """The most recently used last."""
+        self._bytes_max = bytes_max
+        self._bytes = 0
+
+    def get(self, sharer: Sharer, make: Callable[[], T]) -> T:
+        """Return the sharer's value, a new one if it has none."""
+        if sharer not in self.values:
+            self.values[sharer] = make()
+            self._bytes += _size(sharer)
+        self.values.move_to_end(sharer)
+        return self.values[sharer]
+
+    def trim(self) -> bool:
+        """If the bound is passed, forget the least recently used half and return True."""
+        if self._bytes <= self._bytes_max:
+            return False
+        while self._bytes > self._bytes_max // 2:
+            self._bytes -= _size(self.values.popitem(last=False)[0])
+        return True
+
+
+def _size(sharer: Sharer) -> int:
+    """Roughly the bytes of a sharer and its meter."""
+    return 600 + len(sharer.user) + len(sharer.client_id)
 
 
 class Quotas:

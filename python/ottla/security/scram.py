@@ -26,6 +26,7 @@ _HASHES: Final = {SCRAM_SHA_256: "sha256", SCRAM_SHA_512: "sha512"}
 
 ITERATIONS_MIN: Final = 4096
 ITERATIONS_MAX: Final = 16384
+MESSAGE_BYTES_MAX: Final = 16 << 10
 
 _VALUE: Final = r"[^,\0]+"
 _SASLNAME: Final = r"(?:[^,=\0]|=2C|=3D)+"
@@ -69,13 +70,13 @@ def credential_of(mechanism: str, salted: bytes, *, salt: bytes, iterations: int
     )
 
 
-def unknown_credential(mechanism: str, name: str, secret: bytes) -> ScramCredential:
-    """What a name that nobody has is answered with: always the same, and never right."""
-    digest = hmac.digest(secret, name.encode(), "sha512")
-    size = hashlib.new(_HASHES[mechanism]).digest_size
-    return ScramCredential(
-        salt=digest[:20], stored_key=bytes(size), server_key=digest[:size], iterations=ITERATIONS_MIN
-    )
+def unknown_credential(mechanism: str, name: str, *, like: ScramCredential) -> ScramCredential:
+    """A credential for an unknown name. It looks like a real one, never changes, and matches no password."""
+    salt = hashlib.shake_256(b"unknown user" + like.server_key + name.encode()).digest(len(like.salt))
+    if like.salt.isalnum():  # Java's tools make salts of digits and small letters
+        salt = bytes(b"0123456789abcdefghijklmnopqrstuvwxyz"[byte % 36] for byte in salt)
+    nothing = bytes(hashlib.new(_HASHES[mechanism]).digest_size)
+    return ScramCredential(salt=salt, stored_key=nothing, server_key=nothing, iterations=like.iterations)
 
 
 Lookup = Callable[[str, bool], ScramCredential]
@@ -103,6 +104,8 @@ class ScramServer:
 
     def respond(self, message: bytes) -> bytes:
         """Take the client's next message and return the answer. Raises: AuthenticationFailed."""
+        if len(message) > MESSAGE_BYTES_MAX:
+            raise AuthenticationFailed(f"a SCRAM message has {len(message)} bytes")
         try:
             text = message.decode()
         except UnicodeDecodeError:
@@ -120,6 +123,7 @@ class ScramServer:
         self.is_token = extensions.get("tokenauth", "").lower() == "true"
         self._credential = self._lookup(self.name, self.is_token)
         self._nonce = found["nonce"] + self._nonce
+        self._nonces = (self._nonce, found["nonce"] + self._nonce)  # librdkafka before 2.6.1 repeats its own part
         salt = base64.b64encode(self._credential.salt).decode()
         answer = f"r={self._nonce},s={salt},i={self._credential.iterations}"
         self._gs2 = found["gs2"]
@@ -141,7 +145,7 @@ class ScramServer:
         client_key = bytes(a ^ b for a, b in zip(proof, signature, strict=False))
         stored_key = hashlib.new(hash_name, client_key).digest()
         is_right = hmac.compare_digest(stored_key, credential.stored_key) and len(proof) == len(signature)
-        if not is_right or found["nonce"] != self._nonce or binding != self._gs2.encode():
+        if not is_right or found["nonce"] not in self._nonces or binding != self._gs2.encode():
             raise AuthenticationFailed(f"the password of {self.name!r} is wrong, or there is no such user")
         self.is_complete = True
         return b"v=" + base64.b64encode(hmac.digest(credential.server_key, signed, hash_name))

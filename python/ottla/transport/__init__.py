@@ -1,1 +1,1 @@
-"""Requests between the nodes of a cluster: one kind of connection for all that they ask of each other."""
+"""Connections between the nodes of a cluster, and the SASL logins that nodes and clients share."""

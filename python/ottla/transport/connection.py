@@ -15,7 +15,10 @@ import trio
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.errors import MalformedMessage
 from ottla.transport.frames import FrameBuffer, framed
+from ottla.transport.tls import Stream
 
+FINISH_S: Final = 5.0
+"""How long a last frame may take to leave."""
 RECEIVE_BYTES_MAX: Final = 256 << 10
 SENT_BYTES_MIN: Final = 64 << 10
 """Frames that wait are sent together until they are so large."""
@@ -33,9 +36,10 @@ class ConnectionLost(KafkaError):
 class FrameStream:
     """Frames over a stream. `run` moves them until either side ends."""
 
-    def __init__(self, stream: trio.SocketStream, on_frame: Callable[[bytes], None]) -> None:
+    def __init__(self, stream: Stream, on_frame: Callable[[bytes], None]) -> None:
         """Args: on_frame: Takes what comes, on the event loop. Raises MalformedMessage to end the connection."""
-        self._stream = stream
+        self.stream = stream
+        self.buffer = FrameBuffer()
         self._on_frame = on_frame
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
@@ -61,6 +65,14 @@ class FrameStream:
             self.reason = reason
             self._scope.cancel()
 
+    def finish(self, frame: bytes | None, reason: str) -> None:
+        """Take nothing more in, and end once a last frame has left."""
+        if frame is not None and self.send_nowait(frame):
+            self.is_closed, self.reason = True, reason
+            self._scope.relative_deadline = FINISH_S
+        else:
+            self.close(reason)
+
     async def run(self) -> None:
         """Returns when the connection has ended, whoever ended it."""
         try:
@@ -71,15 +83,14 @@ class FrameStream:
                     nursery.cancel_scope.cancel()
         finally:
             self.is_closed = True
-            with trio.move_on_after(0, shield=True):
-                await trio.aclose_forcefully(self._stream)
+            self.stream.socket.close()
 
     async def _read(self) -> None:
-        frames = FrameBuffer()
         try:
-            while data := await self._stream.receive_some(RECEIVE_BYTES_MAX):
-                for frame in frames.feed(data):
-                    self._on_frame(frame)
+            while data := await self.stream.receive_some(RECEIVE_BYTES_MAX):
+                for frame in self.buffer.feed(data):
+                    if not self.is_closed:
+                        self._on_frame(frame)
             self.close("the other side closed the connection")
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError, MalformedMessage) as error:
             self.close(str(error.__cause__ or error))
@@ -95,6 +106,8 @@ class FrameStream:
                         frame = self._queue.popleft()
                         self._queued_bytes -= len(frame)
                         data += framed(frame)
-                    await self._stream.send_all(data)
+                    await self.stream.send_all(data)
+                if self.is_closed:
+                    self._scope.cancel()
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError) as error:
             self.close(str(error.__cause__ or error))

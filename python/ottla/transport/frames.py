@@ -33,16 +33,16 @@ class FrameBuffer:
 
     def __init__(self, bytes_max: int = FRAME_BYTES_MAX) -> None:
         self._held = bytearray()
-        self._bytes_max = bytes_max
+        self.bytes_max = bytes_max
 
-    def feed(self, data: bytes) -> Iterator[bytes]:
+    def feed(self, data: bytes | bytearray) -> Iterator[bytes]:
         """Take data in and yield the frames that are whole now, without their sizes. Raises: MalformedMessage."""
         self._held += data
         position = 0
         try:
             while len(self._held) - position >= _SIZE.size:
                 (size,) = _SIZE.unpack_from(self._held, position)
-                if not 0 <= size <= self._bytes_max:
+                if not 0 <= size <= self.bytes_max:
                     raise MalformedMessage(f"a frame of {size} bytes")
                 end = position + _SIZE.size + size
                 if len(self._held) < end:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final
 
 import trio
@@ -13,12 +14,13 @@ from ottla.protocol.errors import MalformedMessage
 from ottla.protocol.header import decode_response_frame, encode_request_frame
 from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from ottla.protocol.versions import API_VERSIONS, ApiKey
+from ottla.transport import sasl
 from ottla.transport.connection import ConnectionLost, FrameStream
+from ottla.transport.dialer import CONNECT_TIMEOUT_S, LOGIN_TIMEOUT_S, SASL_VERSION, SESSION_SHARE, Credentials, dial
+from ottla.transport.dialer import Address as Address  # noqa: PLC0414
 from ottla.transport.frames import correlation_id_of, request_frame
+from ottla.transport.tls import Stream
 
-Address = tuple[str, int]
-
-CONNECT_TIMEOUT_S: Final = 2.0
 BACKOFF_S_MIN: Final = 0.02
 BACKOFF_S_MAX: Final = 0.5
 """Pauses between attempts: they double."""
@@ -29,12 +31,14 @@ UNANSWERED_MS_MAX: Final = 4_000
 class Connection:
     """One connection to a node. `closed` is set when it has ended."""
 
-    def __init__(self, stream: trio.SocketStream, name: str) -> None:
+    def __init__(self, stream: Stream, name: str) -> None:
         self.closed = trio.Event()
         self._name = name
         self._frames = FrameStream(stream, self._on_frame)
         self._answers: dict[int, tuple[trio.Event, list[bytes]]] = {}
         self._next_correlation_id = 0
+        self._held: list[bytes] | None = None
+        """Frames that wait while the node logs in again."""
         self._versions: dict[int, tuple[int, int]] = {}
 
     async def run(self) -> None:
@@ -62,9 +66,37 @@ class Connection:
 
     def send_nowait(self, key: int, body: bytes) -> bool:
         """Send what is not answered; False: it is lost."""
-        return self._frames.send_nowait(request_frame(key, 0, body))
+        return self._send(request_frame(key, 0, body))
 
-    async def exchange(self, build: Callable[[int], bytes]) -> bytes:
+    def _send(self, frame: bytes) -> bool:
+        if self._held is None:
+            return self._frames.send_nowait(frame)
+        self._held.append(frame)
+        return True
+
+    async def renew_session(self, credentials: Credentials, host: str, lifetime_ms: int) -> None:
+        """Log in again before each SASL session ends (KIP-368). A failure ends the connection."""
+
+        async def ask(api: ApiKey, message: Any) -> Any:
+            encode = partial(encode_request_frame, api, SASL_VERSION, message, client_id="ottla")
+            frame = await self.exchange(lambda number: encode(correlation_id=number), is_login=True)
+            return decode_response_frame(api, SASL_VERSION, frame).message
+
+        try:
+            while lifetime_ms > 0:
+                await trio.sleep(max(SESSION_SHARE * lifetime_ms / 1000, BACKOFF_S_MIN))
+                with trio.fail_after(LOGIN_TIMEOUT_S):
+                    login = await credentials.begin_login(host)
+                    assert login is not None
+                    self._held = []
+                    lifetime_ms = await sasl.log_in(self._name, *login, ask)
+                held, self._held = self._held, None
+                if not all(map(self._frames.send_nowait, held)):
+                    self.close("too many requests waited for the login")
+        except (KafkaError, MalformedMessage, trio.TooSlowError) as error:
+            self.close(f"logging in again failed: {error}")
+
+    async def exchange(self, build: Callable[[int], bytes], *, is_login: bool = False) -> bytes:
         """Send a request and return the response's frame. Raises: ConnectionLost.
 
         Args: build: Returns the request's frame for a correlation id.
@@ -73,7 +105,8 @@ class Connection:
         answered, frames = trio.Event(), list[bytes]()
         self._answers[correlation_id] = answered, frames
         try:
-            if self.closed.is_set() or not self._frames.send_nowait(build(correlation_id)):
+            send = self._frames.send_nowait if is_login else self._send
+            if self.closed.is_set() or not send(build(correlation_id)):
                 raise ConnectionLost(f"{self._name}: {self.reason}")
             await answered.wait()
         finally:
@@ -114,6 +147,7 @@ class Peer:
         node_id: int,
         address: Callable[[], Address | None],
         *,
+        credentials: Credentials | None = None,
         greet: Callable[[Connection], Awaitable[None]] | None = None,
         on_lost: Callable[[], None] | None = None,
         keeps_connected: bool = False,
@@ -121,6 +155,7 @@ class Peer:
         """
         Args:
             address: Where the node is now; None: that is not known.
+            credentials: For TLS and SASL; None: the link is plain.
             greet: Speaks first on each connection, before anybody else. Raises KafkaError to give it up.
             on_lost: Called when a connection has ended that was in use.
             keeps_connected: Whether a connection is opened before anybody asks.
@@ -131,6 +166,7 @@ class Peer:
         self.refusal: str | None = None
         """Why the last attempt to connect failed."""
         self._address = address
+        self._credentials = credentials
         self._greet = greet
         self._on_lost = on_lost
         self._keeps_connected = keeps_connected
@@ -159,12 +195,11 @@ class Peer:
             return False
         name = f"node {self.node_id} at {address[0]}:{address[1]}"
         try:
-            with trio.fail_after(CONNECT_TIMEOUT_S):
-                stream = await trio.open_tcp_stream(*address)
-        except (OSError, trio.TooSlowError) as error:
-            self.refusal = f"{name}: {error or 'no answer'}"
+            stream, lifetime_ms = await dial(address, self._credentials)
+        except ConnectionLost as error:
+            self.refusal = f"{name}: {error.message}"
             return False
-        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_MS_MAX)
+        stream.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_MS_MAX)
         connection = Connection(stream, name)
         try:
             async with trio.open_nursery() as nursery:
@@ -180,7 +215,10 @@ class Peer:
                 self.refusal = None
                 self.connection = connection
                 self._tell()
+                if self._credentials is not None:
+                    nursery.start_soon(connection.renew_session, self._credentials, address[0], lifetime_ms)
                 await connection.closed.wait()
+                nursery.cancel_scope.cancel()
                 return True
         finally:
             if self.connection is connection:

@@ -9,9 +9,11 @@ from typing import Final
 
 import trio
 
+from ottla.security.principals import ANONYMOUS
 from ottla.transport.connection import FrameStream
 from ottla.transport.frames import RequestFrame, parse_request
 from ottla.transport.peer import UNANSWERED_MS_MAX
+from ottla.transport.tls import Stream
 
 REQUESTS_MAX: Final = 1_000
 """Requests of one connection that are being answered; beyond that it is given up."""
@@ -20,8 +22,12 @@ REQUESTS_MAX: Final = 1_000
 class Caller:
     """A node at the other end of a connection that it has opened."""
 
-    def __init__(self, peer: str, frames: FrameStream) -> None:
-        self.peer = peer
+    def __init__(self, address: tuple[str, int], frames: FrameStream) -> None:
+        self.address = address
+        self.peer = f"{address[0]}:{address[1]}"
+        self.frames = frames
+        self.listener_name = ""
+        self.principal = ANONYMOUS
         self.node_id = -1
         """Who it says it is; -1 before it did."""
         self.close: Callable[[str], None] = frames.close
@@ -32,19 +38,29 @@ Serve = Callable[[Caller, RequestFrame], Awaitable[bytes | None] | None]
 
 
 async def serve_nodes(
-    listening: socket.socket, serve: Serve, on_closed: Callable[[Caller], None], *, connections_max: int = 1_000
+    listening: socket.socket,
+    serve: Serve,
+    on_closed: Callable[[Caller], None],
+    *,
+    wrap: Callable[[trio.SocketStream], Stream] = lambda stream: stream,
+    on_opened: Callable[[Caller], None] = lambda _: None,
+    connections_max: int = 1_000,
 ) -> None:
     """Accept and serve until cancelled, then close.
 
-    Args: on_closed: Told when a connection has ended.
+    Args:
+        on_opened, on_closed: Told when a connection has begun and ended.
+        wrap: Adds TLS to an accepted stream.
     """
     listener = trio.SocketListener(trio.socket.from_stdlib_socket(listening))
     limiter = trio.CapacityLimiter(connections_max)
 
     async def handle(stream: trio.SocketStream) -> None:
+        if not limiter.available_tokens:
+            return  # waiting connections would use up the descriptors
         _keep_alive(stream)
         async with limiter:
-            await _serve_one(stream, serve, on_closed)
+            await _serve_one(wrap(stream), serve, on_opened, on_closed)
 
     await trio.serve_listeners(handle, [listener])
 
@@ -60,7 +76,9 @@ def _keep_alive(stream: trio.SocketStream) -> None:
             stream.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
-async def _serve_one(stream: trio.SocketStream, serve: Serve, on_closed: Callable[[Caller], None]) -> None:
+async def _serve_one(
+    stream: Stream, serve: Serve, on_opened: Callable[[Caller], None], on_closed: Callable[[Caller], None]
+) -> None:
     async with trio.open_nursery() as nursery:
         answering = 0
 
@@ -87,7 +105,8 @@ async def _serve_one(stream: trio.SocketStream, serve: Serve, on_closed: Callabl
             address = stream.socket.getpeername()
         except OSError:
             return  # it has gone already
-        caller = Caller(f"{address[0]}:{address[1]}", frames)
+        caller = Caller((address[0].removeprefix("::ffff:"), address[1]), frames)
+        on_opened(caller)
         try:
             await frames.run()
         finally:

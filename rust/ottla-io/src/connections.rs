@@ -18,6 +18,7 @@ use rustls::ServerConfig;
 
 use crate::admission::{Admission, Limits, Room};
 use crate::clock::Clock;
+use crate::handshakes::Handshakes;
 use crate::inbox::Command;
 use crate::listener::{Accepted, Listener, is_out_of_descriptors};
 use crate::queue::{News, Opened, Queue, Refused};
@@ -36,6 +37,8 @@ const ACCEPT_BACKOFF_MS: i64 = 100;
 const WHEN_ONE_ENDS: i64 = i64::MAX;
 /// How often connections are looked through for idle ones.
 const IDLE_CHECK_MS: i64 = 1000;
+/// How long a client may take for its TLS handshake.
+const HANDSHAKE_MS_MAX: i64 = 30_000;
 
 /// What there is of a connection beside its session.
 #[derive(Debug)]
@@ -75,6 +78,7 @@ pub struct Connections {
     pub(crate) last_received: Option<SessionId>,
     pub(crate) send_scratch: Vec<u8>,
     pub(crate) warmer: Warmer,
+    pub(crate) handshakes: Handshakes,
     pub(crate) clock: Clock,
     stopwatch: Instant,
     /// Whose turn it is, in the order in which they became ready: who asks first is served first.
@@ -92,7 +96,12 @@ pub struct Connections {
 }
 
 impl Connections {
-    pub(crate) fn new(core: DataPlane, registry: Registry, warmer: Warmer, queue: Arc<Queue>) -> Self {
+    pub(crate) fn new(
+        core: DataPlane,
+        registry: Registry,
+        waker: Arc<dyn Fn() + Send + Sync>,
+        queue: Arc<Queue>,
+    ) -> Self {
         Self {
             core,
             all: HashMap::new(),
@@ -103,7 +112,8 @@ impl Connections {
             receive_scratch: BytesMut::new(),
             last_received: None,
             send_scratch: Vec::new(),
-            warmer,
+            warmer: Warmer::new(Arc::clone(&waker)),
+            handshakes: Handshakes::new(waker),
             clock: Clock::Told { now_ms: 0, wall_ms: 0 },
             stopwatch: Instant::now(),
             ready: VecDeque::new(),
@@ -139,6 +149,9 @@ impl Connections {
     ) -> io::Result<()> {
         if self.listeners.len() == LISTENERS_MAX {
             return Err(io::Error::other("too many listeners"));
+        }
+        if tls.is_some() {
+            self.handshakes.start()?;
         }
         socket.set_nonblocking(true)?;
         let token = Token(WAKEUP.0 - 1 - self.listeners.len());
@@ -248,7 +261,7 @@ impl Connections {
         let (name, admission) = (Arc::clone(name), *admission);
         let transport = match tls {
             None => Ok(Transport::Plain(socket.into())),
-            Some(tls) => Tls::new(Arc::clone(tls)).map(|tls| Transport::Tls(socket.into(), Box::new(tls))),
+            Some(tls) => Tls::new(Arc::clone(tls)).map(|tls| Transport::Tls(Arc::new(socket.into()), Box::new(tls))),
         };
         let opened = transport.and_then(|transport| self.open_session(transport, now.now_ms));
         let session_id = match opened {
@@ -351,13 +364,23 @@ impl Connections {
         }
     }
 
-    /// Close connections that have been idle for too long.
+    /// Close connections that have been idle, or in their handshake, for too long.
     pub(crate) fn on_time(&mut self, now: Now) {
         let idle_ms_max = self.admission.limits.idle_ms_max;
-        if idle_ms_max < 0 || now.now_ms < self.idle_check_ms {
+        if !self.has_time_limits() || now.now_ms < self.idle_check_ms {
             return;
         }
         self.idle_check_ms = now.now_ms + IDLE_CHECK_MS;
+        let late = self.all.iter().filter(|(_, connection)| {
+            connection.transport.is_handshaking() && now.now_ms - connection.last_active_ms > HANDSHAKE_MS_MAX
+        });
+        for session_id in late.map(|(session_id, _)| *session_id).collect::<Vec<_>>() {
+            self.abort(session_id, "the TLS handshake took too long".to_owned());
+            self.end(session_id);
+        }
+        if idle_ms_max < 0 {
+            return;
+        }
         let before_ms = now.now_ms - idle_ms_max;
         let quiet = self
             .all
@@ -373,11 +396,15 @@ impl Connections {
         }
     }
 
+    fn has_time_limits(&self) -> bool {
+        self.admission.limits.idle_ms_max >= 0 || self.handshakes.is_started()
+    }
+
     /// When there is something to do without anybody's doing (monotonic ms).
     pub(crate) fn next_deadline_ms(&self) -> Option<i64> {
         let is_awaited = self.listeners.iter().any(|listener| listener.is_ready);
         let accepts = is_awaited && !self.queue.is_full() && self.accept_from_ms != WHEN_ONE_ENDS;
-        let checks = self.admission.limits.idle_ms_max >= 0 && !self.all.is_empty();
+        let checks = self.has_time_limits() && !self.all.is_empty();
         let deadlines = [
             self.core.next_deadline_ms(),
             accepts.then_some(self.accept_from_ms),

@@ -15,10 +15,13 @@
 pub mod admission;
 mod clock;
 mod connections;
+mod handshakes;
 pub mod inbox;
+pub mod link;
 mod listener;
 mod plane;
 pub mod queue;
+pub mod replication;
 mod tls;
 mod transport;
 mod turn;

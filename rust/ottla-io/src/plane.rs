@@ -18,7 +18,6 @@ use crate::connections::{Connections, WAKEUP};
 use crate::inbox::{Command, Inbox};
 use crate::queue::{News, Queue};
 use crate::wakeup::Wakeup;
-use crate::warmer::Warmer;
 
 /// Events that are taken from the kernel at a time.
 const EVENTS_MAX: usize = 256;
@@ -71,7 +70,7 @@ impl Plane {
         let log_dirs = core.log_dirs().to_vec();
         let registry = poll.registry().try_clone()?;
         let plane = Arc::new(Self {
-            connections: Mutex::new(Connections::new(core, registry, Warmer::new(waker), Arc::clone(&queue))),
+            connections: Mutex::new(Connections::new(core, registry, waker, Arc::clone(&queue))),
             inbox: Inbox::default(),
             queue,
             wakeup,
@@ -240,6 +239,7 @@ impl Plane {
         connections.note(events);
         connections.carry_out(self.inbox.take(), now);
         connections.accept(now);
+        connections.collect_handshakes();
         connections.on_time(now);
         let mut touched = connections.take_touched(now).into_iter();
         let started = Instant::now();

@@ -1,26 +1,37 @@
 //! TLS between a connection and its socket: what arrives is decrypted into the session's buffers, and its output encrypted.
 
-use std::io::{self, Read, Write};
+use std::io::{self, IoSlice, Write};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use bytes::BytesMut;
 use ottla_core::partition::FileSlice;
 use ottla_core::session::output::{Chunk, Output};
-use rustix::net::{RecvFlags, SendFlags, recv, send};
+use rustix::buffer::spare_capacity;
+use rustix::io::{Errno, retry_on_intr};
+use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags, recv, sendmsg};
 use rustls::{ServerConfig, ServerConnection};
 
+use crate::link::{failure, move_plain_text};
 use crate::transport::{Received, Sent};
 
-/// A range of a file is read and encrypted in pieces of this size.
-const PIECE_BYTES: usize = 64 * 1024;
+/// The most that one system call receives or sends.
+const PIECE_BYTES: usize = 128 * 1024;
+/// The most that a handshake receives before others get their turn.
+const HANDSHAKE_PIECE_BYTES: usize = 8 * 1024;
 /// What is read ahead if a range is not in memory.
 const AHEAD_BYTES: usize = 1024 * 1024;
 
-/// One connection's.
+/// The TLS state of one accepted connection.
 #[derive(Debug)]
 pub struct Tls {
     connection: ServerConnection,
+    /// Bytes from the socket; rustls alone would read 4 KiB a call. An idle connection keeps no buffer.
+    encrypted: Vec<u8>,
+    /// How many of them rustls has taken.
+    taken: usize,
+    /// The last attempt to receive found the socket empty.
+    is_drained: bool,
     /// Bytes that are decrypted and were not taken.
     unread: usize,
     /// The peer sent its last byte.
@@ -30,20 +41,17 @@ pub struct Tls {
 /// A socket that does not block.
 struct Raw<'a>(&'a OwnedFd);
 
-impl Read for Raw<'_> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let (_, received) = recv(self.0, into, RecvFlags::DONTWAIT)?;
-        Ok(received)
-    }
-}
-
 impl Write for Raw<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_vectored(&[IoSlice::new(bytes)])
+    }
+
+    fn write_vectored(&mut self, buffers: &[IoSlice<'_>]) -> io::Result<usize> {
         #[cfg(target_os = "linux")]
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
         #[cfg(not(target_os = "linux"))]
         let flags = SendFlags::DONTWAIT;
-        Ok(send(self.0, bytes, flags)?)
+        Ok(sendmsg(self.0, buffers, &mut SendAncillaryBuffer::default(), flags)?)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -58,9 +66,13 @@ fn is_busy(error: &io::Error) -> bool {
 
 impl Tls {
     pub fn new(config: Arc<ServerConfig>) -> io::Result<Self> {
-        let connection = ServerConnection::new(config).map_err(io::Error::other)?;
+        let mut connection = ServerConnection::new(config).map_err(io::Error::other)?;
+        connection.set_buffer_limit(None); // `send` bounds it
         Ok(Self {
             connection,
+            encrypted: Vec::new(),
+            taken: 0,
+            is_drained: false,
             unread: 0,
             is_over: false,
         })
@@ -77,16 +89,63 @@ impl Tls {
         chain.first().map(|certificate| &**certificate)
     }
 
+    /// Whether the handshake is still to be completed, and the peer is still there.
+    pub fn is_handshaking(&self) -> bool {
+        self.connection.is_handshaking() && !self.is_over
+    }
+
+    /// Whether nothing more can be received until the socket becomes readable.
+    pub fn is_drained(&self) -> bool {
+        self.is_drained
+    }
+
+    /// Take some steps of the handshake without waiting. SLOW: signs, and checks signatures.
+    pub fn continue_handshake(&mut self, socket: &OwnedFd) -> io::Result<()> {
+        self.flush(socket)?;
+        for _ in 0..4 {
+            if !self.is_handshaking() || !self.decrypt_some(socket, HANDSHAKE_PIECE_BYTES)? {
+                break;
+            }
+        }
+        // A peer that connects and leaves without a byte is a health check, not a failure.
+        if self.is_over && self.connection.is_handshaking() && self.connection.protocol_version().is_some() {
+            return Err(io::Error::other("the peer left in the middle"));
+        }
+        Ok(())
+    }
+
+    /// Give rustls some more input; false: there is none for now.
+    fn decrypt_some(&mut self, socket: &OwnedFd, piece_bytes: usize) -> io::Result<bool> {
+        if self.taken == self.encrypted.len() {
+            self.taken = 0;
+            self.encrypted.clear();
+            self.encrypted.reserve(piece_bytes);
+            let received = retry_on_intr(|| recv(socket, spare_capacity(&mut self.encrypted), RecvFlags::DONTWAIT));
+            self.is_drained = received == Err(Errno::AGAIN);
+            if self.is_drained {
+                self.encrypted = Vec::new();
+                return Ok(false);
+            }
+            received?;
+        }
+        match self.connection.read_tls(&mut &self.encrypted[self.taken..])? {
+            0 => self.is_over = true,
+            taken => {
+                self.taken += taken;
+                self.take_in(socket)?;
+            }
+        }
+        Ok(true)
+    }
+
     /// As `Transport::receive`.
     pub fn receive(&mut self, socket: &OwnedFd, buffer: &mut BytesMut, bytes_max: usize) -> io::Result<Received> {
         let bytes_max = bytes_max.min(buffer.capacity() - buffer.len());
         let mut received = 0;
         while received < bytes_max {
             if self.unread > 0 {
-                let start = buffer.len();
-                buffer.resize(start + self.unread.min(bytes_max - received), 0);
-                let read = self.connection.reader().read(&mut buffer[start..])?;
-                buffer.truncate(start + read);
+                let read = self.unread.min(bytes_max - received);
+                move_plain_text(&mut self.connection.reader(), read, buffer)?;
                 self.unread -= read;
                 received += read;
                 continue;
@@ -94,13 +153,11 @@ impl Tls {
             if self.is_over {
                 break;
             }
-            match self.connection.read_tls(&mut Raw(socket)) {
-                Ok(0) => self.is_over = true,
-                Ok(_) => self.take_in(socket)?,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if is_busy(&error) && received == 0 => return Ok(Received::WouldBlock),
-                Err(error) if is_busy(&error) => break,
-                Err(error) => return Err(error),
+            if !self.decrypt_some(socket, PIECE_BYTES)? {
+                if received == 0 {
+                    return Ok(Received::WouldBlock);
+                }
+                break;
             }
         }
         Ok(match received {
@@ -120,7 +177,7 @@ impl Tls {
             Err(error) => {
                 // The alert says to the peer what it did wrong, if that still gets through.
                 let _ = self.flush(socket);
-                Err(io::Error::new(io::ErrorKind::InvalidData, format!("TLS: {error}")))
+                Err(failure(&error))
             }
         }
     }
@@ -146,34 +203,57 @@ impl Tls {
         mut is_warm: bool,
         scratch: &mut Vec<u8>,
     ) -> io::Result<Sent> {
+        let mut stopped = None;
         loop {
             if !self.flush(socket)? {
                 return Ok(Sent::WouldBlock);
             }
+            if let Some(stopped) = stopped {
+                return Ok(stopped);
+            }
+            stopped = self.encrypt_piece(output, std::mem::take(&mut is_warm), scratch)?;
+        }
+    }
+
+    /// Encrypt the next piece of the output. Returns why no other piece can follow, if so.
+    fn encrypt_piece(
+        &mut self,
+        output: &mut Output,
+        mut is_warm: bool,
+        scratch: &mut Vec<u8>,
+    ) -> io::Result<Option<Sent>> {
+        let mut room = PIECE_BYTES;
+        while room > 0 {
             let Some((first, sent)) = output.pending().next() else {
-                return Ok(Sent::All);
+                return Ok(Some(Sent::All));
             };
             let written = match first {
-                Chunk::Bytes(bytes) => self.connection.writer().write(&bytes[sent..])?,
+                Chunk::Bytes(bytes) => self
+                    .connection
+                    .writer()
+                    .write(&bytes[sent..bytes.len().min(sent + room)])?,
                 Chunk::File(slice) => {
                     let position = slice.position + sent as u64;
-                    scratch.resize((slice.len - sent).min(PIECE_BYTES), 0);
+                    scratch.resize(PIECE_BYTES, 0);
+                    let scratch = &mut scratch[..(slice.len - sent).min(room)];
                     if is_warm {
                         slice.file.read_exact_at(scratch, position)?;
                     } else if slice.file.read_cached_at(scratch, position)? != Some(scratch.len()) {
-                        return Ok(Sent::Cold(FileSlice {
+                        return Ok(Some(Sent::Cold(FileSlice {
                             file: slice.file.clone(),
                             position,
                             len: (slice.len - sent).min(AHEAD_BYTES),
                             readers: slice.readers.clone(),
-                        }));
+                        })));
                     }
                     self.connection.writer().write(scratch)?
                 }
             };
             is_warm = false;
             output.sent(written);
+            room -= written;
         }
+        Ok(None)
     }
 
     /// Say to the peer that nothing more comes.

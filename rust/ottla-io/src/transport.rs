@@ -4,6 +4,7 @@
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::sync::{Arc, Weak};
 
 use bytes::{BufMut, BytesMut};
 use ottla_core::partition::FileSlice;
@@ -27,7 +28,9 @@ pub enum Transport {
     /// As they are.
     Plain(OwnedFd),
     /// Encrypted.
-    Tls(OwnedFd, Box<Tls>),
+    Tls(Arc<OwnedFd>, Box<Tls>),
+    /// Not at all for now: a handshake thread has the TLS state.
+    Lent(Arc<OwnedFd>),
 }
 
 /// What one attempt came to.
@@ -55,8 +58,36 @@ pub enum Sent {
 impl Transport {
     /// What the event loop watches.
     pub fn descriptor(&self) -> RawFd {
-        let (Self::Plain(socket) | Self::Tls(socket, _)) = self;
-        socket.as_raw_fd()
+        match self {
+            Self::Plain(socket) => socket.as_raw_fd(),
+            Self::Tls(socket, _) | Self::Lent(socket) => socket.as_raw_fd(),
+        }
+    }
+
+    /// Whether the TLS handshake is under way.
+    pub fn is_handshaking(&self) -> bool {
+        match self {
+            Self::Plain(_) => false,
+            Self::Tls(_, tls) => tls.is_handshaking(),
+            Self::Lent(_) => true,
+        }
+    }
+
+    /// Take the TLS state out for a handshake thread, unless one has it.
+    pub fn lend(&mut self) -> Option<(Weak<OwnedFd>, Box<Tls>)> {
+        let Self::Tls(socket, _) = self else { return None };
+        let lent = Self::Lent(Arc::clone(socket));
+        match std::mem::replace(self, lent) {
+            Self::Tls(socket, tls) => Some((Arc::downgrade(&socket), tls)),
+            _ => None,
+        }
+    }
+
+    /// Undo `lend`.
+    pub fn take_back(&mut self, tls: Box<Tls>) {
+        if let Self::Lent(socket) = self {
+            *self = Self::Tls(Arc::clone(socket), tls);
+        }
     }
 
     /// Whether something is still to leave that is in no output any more.
@@ -67,7 +98,7 @@ impl Transport {
     /// The certificate that the client has shown, in DER.
     pub fn peer_certificate(&self) -> Option<&[u8]> {
         match self {
-            Self::Plain(_) => None,
+            Self::Plain(_) | Self::Lent(_) => None,
             Self::Tls(_, tls) => tls.peer_certificate(),
         }
     }
@@ -84,6 +115,7 @@ impl Transport {
         let socket = match self {
             Self::Plain(socket) => &*socket,
             Self::Tls(socket, tls) => return tls.receive(socket, buffer, bytes_max),
+            Self::Lent(_) => return Ok(Received::WouldBlock),
         };
         let spare = buffer.spare_capacity_mut();
         let bytes_max = bytes_max.min(spare.len());
@@ -106,6 +138,7 @@ impl Transport {
         let socket = match self {
             Self::Plain(socket) => socket,
             Self::Tls(socket, tls) => return tls.send(socket, output, is_warm, scratch),
+            Self::Lent(_) => return Ok(Sent::WouldBlock),
         };
         loop {
             let Some((first, sent)) = output.pending().next() else {

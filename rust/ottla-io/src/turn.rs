@@ -65,6 +65,9 @@ impl Connections {
 
     /// What was left over from the last turn comes first: it may have been all that kept input out.
     fn exchange(&mut self, session_id: SessionId, now: Now) -> Turn {
+        if let Some(turn) = self.shake_hands(session_id) {
+            return turn;
+        }
         let (started, mut received_bytes) = (Instant::now(), 0);
         loop {
             let turn = self.serve(session_id, now, started);
@@ -81,6 +84,48 @@ impl Connections {
                 Err(error) => {
                     self.abort(session_id, format!("receiving failed: {error}"));
                     return Turn::Over;
+                }
+            }
+        }
+    }
+
+    /// Have a handshake thread continue the connection's TLS handshake; None: no handshake is under way.
+    fn shake_hands(&mut self, session_id: SessionId) -> Option<Turn> {
+        let connection = self.all.get_mut(&session_id)?;
+        if !connection.transport.is_handshaking() {
+            return None;
+        }
+        if self
+            .core
+            .session(session_id)
+            .is_none_or(|session| session.is_finished())
+        {
+            return Some(Turn::Over);
+        }
+        let can_go_on = connection.is_readable || (connection.is_writable && connection.transport.has_unsent());
+        if can_go_on && let Some((socket, tls)) = connection.transport.lend() {
+            (connection.is_readable, connection.is_writable) = (false, false);
+            self.handshakes.submit(session_id, socket, tls);
+        }
+        Some(Turn::Done)
+    }
+
+    /// Take connections back from the handshake threads.
+    pub(crate) fn collect_handshakes(&mut self) {
+        for (session_id, result) in self.handshakes.drain() {
+            let Some(connection) = self.all.get_mut(&session_id) else {
+                continue;
+            };
+            match result {
+                Ok(tls) => {
+                    connection.is_readable |= !tls.is_drained();
+                    connection.is_writable |= !tls.has_unsent();
+                    connection.transport.take_back(tls);
+                    self.come_again(session_id);
+                }
+                Err(error) => {
+                    self.abort(session_id, format!("the handshake failed: {error}"));
+                    self.end(session_id);
                 }
             }
         }

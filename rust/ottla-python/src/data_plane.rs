@@ -18,6 +18,7 @@ use ottla_core::types::{TopicId, TopicPartition};
 use ottla_io::Plane;
 use ottla_io::admission::Limits;
 use ottla_io::inbox::Command;
+use ottla_io::replication::{ReplicaFetchers, Signal};
 use pyo3::exceptions::{PyIndexError, PyKeyError, PyOSError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
@@ -34,7 +35,6 @@ use crate::partition::Partition;
 use crate::permissions;
 use crate::placement::Placement;
 use crate::replicated::ReplicatedPlane;
-use crate::replication::{ReplicaFetchers, Signal};
 use crate::tls::TlsSettings;
 
 /// Threads that check large compressed batches, at most; there is no use in more than the machine has cores.

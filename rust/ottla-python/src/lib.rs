@@ -21,7 +21,6 @@ mod producing;
 mod quorum;
 mod records;
 mod replicated;
-mod replication;
 mod source_record;
 mod tls;
 
@@ -64,7 +63,7 @@ mod _native {
     #[pymodule_export]
     use crate::source_record::{SourceRecord, source_records};
     #[pymodule_export]
-    use crate::tls::TlsSettings;
+    use crate::tls::{TlsClientSettings, TlsSession, TlsSettings};
 
     #[pyfunction]
     fn build_info(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {

@@ -3,18 +3,22 @@
 #![allow(clippy::needless_pass_by_value)] // arguments come from Python as owned values
 
 use std::collections::HashMap;
-use std::os::fd::RawFd;
+use std::net::TcpStream;
+use std::os::fd::{FromRawFd, RawFd};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ottla_core::error::Error;
 use ottla_core::partition::{FollowerRole, LeaderRole};
 use ottla_io::Plane;
+use ottla_io::link::Link;
+use ottla_io::replication::{ReplicaFetchers, Signal};
 use pyo3::exceptions::{PyKeyError, PyOSError};
 use pyo3::prelude::*;
 
 use crate::errors::into_py;
 use crate::locked::locked;
-use crate::replication::{ReplicaFetchers, Signal};
+use crate::tls::TlsSession;
 
 type IsrChangeTuple = (String, i32, i32, i32, Vec<(i32, i64)>);
 
@@ -146,6 +150,37 @@ impl ReplicatedPlane {
             .into_iter()
             .map(|(node_id, (host, port, _))| (node_id, (host, port)));
         self.fetchers.set_addresses(addresses.collect());
+    }
+
+    fn delegate_links(&self) -> PyResult<RawFd> {
+        Ok(self.fetchers.delegate_links()?)
+    }
+
+    fn take_link_requests(&self) -> Vec<(i32, String, u16)> {
+        self.fetchers.take_link_requests()
+    }
+
+    #[pyo3(signature = (leader_id, fd, tls, lifetime_ms))]
+    fn give_link(
+        &self,
+        leader_id: i32,
+        fd: RawFd,
+        tls: Option<PyRef<'_, TlsSession>>,
+        lifetime_ms: u64,
+    ) -> PyResult<()> {
+        if fd < 0 {
+            return Err(PyOSError::new_err("the socket is closed"));
+        }
+        // SAFETY: the caller gives the descriptor up.
+        let socket = unsafe { TcpStream::from_raw_fd(fd) };
+        let tls = tls.map(|session| session.take()).transpose()?;
+        let lifetime = (lifetime_ms > 0).then(|| Duration::from_millis(lifetime_ms));
+        self.fetchers.give_link(leader_id, Ok(Link::new(socket, tls, lifetime)));
+        Ok(())
+    }
+
+    fn refuse_link(&self, leader_id: i32, reason: String) {
+        self.fetchers.give_link(leader_id, Err(std::io::Error::other(reason)));
     }
 
     fn set_racks(&self, py: Python<'_>, racks: HashMap<i32, String>) {

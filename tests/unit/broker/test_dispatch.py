@@ -20,7 +20,7 @@ from ottla.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatRespons
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.versions import ApiKey
 
-OPEN: Any = SimpleNamespace(check=lambda *_: None, on_request=lambda *_, **__: 0)
+OPEN: Any = SimpleNamespace(authorizer=None, check=lambda *_: None, on_request=lambda *_, **__: 0)
 """Everybody may do everything, as much as he likes."""
 CLIENT: Any = SimpleNamespace(gate=None, principal="User:ANONYMOUS")
 

@@ -11,8 +11,8 @@ import pytest
 
 from ottla.client import Admin, Producer
 from ottla.client.core.configuration import PRODUCER, translate
-from ottla.client.oauth import ClientCredentials
 from ottla.errors import KafkaError
+from ottla.transport.oauth import ClientCredentials
 
 
 def test_names_of_java_clients_and_of_librdkafka_mean_the_same() -> None:
@@ -36,7 +36,7 @@ def test_names_of_java_clients_and_of_librdkafka_mean_the_same() -> None:
         ({"sasl_username": "ann"}, "sasl_username has no effect with security_protocol='PLAINTEXT'"),
         ({"security_protocol": "SASL_PLAINTEXT", "ssl_ca_pem": "x"}, "do you mean SSL or SASL_SSL"),
         ({"security_protocol": "SASL_SSL"}, "sasl_mechanism=None: it is one of PLAIN"),
-        ({"security_protocol": "SASL_SSL", "sasl_mechanism": "GSSAPI"}, "one of 'PLAIN'"),
+        ({"security_protocol": "SASL_SSL", "sasl_mechanism": "NTLM"}, "one of 'PLAIN'"),
         ({"security_protocol": "SASL_SSL", "sasl_mechanism": "PLAIN"}, "needs sasl_username"),
         ({"security_protocol": "SASL_SSL", "sasl_mechanism": "OAUTHBEARER"}, "needs sasl_token"),
         ({"security_protocol": "SSL", "ssl_ca_pem": "no certificate"}, "ssl_ca_pem has no certificate"),

@@ -30,7 +30,9 @@ from ottla.security.tokens import hmac_of, password_of, token_credential
 def server(mechanism: str, users: dict[str, ScramCredential], *, is_token: bool = False) -> ScramServer:
     def look_up(name: str, asks_for_token: bool) -> ScramCredential:
         assert asks_for_token is is_token
-        return users.get(name) or unknown_credential(mechanism, name, b"secret")
+        return users.get(name) or unknown_credential(
+            mechanism, name, like=ScramCredential(salt=bytes(20), stored_key=b"", server_key=b"secret", iterations=4096)
+        )
 
     return ScramServer(mechanism, look_up, nonce="of-the-server")
 

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import replace
-from typing import Final
+from collections.abc import Sequence
+from dataclasses import asdict, replace
+from functools import partial
+from typing import Any, Final
 
 from ottla.broker.network.context import RequestContext
 from ottla.broker.observability.log_levels import check_log_level, log_levels, set_log_level
-from ottla.common.config import ResourceType
+from ottla.broker.security.preflight import check_listeners
+from ottla.broker.worker import in_thread
+from ottla.common.config import InvalidConfig, ResourceType
 from ottla.controller.configuration_control import Operation
 from ottla.controller.describe_configs import ConfigDescriber
 from ottla.errors import ErrorCode, KafkaError
@@ -51,7 +55,13 @@ async def handle_alter_configs(
     context: RequestContext, request: alter_configs.AlterConfigsRequest
 ) -> alter_configs.AlterConfigsResponse:
     try:
-        response: alter_configs.AlterConfigsResponse = await context.broker.controller.handle(request)
+        refused = await _preflight(context, request.resources)
+        rest = tuple(
+            resource for resource in request.resources if not refused or not _is_this_broker(context, resource)
+        )
+        response: alter_configs.AlterConfigsResponse = await context.broker.controller.handle(
+            replace(request, resources=rest)
+        )
     except KafkaError as error:
         return alter_configs.AlterConfigsResponse(
             responses=tuple(
@@ -64,7 +74,32 @@ async def handle_alter_configs(
                 for resource in request.resources
             )
         )
-    return response
+    failures = (alter_configs.AlterConfigsResourceResponse(**asdict(each)) for each in refused)
+    return replace(response, responses=(*response.responses, *failures))
+
+
+def _is_this_broker(context: RequestContext, resource: Any) -> bool:
+    return (resource.resource_type, resource.resource_name) == (ResourceType.BROKER, str(context.broker.node_id))
+
+
+async def _preflight(context: RequestContext, resources: Sequence[Any]) -> tuple[AlterConfigsResourceResponse, ...]:
+    """Try changes of this broker's TLS and SASL settings here; returns the refusals. Serves both APIs."""
+    own = [resource for resource in resources if _is_this_broker(context, resource)]
+    if len(own) != 1 or not any(c.name.startswith(("listener.name.", "ssl.", "sasl.")) for c in own[0].configs):
+        return ()
+    config = context.broker.metadata.broker_config
+    dynamic = dict(config.dynamic) if isinstance(own[0], AlterConfigsResource) else {}
+    for change in own[0].configs:
+        operation = getattr(change, "config_operation", Operation.SET)
+        if operation == Operation.DELETE:
+            dynamic.pop(change.name, None)
+        elif operation == Operation.SET and change.value is not None:
+            dynamic[change.name] = change.value
+    try:
+        await in_thread(partial(check_listeners, config, dynamic, context.broker.listeners))
+    except InvalidConfig as error:
+        return (_response(own[0], KafkaError(ErrorCode.INVALID_REQUEST, str(error))),)
+    return ()
 
 
 async def handle_incremental_alter_configs(
@@ -72,15 +107,17 @@ async def handle_incremental_alter_configs(
 ) -> IncrementalAlterConfigsResponse:
     loggers = [r for r in request.resources if r.resource_type == ResourceType.BROKER_LOGGER]
     others = tuple(r for r in request.resources if r.resource_type != ResourceType.BROKER_LOGGER)
-    responses: tuple[AlterConfigsResourceResponse, ...] = ()
+    responses = await _preflight(context, others)
+    if responses:
+        others = tuple(resource for resource in others if not _is_this_broker(context, resource))
     if others:
         try:
             response: IncrementalAlterConfigsResponse = await context.broker.controller.handle(
                 replace(request, resources=others)
             )
-            responses = response.responses
+            responses += response.responses
         except KafkaError as error:
-            responses = tuple(_response(resource, error) for resource in others)
+            responses += tuple(_response(resource, error) for resource in others)
     counts = Counter(resource.resource_name for resource in loggers)
     return IncrementalAlterConfigsResponse(
         responses=(

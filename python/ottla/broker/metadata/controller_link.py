@@ -13,6 +13,7 @@ from ottla.broker.metadata.controller_runtime import ControllerRuntime
 from ottla.broker.metadata.leader import KnownLeader
 from ottla.broker.metadata.messages import Refusal, decode_outcome
 from ottla.broker.metadata.quorum_runtime import QuorumStatus
+from ottla.broker.security.forwarding import requester_of
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.errors import MalformedMessage
 from ottla.transport.peer import Peer
@@ -48,6 +49,8 @@ class ControllerLink:
         runtime = self._runtime
         name = type(request).__name__
         body = name.encode() + b"\n" + encode_value(request)
+        if (requester := requester_of(request)) is not None:
+            body += b"\n" + encode_value(requester)
         response_class = getattr(sys.modules[type(request).__module__], name.replace("Request", "Response"))
 
         async def here() -> tuple[Any, int]:

@@ -114,6 +114,7 @@ class ControllerRuntime:
         self._registration = registration
         self._observer = observer
         self._monotonic_ms = monotonic_ms
+        self._image: MetadataImage | None = None
         self._committed = MetadataDelta()
         self._bootstrap: Sequence[MetadataRecord] = ()
         """What the tool that formatted the directory wants to be in a new cluster; the log repeats it."""
@@ -294,7 +295,7 @@ class ControllerRuntime:
         if self._offset >= 0:
             # the other voters deleted the log before this node had read it
             after = MetadataDelta().replay_all(records).image(offset=snapshot.end_offset - 1, epoch=snapshot.epoch)
-            records = list(records_between(self._committed_image(), after))
+            records = list(records_between(self.committed_image(), after))
         if not snapshot.end_offset:
             self._bootstrap = records
             return
@@ -326,7 +327,7 @@ class ControllerRuntime:
             self._observer.on_leader(leader_id)
 
     def on_claimed(self, epoch: int) -> None:
-        image = self._committed_image()
+        image = self.committed_image()
         cluster_id = image.cluster_id or self._cluster_id or kafka_uuid(random_topic_id(self._random))
         controller = Controller(
             image=image,
@@ -357,13 +358,15 @@ class ControllerRuntime:
         log.info("controller_inactive", epoch=epoch)
 
     def snapshot_records(self) -> Iterator[bytes]:
-        image = self._committed_image()
+        image = self.committed_image()
         return (encode_record(record, image.metadata_version) for record in image.records())
 
-    def _committed_image(self) -> MetadataImage:
-        image = self._committed.image(offset=self._offset, epoch=self._epoch)
-        self._committed = MetadataDelta(image)
-        return image
+    def committed_image(self) -> MetadataImage:
+        """The committed metadata. The image is built only when the log has moved."""
+        if self._image is None or self._image.offset != self._offset:
+            self._image = self._committed.image(offset=self._offset, epoch=self._epoch)
+            self._committed = MetadataDelta(self._image)
+        return self._image
 
 
 def _say_what_is_kept(metadata: MetadataDelta) -> None:

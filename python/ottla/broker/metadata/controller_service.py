@@ -6,7 +6,6 @@ would take seconds to expire; whether the process has died or only the connectio
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
@@ -17,12 +16,14 @@ from ottla.broker.metadata.controller_runtime import ControllerRuntime
 from ottla.broker.metadata.messages import Hello, MetadataRequest, Welcome, encode_failure, encode_outcome, encode_part
 from ottla.broker.metadata.tail import MetadataTail
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.security.controller_entrance import ControllerEntrance
+from ottla.broker.security.forwarding import Requester
 from ottla.controller.controller import REQUESTS
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.image import BrokerRegistration
 from ottla.protocol.errors import MalformedMessage
 from ottla.transport.frames import RequestFrame, response_frame
-from ottla.transport.server import Caller, serve_nodes
+from ottla.transport.server import Caller
 from ottla.transport.values import decode_value, encode_value
 
 log = EventLog("controller_service")
@@ -39,7 +40,7 @@ class ControllerService:
 
     def __init__(
         self,
-        listening: socket.socket,
+        entrance: ControllerEntrance,
         runtime: ControllerRuntime,
         tail: MetadataTail,
         *,
@@ -47,7 +48,7 @@ class ControllerService:
         cluster_id: Callable[[], str | None],
         leader_id: Callable[[], int],
     ) -> None:
-        self._listening = listening
+        self._entrance = entrance
         self._runtime = runtime
         self._tail = tail
         self._node_id = node_id
@@ -61,7 +62,7 @@ class ControllerService:
         """Serve until cancelled."""
         async with trio.open_nursery() as self._nursery:
             task_status.started()
-            await serve_nodes(self._listening, self._serve, self._on_closed)
+            await self._entrance.run(self._serve, self._on_closed)
 
     def _serve(self, caller: Caller, request: RequestFrame) -> Coroutine[Any, Any, bytes | None] | None:
         if request.key == messages.RAFT and caller.node_id >= 0:
@@ -97,20 +98,30 @@ class ControllerService:
                     raise KafkaError(ErrorCode.NOT_CONTROLLER)
                 return encode_outcome(-1, encode_value(self._runtime.quorum_status()))
             if request.key == messages.CONTROLLER:
-                return await self._decide(request.body)
+                return await self._decide(caller, request.body)
         except KafkaError as error:
             return encode_failure(error, leader_id=self._leader_id())
         raise MalformedMessage(f"request {request.key} is unknown")
 
-    async def _decide(self, body: bytes) -> bytes:
+    async def _decide(self, caller: Caller, body: bytes) -> bytes:
         """Raises: KafkaError, MalformedMessage."""
         name, _, value = body.partition(b"\n")
+        value, _, client = value.partition(b"\n")
         cls = REQUESTS.get(name.decode(errors="replace"))
         if cls is None:
             raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"{name!r} is nothing that this controller serves.")
         request: Any = decode_value(cls, value)
+        requester = decode_value(Requester, client) if client else None
+        if requester is not None and not (self._runtime.is_active and self._entrance.is_caught_up):
+            raise KafkaError(ErrorCode.NOT_CONTROLLER)
         try:
-            response, offset = await self._runtime.decide(request)
+            verdict = None
+            if requester is not None:
+                verdict = self._entrance.acls.check_for(requester, request, forwarded_by=caller.principal)
+            allowed = request if verdict is None else verdict.request
+            response, offset = (None, -1) if allowed is None else await self._runtime.decide(allowed)
+            if verdict is not None:
+                response = verdict.finish(response)
         except KafkaError:
             raise
         except Exception as error:

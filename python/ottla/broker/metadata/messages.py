@@ -19,7 +19,7 @@ HELLO: Final = 20_000
 RAFT: Final = 20_001
 """A message of another voter's raft. There is no answer."""
 CONTROLLER: Final = 20_002
-"""A request for the active controller: the name of its class, a line feed, the value."""
+"""A request for the active controller: lines with its class, its value and, if it is a client's, the `Requester`."""
 METADATA: Final = 20_003
 """Committed metadata behind an offset."""
 COMMITTED: Final = 20_004

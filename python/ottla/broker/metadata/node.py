@@ -31,6 +31,7 @@ from ottla.broker.network.neighbours import Neighbours
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.replicas.data_dirs import InvalidDataDirectory
 from ottla.broker.roles import Membership
+from ottla.broker.security.cluster_security import ClusterSecurity
 from ottla.common.config import BrokerConfig
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.image import MetadataImage
@@ -112,15 +113,16 @@ class ClusterNode:
         config: BrokerConfig,
         metadata_log: str,
         cluster_id: str | None,
-        listening: socket.socket | None,
+        security: ClusterSecurity,
     ) -> None:
         """
         Args:
             metadata_log: The directory `__cluster_metadata-0`.
             cluster_id: What the log directories say; None where they are fresh.
-            listening: The controllers' listener; None where the node is no controller.
+            security: The controller's listeners, if the node is one, and its credentials.
         """
         self._membership = membership
+        self._security = security
         self._known_cluster_id = cluster_id
         self.last_registration = LastRegistration(str(Path(metadata_log).parent))
         self._incarnation_id = uuid.uuid4().hex
@@ -134,6 +136,7 @@ class ClusterNode:
             voter: Peer(
                 voter,
                 partial(membership.voters.get, voter),
+                credentials=security.to_controllers,
                 greet=partial(self._greet, voter),
                 on_lost=partial(self._on_lost, voter),
                 keeps_connected=True,
@@ -143,11 +146,11 @@ class ClusterNode:
         }
         self._runtime: ControllerRuntime | None = None
         self._service: ControllerService | None = None
-        if listening is not None:
+        if security.entrance is not None:
             self._runtime = self._make_runtime(config, metadata_log)
             self._tail = MetadataTail(self._runtime.snapshot_records, lambda: self._leader.node_id)
             self._service = ControllerService(
-                listening,
+                security.entrance,
                 self._runtime,
                 self._tail,
                 node_id=membership.node_id,
@@ -196,9 +199,20 @@ class ClusterNode:
             else:
                 await self._nursery.start(self._service.run)
                 await self._nursery.start(self._runtime.run)
+                self._nursery.start_soon(self._load_acls, self._runtime)
                 self._nursery.start_soon(self._seek_leader, -1, STARTING_PAUSE_S)
             self._nursery.start_soon(self._check_cluster_id)
             task_status.started()
+
+    async def _load_acls(self, runtime: ControllerRuntime) -> None:
+        """Let the controller's listeners use ACLs once this node has all that were committed before its start."""
+        entrance = self._security.entrance
+        while entrance is not None and not entrance.is_caught_up:
+            try:
+                await self._relay.wait_received(await self._link.committed_offset())
+                entrance.on_caught_up(runtime.committed_image)
+            except KafkaError:
+                await trio.sleep(ELECTION_PAUSE_S)
 
     async def _check_cluster_id(self) -> None:
         await self._relay.has_cluster_id.wait()
@@ -236,6 +250,8 @@ class ClusterNode:
 
     def neighbours(self, plane: DataPlane, publisher: MetadataPublisher, lifecycle: BrokerLifecycle) -> Neighbours:
         """The other brokers, for the one in this process."""
+        if (credentials := self._security.to_brokers) is not None:
+            credentials.config = lambda: publisher.broker_config
         return Neighbours(
             plane,
             self,
@@ -243,6 +259,7 @@ class ClusterNode:
             broker_epoch=lambda: lifecycle.broker_epoch,
             image=lambda: publisher.image,
             config=publisher.config,
+            credentials=credentials,
         )
 
     async def leave(self, lifecycle: BrokerLifecycle) -> None:

@@ -28,6 +28,7 @@ from ottla.broker.observability.event_log import EventLog
 from ottla.broker.replicas.directories import OfflineReplicas
 from ottla.broker.replicas.held_partitions import HeldPartitions
 from ottla.broker.replicas.strays import make_way
+from ottla.broker.security.listener_security import inter_broker_security
 from ottla.broker.worker import in_thread
 from ottla.common.config import BrokerConfig, LogConfig, ResourceType
 from ottla.common.frozen import frozen
@@ -428,7 +429,7 @@ class MetadataPublisher:
         self._is_alone = self._is_alone and set(image.brokers) <= {self._node_id}
         if not delta.changed_brokers or self._is_alone:
             return
-        name = (self.config.text("inter.broker.listener.name") or "").upper()
+        name = inter_broker_security(self.config).name
         peers = {}
         for broker_id, broker in image.brokers.items():
             endpoint = next((e for e in broker.end_points if e.name == name), next(iter(broker.end_points), None))

@@ -17,6 +17,7 @@ from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.image import MetadataImage
 from ottla.protocol.errors import MalformedMessage
 from ottla.protocol.versions import ApiKey
+from ottla.transport.dialer import Credentials
 from ottla.transport.peer import Address, Peer
 
 ANSWER_TIMEOUT_S: Final = 30.0
@@ -28,8 +29,11 @@ FENCED_CHECK_S: Final = 0.5
 class BrokerPeers:
     """Asks other brokers what Kafka's brokers ask each other."""
 
-    def __init__(self, image: Callable[[], MetadataImage], *, listener_name: str) -> None:
+    def __init__(
+        self, image: Callable[[], MetadataImage], *, listener_name: str, credentials: Credentials | None = None
+    ) -> None:
         """Args: listener_name: Through which brokers speak with each other; the first one where a broker lacks it."""
+        self._credentials = credentials
         self._image = image
         self._listener_name = listener_name
         self._idle: dict[int, list[Peer]] = defaultdict(list)
@@ -90,6 +94,6 @@ class BrokerPeers:
     def _new_peer(self, broker_id: int) -> Peer:
         if self._nursery is None:
             raise KafkaError(ErrorCode.NETWORK_EXCEPTION, "This broker is not connected to others yet.")
-        peer = Peer(broker_id, partial(self._address, broker_id))
+        peer = Peer(broker_id, partial(self._address, broker_id), credentials=self._credentials)
         self._nursery.start_soon(peer.run)
         return peer

@@ -222,7 +222,7 @@ class Connection:
     def _let_in(self, principal: str) -> None:
         self._let_go()
         self.principal = principal
-        if self._entrance is not None:
+        if self._entrance is not None and not self._is_over:
             self._is_let_in = True
             self.admit(self._entrance.access.let_in(principal, self.peer[0]))
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import trio
 
+from ottla.broker.security.forwarding import Requester
 from ottla.protocol.versions import ApiKey
 
 if TYPE_CHECKING:
@@ -95,6 +96,11 @@ class RequestContext:
     """How long the client is to wait before it asks again."""
     stands: Beating | None = None
     """Whose heartbeat it is, where the data plane may answer the next ones that are like it."""
+
+    def requester(self) -> Requester:
+        """The client, for authorization."""
+        client = self.connection
+        return Requester(principal=client.principal, host=client.peer[0], api=self.api, version=self.version)
 
     def endpoint_of(self, broker_id: int) -> tuple[str, int] | None:
         """The address at which this client reaches a broker; None: it is not there, or not for clients like this."""

@@ -21,6 +21,7 @@ from ottla.broker.network.context import Broker, RequestContext
 from ottla.broker.network.pending_reply import Get, PendingReply
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.security.client_quotas import Timed
+from ottla.broker.security.forwarding import SERVED, Served
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.codec import decode_request, request_decoder, response_class
 from ottla.protocol.errors import MalformedMessage
@@ -139,6 +140,8 @@ class Dispatcher:
 
     async def _respond(self, handler: Handler, context: RequestContext, message: Any) -> Any:
         """The same of any handler, once it is there."""
+        if self._broker.access.authorizer is not None:
+            SERVED.set(Served(context.requester(), type(message)))  # each request has a task of its own
         verdict = self._broker.access.check(context, message)
         if verdict is None:
             return await respond(handler, context, message)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -11,6 +12,8 @@ from ottla.broker.coordinators.share_states_elsewhere import ShareStatesEverywhe
 from ottla.broker.coordinators.transactions_elsewhere import MarkersEverywhere, PartitionsOfTransactions
 from ottla.broker.network.broker_peers import BrokerPeers
 from ottla.broker.replicas.isr_changes import IsrChanges
+from ottla.broker.security.listener_security import inter_broker_security
+from ottla.broker.security.node_credentials import NodeCredentials, connect_fetchers
 from ottla.common.config import BrokerConfig
 from ottla.metadata.image import MetadataImage
 
@@ -34,10 +37,14 @@ class Neighbours:
         broker_epoch: Callable[[], int],
         image: Callable[[], MetadataImage],
         config: BrokerConfig,
+        credentials: NodeCredentials | None,
     ) -> None:
         self._node_id = node_id
         self._image = image
-        self.peers = BrokerPeers(image, listener_name=(config.text("inter.broker.listener.name") or "").upper())
+        self.peers = BrokerPeers(image, listener_name=inter_broker_security(config).name, credentials=credentials)
+        self._connect_fetchers = None
+        if credentials is not None:
+            self._connect_fetchers = partial(connect_fetchers, plane, plane.delegate_links(), credentials)
         self.isr_changes = IsrChanges(plane, controller, node_id=node_id, broker_epoch=broker_epoch, image=image)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -45,6 +52,8 @@ class Neighbours:
         async with trio.open_nursery() as nursery:
             await nursery.start(self.peers.run)
             nursery.start_soon(self.isr_changes.run)
+            if self._connect_fetchers is not None:
+                nursery.start_soon(self._connect_fetchers)
             task_status.started()
 
     def markers(self, here: TransactionMarkers) -> MarkersEverywhere:

@@ -34,6 +34,10 @@ class EventLog:
     def info(self, event: str, **fields: Any) -> None:
         self._emit(logging.INFO, event, fields, None)
 
+    def audit(self, event: str, **fields: Any) -> None:
+        """As `info`, but without the limit on lines a second: a burst must not hide a change."""
+        self._logger.info(event, extra={_FIELDS: fields})
+
     def warning(self, event: str, **fields: Any) -> None:
         self._emit(logging.WARNING, event, fields, None)
 

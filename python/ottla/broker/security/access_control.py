@@ -7,18 +7,20 @@ number there, for as long as it has a connection.
 
 from __future__ import annotations
 
+import re
 import struct
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, fields, is_dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.security.forwarding import Requester
 from ottla.common.config import BrokerConfig
 from ottla.common.protection import AUTHORIZER, is_authorizer
 from ottla.metadata.held_records import AccessControlEntryRecord
 from ottla.metadata.image import MetadataImage
 from ottla.protocol.versions import ApiKey
-from ottla.security.acl import CLUSTER_NAME, Authorizer, Operation, ResourceType
+from ottla.security.acl import CLUSTER_NAME, NO_ID, Authorizer, Operation, ResourceType
 from ottla.security.authorization import Asked, Verdict
 from ottla.security.rules import rule_of
 
@@ -51,6 +53,7 @@ ANONYMOUS: Final = "User:ANONYMOUS"
 
 _AUDITED: Final = frozenset(
     {
+        ApiKey.ADD_RAFT_VOTER,
         ApiKey.ALTER_CLIENT_QUOTAS,
         ApiKey.ALTER_CONFIGS,
         ApiKey.ALTER_PARTITION_REASSIGNMENTS,
@@ -65,13 +68,32 @@ _AUDITED: Final = frozenset(
         ApiKey.DELETE_RECORDS,
         ApiKey.DELETE_TOPICS,
         ApiKey.ELECT_LEADERS,
+        ApiKey.EXPIRE_DELEGATION_TOKEN,
         ApiKey.INCREMENTAL_ALTER_CONFIGS,
         ApiKey.OFFSET_DELETE,
+        ApiKey.REMOVE_RAFT_VOTER,
+        ApiKey.RENEW_DELEGATION_TOKEN,
         ApiKey.UNREGISTER_BROKER,
         ApiKey.UPDATE_FEATURES,
     }
 )
 """Requests that change what others rely on: the log says who had them done."""
+_NAME_FIELD: Final = re.compile(
+    r"(\w+_)?names?(_filter)?|principal(_filter)?|topic|feature|(group|broker|voter|topic)_id"
+)
+_NAMES_CHARS_MAX: Final = 8192
+
+
+def _names(value: Any, field: str = "") -> Iterator[str]:
+    """The topics, groups, users and configuration keys that a request names; never values, which may be secrets."""
+    if is_dataclass(value):
+        for each in fields(value):
+            yield from _names(getattr(value, each.name), each.name)
+    elif isinstance(value, (tuple, list)):
+        for item in value:
+            yield from _names(item, field)
+    elif value is not None and value != NO_ID and _NAME_FIELD.fullmatch(field):
+        yield str(value)
 
 
 def read_question(question: bytes) -> list[tuple[int, str]]:
@@ -97,8 +119,78 @@ class _Known:
     connections: int = 0
 
 
-class AccessControl:
-    """Decides by the ACLs of the published metadata; lets everybody do everything where there is no authorizer."""
+class AclView:
+    """Decides by the ACLs of one metadata image, and writes the audit log. Until `update`, only super users pass."""
+
+    def __init__(self, config: BrokerConfig) -> None:
+        self._super_users = super_users(config)
+        self._opens = config.static.get("allow.everyone.if.no.acl.found", "").strip().lower() == "true"
+        self._acls: Mapping[Any, Any] | None = None
+        self._image = MetadataImage()
+        self._creates_topics = False
+        self.authorizer: Authorizer | None = None
+        """None: there is none, and everything is allowed."""
+        if is_authorizer(config.text(AUTHORIZER) or ""):
+            self.authorizer = Authorizer((), super_users=self._super_users, allow_everyone_if_no_acl_found=False)
+
+    def update(self, image: MetadataImage) -> bool:
+        """Decide by this image from now on; returns whether the ACLs have changed."""
+        self._image = image
+        acls = image.held_of(AccessControlEntryRecord)
+        if self.authorizer is None or acls is self._acls:
+            return False
+        self._acls = acls
+        self.authorizer = Authorizer(
+            image.held_by(AccessControlEntryRecord),
+            super_users=self._super_users,
+            allow_everyone_if_no_acl_found=self._opens,
+        )
+        return True
+
+    def allows(self, principal: str, host: str, operation: Operation, kind: ResourceType, name: str) -> bool:
+        """Decide outside of the table, and log what is denied."""
+        if self.authorizer is None:
+            return True
+        decision = self.authorizer.decide(principal, host, operation, kind, name)
+        if not decision.is_allowed:
+            _log_denied(principal, host, operation, kind, name, str(decision))
+        return decision.is_allowed
+
+    def may_act_for_cluster(self, principal: str, host: str) -> bool:
+        """Whether the principal may do what brokers do."""
+        return self.allows(principal, host, Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME)
+
+    def check_for(self, requester: Requester, request: Any, **logged: str) -> Verdict | None:
+        """What may be done of a request; None: everything. Args: logged: More fields for the audit log."""
+        if self.authorizer is None:
+            return None
+        asked = Asked(
+            api=requester.api,
+            version=requester.version,
+            principal=requester.principal,
+            host=requester.host,
+            authorizer=self.authorizer,
+            topic_name=self._topic_name,
+            exists=lambda name: self._image.topic(name) is not None,
+            creates_topics=self._creates_topics,
+        )
+        verdict = rule_of(asked.api)(asked, request)
+        for operation, kind, name, decision in asked.denials:
+            _log_denied(asked.principal, asked.host, operation, kind, name, str(decision), api=asked.api.name, **logged)
+        if asked.api in _AUDITED and (verdict is None or verdict.request is not None):
+            names = ",".join(dict.fromkeys(_names(request if verdict is None else verdict.request)))[:_NAMES_CHARS_MAX]
+            log.audit(
+                "administered", principal=asked.principal, host=asked.host, api=asked.api.name, names=names, **logged
+            )
+        return verdict
+
+    def _topic_name(self, topic_id: Any) -> str | None:
+        topic = self._image.topics.get(topic_id)
+        return None if topic is None else topic.name
+
+
+class AccessControl(AclView):
+    """A broker's view: it follows the published metadata, and keeps the data plane's permissions in step."""
 
     def __init__(self, plane: DataPlane, config: BrokerConfig, *, on_changed: Callable[[], None]) -> None:
         """
@@ -106,39 +198,20 @@ class AccessControl:
             config: What the broker was started with.
             on_changed: Called after ACLs have changed: what was allowed before may not be.
         """
+        super().__init__(config)
         self._plane = plane
         self._on_changed = on_changed
-        self._super_users = super_users(config)
-        self._opens = config.static.get("allow.everyone.if.no.acl.found", "").strip().lower() == "true"
-        self._acls: Mapping[Any, Any] | None = None
-        self._image = MetadataImage()
-        self._creates_topics = False
         self._known: dict[tuple[str, str], _Known] = {}
         self._last_number = 0
-        self.authorizer: Authorizer | None = None
-        """None: there is none, and everything is allowed."""
-        if is_authorizer(config.text(AUTHORIZER) or ""):
-            self.authorizer = self._authorizer(MetadataImage())
-
-    def _authorizer(self, image: MetadataImage) -> Authorizer:
-        return Authorizer(
-            image.held_by(AccessControlEntryRecord),
-            super_users=self._super_users,
-            allow_everyone_if_no_acl_found=self._opens,
-        )
 
     def on_published(self, published: Published) -> None:
         """Take changed ACLs."""
-        self._image = published.image
         self._creates_topics = published.config.boolean("auto.create.topics.enable")
-        acls = published.image.held_of(AccessControlEntryRecord)
-        if self.authorizer is None or acls is self._acls:
-            return
-        is_first, self._acls = self._acls is None, acls
-        self.authorizer = self._authorizer(published.image)
-        self._plane.clear_permissions()
-        if not is_first:
-            self._on_changed()
+        is_first = self._acls is None
+        if self.update(published.image):
+            self._plane.clear_permissions()
+            if not is_first:
+                self._on_changed()
 
     # Connections
 
@@ -169,46 +242,11 @@ class AccessControl:
         operation, kind = _ACTIONS[action]
         return self.allows(principal, host, operation, kind, name)
 
-    def allows(self, principal: str, host: str, operation: Operation, kind: ResourceType, name: str) -> bool:
-        """Decide outside of the table, and log what is denied."""
-        if self.authorizer is None:
-            return True
-        decision = self.authorizer.decide(principal, host, operation, kind, name)
-        if not decision.is_allowed:
-            _log_denied(principal, host, operation, kind, name, str(decision))
-        return decision.is_allowed
-
-    def may_act_for_cluster(self, principal: str, host: str) -> bool:
-        """Whether it is a broker, or somebody who may do as brokers do."""
-        return self.allows(principal, host, Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME)
-
-    # Requests
-
     def check(self, context: RequestContext, request: Any) -> Verdict | None:
-        """What may be done of a request; None: everything."""
+        """What may be done of a client's request; None: everything."""
         if self.authorizer is None:
             return None
-        connection = context.connection
-        asked = Asked(
-            api=context.api,
-            version=context.version,
-            principal=connection.principal,
-            host=connection.peer[0],
-            authorizer=self.authorizer,
-            topic_name=self._topic_name,
-            exists=lambda name: self._image.topic(name) is not None,
-            creates_topics=self._creates_topics,
-        )
-        verdict = rule_of(context.api)(asked, request)
-        for operation, kind, name, decision in asked.denials:
-            _log_denied(asked.principal, asked.host, operation, kind, name, str(decision), api=context.api.name)
-        if context.api in _AUDITED and (verdict is None or verdict.request is not None):
-            log.info("administered", principal=asked.principal, host=asked.host, api=context.api.name)
-        return verdict
-
-    def _topic_name(self, topic_id: Any) -> str | None:
-        topic = self._image.topics.get(topic_id)
-        return None if topic is None else topic.name
+        return self.check_for(context.requester(), request)
 
 
 def _log_denied(

@@ -11,6 +11,7 @@ Source of the rules: Kafka's `SaslServerAuthenticator`.
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final, Protocol
@@ -21,7 +22,7 @@ from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.network.connection import Answer, Last, Refuse
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.security.access_control import TOKENS
-from ottla.broker.security.listener_security import ListenerSecurity
+from ottla.broker.security.listener_security import GSSAPI, ListenerSecurity
 from ottla.common.config import BrokerConfig
 from ottla.controller.token_control import ExpireTokensRequest
 from ottla.errors import ErrorCode, KafkaError
@@ -35,19 +36,21 @@ from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHan
 from ottla.protocol.versions import API_VERSIONS, ApiKey
 from ottla.security.oauth import OAUTHBEARER, OauthServer
 from ottla.security.plain import PLAIN, PlainServer, users_of
-from ottla.security.principals import user
+from ottla.security.principals import parse_kerberos_rules, user
 from ottla.security.scram import (
+    ITERATIONS_MIN,
     MECHANISMS,
     AuthenticationFailed,
     ScramCredential,
     ScramServer,
+    credential_of,
+    salted_password,
     unknown_credential,
 )
 from ottla.security.tokens import hmac_of, password_of, token_credential
 
 if TYPE_CHECKING:
     from ottla._native import Request
-    from ottla.broker.network.connection import Connection
     from ottla.broker.network.context import Controller
     from ottla.broker.observability.metrics import Metrics
     from ottla.broker.security.identity_provider import IdentityProvider
@@ -56,8 +59,11 @@ log = EventLog("authentication")
 
 TOKEN: Final = -1
 """In the place of an API key: the frame is a token without a header."""
-_EXCHANGE_MAX_S: Final = 30.0
+EXCHANGE_MAX_S: Final = 30.0
 """How long a client may take for all of it."""
+_REASON_CHARS_MAX: Final = 400
+"""A reason may quote the client, which must not be able to fill the log."""
+_KERBEROS_THREADS: Final = 2
 
 
 class _Answered(AuthenticationFailed):
@@ -76,6 +82,18 @@ class SaslServer(Protocol):
 
     def respond(self, message: bytes, /) -> bytes:
         """Take the client's next message, return the answer. Raises: AuthenticationFailed."""
+
+
+class Applicant(Protocol):
+    """A connection whose client logs in."""
+
+    peer: tuple[str, int]
+
+    def admit(self, admission: int) -> None:
+        """Expect tokens without headers next. Raises: AuthenticationFailed."""
+
+    def on_authenticated(self, identity: Identity, expires_ms: int | None) -> None:
+        """Serve the client until its session ends (monotonic ms; None: never)."""
 
 
 class Identity:
@@ -101,8 +119,12 @@ class Authentication:
     ) -> None:
         self.config = config
         self.image = image
-        self._secret = os.urandom(32)
-        """For what is said of names that nobody has."""
+        self._decoy = ScramCredential(
+            salt=os.urandom(24), stored_key=b"", server_key=os.urandom(32), iterations=ITERATIONS_MIN
+        )
+        self._typical: dict[str, tuple[object, ScramCredential]] = {}
+        """By mechanism: the users that were looked at, and the credential that unknown names imitate."""
+        self.threads = trio.CapacityLimiter(_KERBEROS_THREADS)
         self.metrics = metrics
         self.providers: dict[str, IdentityProvider] = {}
         """By listener, where it takes their tokens."""
@@ -117,19 +139,27 @@ class Authentication:
         return provider
 
     def server(self, security: ListenerSecurity, mechanism: str) -> SaslServer:
-        """Begin an exchange."""
+        """Begin an exchange. Raises: AuthenticationFailed (a dynamic setting has enabled what is not set up)."""
         config = self.config()
-        if mechanism == OAUTHBEARER:
-            provider = self.providers[security.name]
+        if mechanism == GSSAPI and (login := security.login(config, GSSAPI)) is not None:
+            from ottla.transport.kerberos import KerberosServer
+
+            rules = parse_kerberos_rules(security.value(config, "sasl.kerberos.principal.to.local.rules"))
+            options = login.options
+            return KerberosServer(principal=options.get("principal"), keytab=options.get("keyTab"), rules=rules)
+        if mechanism == OAUTHBEARER and (provider := self.providers.get(security.name)) is not None:
             return OauthServer(lambda token: provider.check(token, now_s=wall_ms() // 1000))
         if mechanism == PLAIN:
             login = security.login(config, PLAIN)
             return PlainServer({} if login is None else users_of(login.options))
-        return ScramServer(
-            mechanism, lambda name, is_token: self._credential(mechanism, name, is_token), nonce=_nonce()
-        )
+        if mechanism not in MECHANISMS:
+            raise AuthenticationFailed(f"{mechanism} was not set up when the listener was opened")
+        return ScramServer(mechanism, partial(self._credential, security, mechanism), nonce=_nonce())
 
-    def _credential(self, mechanism: str, name: str, is_token: bool) -> ScramCredential:
+    def _credential(self, security: ListenerSecurity, mechanism: str, name: str, is_token: bool) -> ScramCredential:
+        # Made for every name, so that the time of the answer does not tell which names exist.
+        unknown = unknown_credential(mechanism, name, like=self._typical_credential(mechanism))
+        own_name, own_password = self._node_login(security, mechanism)
         image = self.image()
         if is_token:
             token = image.held_of(DelegationTokenRecord).get(name)
@@ -139,13 +169,30 @@ class Authentication:
         else:
             found = image.held_of(UserScramCredentialRecord).get((name, MECHANISMS[mechanism]))
             if isinstance(found, UserScramCredentialRecord):
-                return ScramCredential(
-                    salt=found.salt,
-                    stored_key=found.stored_key,
-                    server_key=found.server_key,
-                    iterations=found.iterations,
-                )
-        return unknown_credential(mechanism, name, self._secret)
+                return _stored(found)
+            if name == own_name and own_password:
+                return _node_credential(mechanism, own_password, unknown.salt, unknown.iterations)
+        return unknown
+
+    def _node_login(self, security: ListenerSecurity, mechanism: str) -> tuple[str | None, str | None]:
+        """The name and password that this node itself uses on the listener: a new cluster has no users yet."""
+        config = self.config()
+        key = security.node_mechanism_key(config)
+        login = security.login(config, mechanism) if key and config.text(key) == mechanism else None
+        return (None, None) if login is None else (login.options.get("username"), login.options.get("password"))
+
+    def _typical_credential(self, mechanism: str) -> ScramCredential:
+        """A credential of the most common shape. All brokers choose the same, so their answers agree."""
+        image = self.image()
+        held = image.held_of(UserScramCredentialRecord)
+        seen, typical = self._typical.get(mechanism, (None, self._decoy))
+        if seen is not held:
+            users = [u for u in image.held_by(UserScramCredentialRecord) if u.mechanism == MECHANISMS[mechanism]]
+            shapes = Counter((u.iterations, len(u.salt)) for u in users)
+            if users:
+                typical = _stored(min(users, key=lambda u: (-shapes[u.iterations, len(u.salt)], u.name)))
+            self._typical[mechanism] = held, typical
+        return typical
 
     def identity(self, server: SaslServer) -> Identity:
         """Who the client of a complete exchange is. Raises: AuthenticationFailed."""
@@ -177,6 +224,18 @@ async def expire_tokens(controller: Controller, config: BrokerConfig, image: Cal
 def _token_credential(mechanism: str, token_id: str, secret: str) -> ScramCredential:
     """Costs some milliseconds, so each is made once."""
     return token_credential(mechanism, token_id, password_of(hmac_of(token_id, secret)), secret)
+
+
+@lru_cache(maxsize=8)
+def _node_credential(mechanism: str, password: str, salt: bytes, iterations: int) -> ScramCredential:
+    salted = salted_password(mechanism, password, salt, iterations)
+    return credential_of(mechanism, salted, salt=salt, iterations=iterations)
+
+
+def _stored(record: UserScramCredentialRecord) -> ScramCredential:
+    return ScramCredential(
+        salt=record.salt, stored_key=record.stored_key, server_key=record.server_key, iterations=record.iterations
+    )
 
 
 def _nonce() -> str:
@@ -211,10 +270,10 @@ class Gate:
     @property
     def is_late(self) -> bool:
         """Whether the client has taken too long."""
-        return self._began_ms is not None and now_ms() - self._began_ms > _EXCHANGE_MAX_S * 1000
+        return self._began_ms is not None and now_ms() - self._began_ms > EXCHANGE_MAX_S * 1000
 
     async def answer(
-        self, connection: Connection, request: Request, answer_versions: Callable[[], Awaitable[Answer]]
+        self, connection: Applicant, request: Request, answer_versions: Callable[[], Awaitable[Answer]]
     ) -> Answer:
         """Answer what the client has sent. Once it is authenticated, it is let in before the answer leaves.
 
@@ -225,10 +284,12 @@ class Gate:
         if self._began_ms is None:
             self._began_ms = now_ms()
         try:
-            if key == TOKEN:
-                return self._on_token(connection, body)[0]
+            if key == TOKEN and not self._has_headers:
+                token, _ = await self._on_token(connection, body)
+                # Kafka sends nothing after the last token of GSSAPI, and an empty frame after that of the others.
+                return None if self.mechanism == GSSAPI and not token else token
             if self._server is not None:
-                return self._authenticate(connection, key, version, correlation_id, body)
+                return await self._authenticate(connection, key, version, correlation_id, body)
             if key == ApiKey.API_VERSIONS and not self._asked_versions and self._previous is None:
                 self._asked_versions = version <= API_VERSIONS[ApiKey.API_VERSIONS][1]
                 return await answer_versions()
@@ -241,7 +302,7 @@ class Gate:
                 return Last(failure.answer, "authentication failed")
             return Refuse("authentication failed")
 
-    async def _fail(self, connection: Connection, reason: str) -> None:
+    async def _fail(self, connection: Applicant, reason: str) -> None:
         """Log why, and have the client wait for it."""
         self._authentication.metrics.failed_authentications += 1
         log.warning(
@@ -249,11 +310,11 @@ class Gate:
             listener=self._security.name,
             peer=f"{connection.peer[0]}:{connection.peer[1]}",
             mechanism=self.mechanism or "none",
-            reason=reason,
+            reason=reason[:_REASON_CHARS_MAX],
         )
         await trio.sleep(self._authentication.config().integer("connection.failed.authentication.delay.ms") / 1000)
 
-    def _shake_hands(self, connection: Connection, version: int, correlation_id: int, body: bytes) -> bytes:
+    def _shake_hands(self, connection: Applicant, version: int, correlation_id: int, body: bytes) -> bytes:
         low, high = API_VERSIONS[ApiKey.SASL_HANDSHAKE]
         if not low <= version <= high:
             raise AuthenticationFailed(f"SaslHandshake version {version} is not supported")
@@ -275,7 +336,9 @@ class Gate:
             connection.admit(TOKENS)
         return encoded(ErrorCode.NONE)
 
-    def _authenticate(self, connection: Connection, key: int, version: int, correlation_id: int, body: bytes) -> bytes:
+    async def _authenticate(
+        self, connection: Applicant, key: int, version: int, correlation_id: int, body: bytes
+    ) -> bytes:
         def encoded(response: SaslAuthenticateResponse) -> bytes:
             return encode_response_frame(ApiKey.SASL_AUTHENTICATE, version, response, correlation_id=correlation_id)
 
@@ -284,20 +347,25 @@ class Gate:
             raise AuthenticationFailed(f"a request with API key {key} and version {version} came between tokens")
         message: SaslAuthenticateRequest = decode_request(ApiKey.SASL_AUTHENTICATE, version, body)
         try:
-            token, lifetime_ms = self._on_token(connection, message.auth_bytes)
+            token, lifetime_ms = await self._on_token(connection, message.auth_bytes)
         except AuthenticationFailed as failure:
             text = f"Authentication failed: invalid credentials for SASL mechanism {self.mechanism}"
             response = SaslAuthenticateResponse(error_code=ErrorCode.SASL_AUTHENTICATION_FAILED, error_message=text)
             raise _Answered(encoded(response), str(failure)) from None
         return encoded(SaslAuthenticateResponse(auth_bytes=token, session_lifetime_ms=lifetime_ms))
 
-    def _on_token(self, connection: Connection, token: bytes) -> tuple[bytes, int]:
+    async def _on_token(self, connection: Applicant, token: bytes) -> tuple[bytes, int]:
         """The mechanism's answer, and how long the session lasts (0: for ever, or it has not begun).
 
         Raises: AuthenticationFailed.
         """
         assert self._server is not None
-        answer = self._server.respond(token)
+        if self.mechanism == OAUTHBEARER:  # clients give up on a refusal, so the first ones wait for the keys
+            await self._authentication.providers[self._security.name].has_tried.wait()
+        if self.mechanism == GSSAPI:
+            answer = await trio.to_thread.run_sync(self._server.respond, token, limiter=self._authentication.threads)
+        else:
+            answer = self._server.respond(token)
         if not self._server.is_complete:
             return answer, 0
         identity = self._authentication.identity(self._server)

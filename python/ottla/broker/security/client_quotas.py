@@ -5,6 +5,7 @@ Source: Kafka's `ClientQuotaManager`, `ClientRequestQuotaManager` and `Controlle
 
 from __future__ import annotations
 
+import itertools
 import time
 from collections.abc import Awaitable, Generator
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
@@ -20,6 +21,7 @@ from ottla.security.quotas import (
     REQUEST_PERCENTAGE,
     Meter,
     Quotas,
+    RecentSharers,
     Sharer,
 )
 
@@ -31,8 +33,6 @@ T = TypeVar("T")
 
 _NONE: Final = 0
 """In the place of a quota's number."""
-_METERS_MAX: Final = 100_000
-"""Clients that are counted at a time; beyond, all begin anew."""
 
 
 class ClientQuotas:
@@ -44,9 +44,10 @@ class ClientQuotas:
         self._window_ms = config.integer("quota.window.size.seconds") * 1000
         self._records: Any = None
         self._quotas = Quotas()
-        self._numbers: dict[Sharer, int] = {}
+        self._new_numbers = itertools.count(1)
+        self._numbers = RecentSharers[int]()
         """Of those that the data plane counts."""
-        self._meters: dict[Sharer, Meter] = {}
+        self._meters = RecentSharers[Meter]()
 
     def on_published(self, published: Published) -> None:
         """Take changed quotas."""
@@ -55,8 +56,12 @@ class ClientQuotas:
             return
         self._records = records
         self._quotas = Quotas(published.image.held_by(ClientQuotaRecord))
+        self._tell_plane()
+
+    def _tell_plane(self) -> None:
+        """The data plane drops all other meters, and asks again for each connection."""
         limits = []
-        for sharer, number in self._numbers.items():
+        for sharer, number in self._numbers.values.items():
             found = self._quotas.find(*sharer)
             if found is not None and found[0] == sharer:
                 limits.append((number, found[1]))
@@ -75,6 +80,8 @@ class ClientQuotas:
 
     def charge(self, session_id: int, principal: str, client_id: str) -> None:
         """Have the data plane count a connection's records for whom they belong to."""
+        if self._numbers.trim():
+            self._tell_plane()
         self._plane.charge_to(
             session_id,
             self._number(PRODUCER_BYTE_RATE, principal, client_id),
@@ -86,7 +93,7 @@ class ClientQuotas:
         if found is None:
             return _NONE
         sharer, limit = found
-        number = self._numbers.setdefault(sharer, len(self._numbers) + 1)
+        number = self._numbers.get(sharer, self._new_numbers.__next__)
         self._plane.add_quota(number, limit)
         return number
 
@@ -111,12 +118,8 @@ class ClientQuotas:
         return meter.wait_ms(limit, now_ms)
 
     def _meter(self, sharer: Sharer) -> Meter:
-        meter = self._meters.get(sharer)
-        if meter is None:
-            if len(self._meters) >= _METERS_MAX:
-                self._meters.clear()
-            meter = self._meters[sharer] = Meter(windows=self._windows, window_ms=self._window_ms)
-        return meter
+        self._meters.trim()
+        return self._meters.get(sharer, lambda: Meter(windows=self._windows, window_ms=self._window_ms))
 
 
 class Timed(Generic[T]):

@@ -55,7 +55,7 @@ class Entrance:
         """How far the data plane lets clients in before anybody has looked at them."""
         if self._security.has_sasl:
             return NOTHING
-        is_asked = self.access.authorizer is not None or (self._tls is not None and self._tls.names_clients)
+        is_asked = self.access.authorizer is not None or self._tls is not None
         return UNIDENTIFIED if is_asked else EVERYTHING
 
     def new_gate(self) -> Gate | None:

@@ -44,9 +44,14 @@ class IdentityProvider:
             audiences=value("sasl.oauthbearer.expected.audience"),
             issuer=value(ISSUER),
             subject_claim=value("sasl.oauthbearer.sub.claim.name"),
+            any_audience=value("sasl.oauthbearer.allow.unverified.audience"),
+            scope_claim=value("sasl.oauthbearer.scope.claim.name"),
+            scopes=value("ottla.sasl.oauthbearer.required.scopes"),
             clock_skew_s=value("sasl.oauthbearer.clock.skew.seconds"),
         )
         self._keys: Any = None
+        self.has_tried = trio.Event()
+        """Set when the first attempt to fetch the keys has ended."""
         self._is_wanted = trio.Event()
 
     def check(self, token: str, *, now_s: int) -> Bearer:
@@ -71,6 +76,7 @@ class IdentityProvider:
             except Exception as error:  # whatever the provider answers, the broker goes on
                 log.warning("keys_not_fetched", listener=self._name, reason=str(error))
                 wait_s, retry_s = retry_s, min(retry_s * 2, self._retry_max_s)
+            self.has_tried.set()
             with trio.move_on_after(wait_s):
                 await trio.sleep(min(_PAUSE_S, wait_s))
                 await self._is_wanted.wait()

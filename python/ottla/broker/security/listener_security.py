@@ -8,14 +8,24 @@ so dynamic changes count for the next one.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from importlib.util import find_spec
 from typing import Any, Final
 
 from ottla.common.config import BROKER_KEYS, BrokerConfig, InvalidConfig
+from ottla.common.endpoints import parse_endpoints
 from ottla.common.frozen import frozen
-from ottla.security.jaas import OAUTH_MODULE, PLAIN_MODULE, InvalidLogin, LoginModule, parse_login
+from ottla.security.jaas import (
+    KERBEROS_MODULE,
+    OAUTH_MODULE,
+    PLAIN_MODULE,
+    SASL_MECHANISMS,
+    InvalidLogin,
+    LoginModule,
+    parse_login,
+)
 from ottla.security.oauth import OAUTHBEARER
 from ottla.security.plain import PLAIN
-from ottla.security.scram import SCRAM_SHA_256, SCRAM_SHA_512
+from ottla.security.principals import parse_kerberos_rules
 
 PLAINTEXT: Final = "PLAINTEXT"
 SSL: Final = "SSL"
@@ -25,10 +35,8 @@ PROTOCOLS: Final = (PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL)
 """By their numbers in the metadata."""
 
 GSSAPI: Final = "GSSAPI"
-MECHANISMS: Final = (PLAIN, SCRAM_SHA_256, SCRAM_SHA_512, OAUTHBEARER)
-"""Those that are served."""
 
-_MODULES: Final = {PLAIN: PLAIN_MODULE, OAUTHBEARER: OAUTH_MODULE}
+_MODULES: Final = {PLAIN: PLAIN_MODULE, OAUTHBEARER: OAUTH_MODULE, GSSAPI: KERBEROS_MODULE}
 """Mechanisms that cannot do without a login context, and whose it must be."""
 
 
@@ -74,16 +82,22 @@ class ListenerSecurity:
         text = self.text(config, "sasl.jaas.config", mechanism)
         return parse_login(text) if text else None
 
+    def node_mechanism_key(self, config: BrokerConfig) -> str | None:
+        """The key that names the mechanism of the cluster's own nodes on this listener; None: they do not use it."""
+        if self.name in controller_listener_names(config):
+            return "sasl.mechanism.controller.protocol"
+        return "sasl.mechanism.inter.broker.protocol" if self == inter_broker_security(config) else None
+
     def check(self, config: BrokerConfig) -> None:
         """Raises: InvalidConfig for what clients could never log in by, or what there is none of."""
         if not self.has_sasl:
             return
         mechanisms = self.mechanisms(config)
         for mechanism in mechanisms:
-            if mechanism not in MECHANISMS:
+            if mechanism not in SASL_MECHANISMS:
                 raise InvalidConfig(
                     f"sasl.enabled.mechanisms of listener {self.name} has {mechanism}; "
-                    f"there are {', '.join(MECHANISMS)}."
+                    f"there are {', '.join(SASL_MECHANISMS)}."
                 )
             try:
                 login = self.login(config, mechanism)
@@ -95,6 +109,16 @@ class ListenerSecurity:
                     f"Listener {self.name} has no login for {mechanism}: "
                     f"listener.name.{self.name.lower()}.{mechanism.lower()}.sasl.jaas.config is to name {module}."
                 )
+            if mechanism == GSSAPI and login is not None:
+                from ottla.transport.kerberos import acceptor_credentials
+
+                try:
+                    parse_kerberos_rules(self.value(config, "sasl.kerberos.principal.to.local.rules"))
+                    acceptor_credentials(login.options.get("principal"), login.options.get("keyTab"))
+                except ValueError as error:
+                    raise InvalidConfig(f"Listener {self.name}: {error}.") from None
+            if mechanism == OAUTHBEARER and find_spec("joserfc") is None:
+                raise InvalidConfig(f"Listener {self.name}: OAUTHBEARER needs the extra ottla[oauth].")
             if mechanism == OAUTHBEARER and not (
                 self.text(config, "sasl.oauthbearer.jwks.endpoint.url", mechanism)
                 or self.text(config, "sasl.oauthbearer.expected.issuer", mechanism)
@@ -111,3 +135,32 @@ def protocol_map(config: BrokerConfig) -> Mapping[str, str]:
     """The protocol of each listener's name (`listener.security.protocol.map`)."""
     pairs = (part.partition(":") for part in (config.text("listener.security.protocol.map") or "").split(","))
     return {name.strip().upper(): protocol.strip().upper() for name, _, protocol in pairs if name.strip()}
+
+
+def controller_listener_names(config: BrokerConfig) -> list[str]:
+    """The controllers' listeners. A node connects to the first."""
+    return [name.upper() for name in config.names("controller.listener.names")] or ["CONTROLLER"]
+
+
+def controller_security(config: BrokerConfig, name: str | None = None) -> ListenerSecurity:
+    """One of the controllers' listeners; by default the one that this node connects to. Raises: InvalidConfig."""
+    name = name or controller_listener_names(config)[0]
+    # As in Kafka, controllers speak plain text only by the map's word, or if no map is set.
+    protocol = protocol_map(config).get(name, "" if "listener.security.protocol.map" in config.static else PLAINTEXT)
+    if protocol not in PROTOCOLS:
+        raise InvalidConfig(f"listener.security.protocol.map gives no protocol for listener {name}.")
+    return ListenerSecurity(name=name, protocol=protocol)
+
+
+def inter_broker_security(config: BrokerConfig) -> ListenerSecurity:
+    """The listener on which this broker connects to the others.
+
+    That is `inter.broker.listener.name`, or else one that speaks `security.inter.broker.protocol`, or else the first.
+    """
+    config = config.with_dynamic()  # listeners keep the protocols that they were opened with
+    protocols, wanted = protocol_map(config), config.string("security.inter.broker.protocol")
+    controllers = controller_listener_names(config)
+    names = [e.name for e in parse_endpoints(config.text("listeners") or "") if e.name not in controllers]
+    best = max(names, key=lambda name: (protocols.get(name) == wanted, name == wanted), default=wanted)
+    name = (config.text("inter.broker.listener.name") or best).strip().upper()
+    return ListenerSecurity(name=name, protocol=protocols.get(name, wanted))

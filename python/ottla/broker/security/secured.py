@@ -51,6 +51,11 @@ def secure(settings: Mapping[str, str]) -> tuple[dict[str, str], Path]:
     for key in (AUTHORIZER, "ssl.keystore.location", "sasl.enabled.mechanisms"):
         if key in settings:
             raise InvalidConfig(f"--secure sets {key} itself: leave out one of them.")
+    if "," in settings.get("controller.quorum.voters", "") or settings.get("process.roles") in ("broker", "controller"):
+        raise InvalidConfig(
+            "--secure is for a single broker: the nodes of a cluster need one certificate authority in common. "
+            "docs/security.md shows their settings."
+        )
     directory = Path((settings.get("log.dirs") or settings["log.dir"]).split(",")[0].strip()) / SECURITY
     directory.mkdir(parents=True, exist_ok=True)
     directory = directory.absolute()

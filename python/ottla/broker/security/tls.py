@@ -5,6 +5,8 @@ Connections keep what they began with. Files that cannot be read any more change
 
 from __future__ import annotations
 
+import re
+import ssl
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -12,7 +14,7 @@ from typing import Any, Final
 
 import trio
 
-from ottla._native import DataPlane, TlsSettings
+from ottla._native import DataPlane, TlsClientSettings, TlsSettings
 from ottla.broker.clock import wall_ms
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Metrics
@@ -20,7 +22,7 @@ from ottla.broker.security.listener_security import ListenerSecurity
 from ottla.broker.worker import in_thread
 from ottla.common.config import BrokerConfig, InvalidConfig
 from ottla.security.key_store import InvalidKeyStore, KeyStore, expiry_of, read_pem, read_store, subject_of
-from ottla.security.principals import name_of_certificate, parse_certificate_rules, user
+from ottla.security.principals import InvalidRules, name_of_certificate, parse_certificate_rules, user
 
 log = EventLog("tls")
 
@@ -40,6 +42,7 @@ _KEYS: Final = (
     "ssl.client.auth",
     "ssl.enabled.protocols",
     "ssl.cipher.suites",
+    "ssl.endpoint.identification.algorithm",
     "ssl.principal.mapping.rules",
 )
 
@@ -51,22 +54,20 @@ class ListenerTls:
         """SLOW: reads files. Raises: InvalidConfig."""
         self.security = security
         self._warned_ms = 0
-        self._seen = self._look(config)
+        self._seen = _look(self.security, config)
         self.settings, self.expires_wall_ms = self._load(config)
-
-    @property
-    def names_clients(self) -> bool:
-        """Whether clients are asked for certificates, by which they are known."""
-        return bool(self._client_auth != "none")
 
     def principal_of(self, certificate: bytes) -> str:
         """Whom a client's certificate names. Raises: InvalidRules."""
-        return user(name_of_certificate(subject_of(certificate), self._rules))
+        try:
+            return user(name_of_certificate(subject_of(certificate), self._rules))
+        except (ValueError, re.error) as error:
+            raise InvalidRules(f"the client's certificate names no principal: {error}") from error
 
     def refresh(self, config: BrokerConfig) -> bool:
         """Read all anew if anything has changed; returns whether there is something new. SLOW."""
         before = self.settings
-        seen = self._look(config)
+        seen = _look(self.security, config)
         if seen != self._seen:
             self._seen = seen
             try:
@@ -82,33 +83,22 @@ class ListenerTls:
             log.warning("certificate_expires", listener=self.security.name, days=days)
         return self.settings is not before
 
-    def _values(self, config: BrokerConfig) -> dict[str, Any]:
-        return {key: self.security.value(config, key) for key in _KEYS}
-
-    def _look(self, config: BrokerConfig) -> tuple[object, ...]:
-        """What is configured, and which files there are."""
-        values = {key: self.security.text(config, key) for key in _KEYS}
-        files: list[tuple[int, int, int] | None] = []
-        for name in ("ssl.keystore.location", "ssl.truststore.location"):
-            try:
-                found = Path(values[name] or "").stat()
-                files.append((found.st_ino, found.st_size, found.st_mtime_ns))
-            except OSError:
-                files.append(None)
-        return (*values.items(), *files)
-
     def _load(self, config: BrokerConfig) -> tuple[TlsSettings, int]:
         """Raises: InvalidConfig."""
-        values = self._values(config)
+        values = _values(self.security, config)
+        own_key = f"listener.name.{self.security.name.lower()}.ssl.client.auth"
+        is_inherited = not any(own_key in layer for _, layer in config.layers())
+        if self.security.has_sasl and is_inherited and values["ssl.client.auth"] != "none":  # as in Kafka (KIP-684)
+            log.warning("client_auth_ignored", listener=self.security.name, reason=f"SASL_SSL needs {own_key}")
+            values["ssl.client.auth"] = "none"
         try:
-            own = self._own(values)
+            own = _own(values)
             if not own.key or not own.chain:
                 raise InvalidKeyStore("the key store has no key with a certificate")
-            trusted = self._trusted(values)
+            trusted = _trusted(values)
             if values["ssl.client.auth"] != "none" and not trusted:
                 raise InvalidKeyStore("ssl.client.auth needs certificates that are trusted")
-            self._rules = parse_certificate_rules(values["ssl.principal.mapping.rules"])
-            self._client_auth = values["ssl.client.auth"]
+            rules = parse_certificate_rules(values["ssl.principal.mapping.rules"])
             settings = TlsSettings(
                 certificates=own.chain,
                 key=own.key,
@@ -119,40 +109,95 @@ class ListenerTls:
             )
         except (ValueError, OSError) as error:  # InvalidKeyStore is one
             raise InvalidConfig(f"Listener {self.security.name} cannot speak TLS: {error}.") from error
+        self._rules = rules
         return settings, min(map(expiry_of, own.chain))
 
-    @staticmethod
-    def _own(values: Mapping[str, Any]) -> KeyStore:
-        if values["ssl.keystore.key"]:
-            text = f"{values['ssl.keystore.key']}\n{values['ssl.keystore.certificate.chain'] or ''}"
-            return read_pem(text.encode(), key_password=values["ssl.key.password"])
-        if not values["ssl.keystore.location"]:
-            raise InvalidKeyStore("neither ssl.keystore.location nor ssl.keystore.key is set")
-        return read_store(
-            Path(values["ssl.keystore.location"]).read_bytes(),
-            password=values["ssl.keystore.password"],
-            key_password=values["ssl.key.password"],
-        )
 
-    @staticmethod
-    def _trusted(values: Mapping[str, Any]) -> tuple[bytes, ...]:
-        if values["ssl.truststore.certificates"]:
-            store = read_pem(values["ssl.truststore.certificates"].encode())
-        elif values["ssl.truststore.location"]:
-            data = Path(values["ssl.truststore.location"]).read_bytes()
-            store = read_store(data, password=values["ssl.truststore.password"])
-        else:
-            return ()
-        return (*store.trusted, *store.chain)
+class ClientTls:
+    """The TLS settings with which this node connects to one listener of the other nodes."""
+
+    def __init__(self, security: ListenerSecurity, config: BrokerConfig) -> None:
+        """SLOW: reads files. Raises: InvalidConfig."""
+        self._security = security
+        self._seen = _look(security, config)
+        self._settings = self._load(config)
+
+    def current(self, config: BrokerConfig) -> TlsClientSettings:
+        """Return the settings, read anew if a file or the configuration has changed. SLOW."""
+        if (seen := _look(self._security, config)) != self._seen:
+            self._seen = seen
+            try:
+                self._settings = self._load(config)
+            except InvalidConfig as error:
+                log.error("certificates_not_reloaded", listener=self._security.name, reason=str(error))
+        return self._settings
+
+    def _load(self, config: BrokerConfig) -> TlsClientSettings:
+        values = _values(self._security, config)
+        try:
+            own = _own(values) if values["ssl.keystore.key"] or values["ssl.keystore.location"] else KeyStore()
+            return TlsClientSettings(
+                certificates=own.chain,
+                key=own.key,
+                trusted=_trusted(values) or ssl.create_default_context().get_ca_certs(binary_form=True),
+                check_hostname=bool(values["ssl.endpoint.identification.algorithm"]),
+                protocols=values["ssl.enabled.protocols"],
+                cipher_suites=values["ssl.cipher.suites"] or (),
+            )
+        except (ValueError, OSError) as error:
+            raise InvalidConfig(f"This node cannot speak TLS to listener {self._security.name}: {error}.") from error
+
+
+def _values(security: ListenerSecurity, config: BrokerConfig) -> dict[str, Any]:
+    return {key: security.value(config, key) for key in _KEYS}
+
+
+def _look(security: ListenerSecurity, config: BrokerConfig) -> tuple[object, ...]:
+    """What is configured, and which files there are."""
+    values = {key: security.text(config, key) for key in _KEYS}
+    files: list[tuple[int, int, int] | None] = []
+    for name in ("ssl.keystore.location", "ssl.truststore.location"):
+        if not (path := values[name]):
+            continue
+        try:
+            found = Path(path).stat()
+            files.append((found.st_ino, found.st_size, found.st_mtime_ns))
+        except OSError:
+            files.append(None)
+    return (*values.items(), *files)
+
+
+def _own(values: Mapping[str, Any]) -> KeyStore:
+    if values["ssl.keystore.key"]:
+        text = f"{values['ssl.keystore.key']}\n{values['ssl.keystore.certificate.chain'] or ''}"
+        return read_pem(text.encode(), key_password=values["ssl.key.password"])
+    if not values["ssl.keystore.location"]:
+        raise InvalidKeyStore("neither ssl.keystore.location nor ssl.keystore.key is set")
+    return read_store(
+        Path(values["ssl.keystore.location"]).read_bytes(),
+        password=values["ssl.keystore.password"],
+        key_password=values["ssl.key.password"],
+    )
+
+
+def _trusted(values: Mapping[str, Any]) -> tuple[bytes, ...]:
+    if values["ssl.truststore.certificates"]:
+        store = read_pem(values["ssl.truststore.certificates"].encode())
+    elif values["ssl.truststore.location"]:
+        data = Path(values["ssl.truststore.location"]).read_bytes()
+        store = read_store(data, password=values["ssl.truststore.password"])
+    else:
+        return ()
+    return (*store.trusted, *store.chain)
 
 
 async def refresh_certificates(
-    plane: DataPlane, listeners: Mapping[str, ListenerTls], config: Callable[[], BrokerConfig], metrics: Metrics
+    plane: DataPlane | None, listeners: Mapping[str, ListenerTls], config: Callable[[], BrokerConfig], metrics: Metrics
 ) -> None:
     """Keep up with the files and the configuration."""
     while True:
         for name, tls in listeners.items():
-            if await in_thread(partial(tls.refresh, config())):
+            if await in_thread(partial(tls.refresh, config())) and plane is not None:
                 plane.set_tls(name, tls.settings)
             metrics.certificates_expire_ms[name] = tls.expires_wall_ms
         await trio.sleep(CHECK_S)

@@ -13,7 +13,7 @@ else:
     SSLContext = object  # importing it costs more than a command without TLS
 
 Protocol = Literal["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"]
-Mechanism = Literal["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"]
+Mechanism = Literal["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "GSSAPI"]
 GetToken = Callable[[], str | Awaitable[str]]
 
 
@@ -51,6 +51,13 @@ class SecuritySettings(TypedDict, total=False):
     sasl_client_id: str
     sasl_client_secret: str
     sasl_scope: str
+    sasl_kerberos_service_name: str
+    """For GSSAPI: the first part of the brokers' principals; `kafka` by default."""
+    sasl_kerberos_principal: str
+    sasl_kerberos_keytab: str | Path
+    """The client gets and renews its tickets with this keytab. Without one it uses the tickets of `kinit`."""
+    sasl_kerberos_ticket_cache: str
+    """Where those tickets are, if not in the default cache."""
 
 
 def _flag(value: object) -> bool:
@@ -89,6 +96,10 @@ _JAAS_NAMES: Final = {
     "clientId": "sasl_client_id",
     "clientSecret": "sasl_client_secret",
     "scope": "sasl_scope",
+    "serviceName": "sasl_kerberos_service_name",
+    "principal": "sasl_kerberos_principal",
+    "keyTab": "sasl_kerberos_keytab",
+    "ticketCache": "sasl_kerberos_ticket_cache",
 }
 
 
@@ -126,6 +137,9 @@ SECURITY: Final[Mapping[str, tuple[str, Callable[[object], Any]]]] = {
     "sasl.mechanisms": ("sasl_mechanism", str),
     "sasl.username": ("sasl_username", str),
     "sasl.password": ("sasl_password", str),
+    "sasl.kerberos.service.name": ("sasl_kerberos_service_name", str),
+    "sasl.kerberos.principal": ("sasl_kerberos_principal", str),
+    "sasl.kerberos.keytab": ("sasl_kerberos_keytab", str),
     "sasl.jaas.config": ("", _jaas),
     "sasl.oauthbearer.token.endpoint.url": ("sasl_token_endpoint_url", str),
     "sasl.oauthbearer.client.id": ("sasl_client_id", str),

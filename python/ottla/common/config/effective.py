@@ -21,6 +21,14 @@ AUTHORIZER_KEYS: Final = frozenset({"super.users", "allow.everyone.if.no.acl.fou
 """Of Kafka's authorizer, which describes no keys."""
 
 
+def listener_key(name: str) -> ConfigKey | None:
+    """The key behind `listener.name.LISTENER.` or `listener.name.LISTENER.MECHANISM.`; None: there is none."""
+    if not name.startswith("listener.name."):
+        return None
+    rest = name.removeprefix("listener.name.").partition(".")[2]
+    return BROKER_KEYS.get(rest) or BROKER_KEYS.get(rest.partition(".")[2])
+
+
 @frozen
 class Setting:
     """One place where a value is set: `text` as it stands there, in this key's unit."""
@@ -48,7 +56,7 @@ class BrokerConfig:
         Raises: InvalidConfig.
         """
         for name, text in static.items():
-            key = BROKER_KEYS.get(name)
+            key = BROKER_KEYS.get(name) or listener_key(name)
             if key is not None:
                 key.parse(text)
         own = dict(static)
@@ -62,7 +70,10 @@ class BrokerConfig:
         return {
             name
             for name in self.static
-            if name not in BROKER_KEYS and name not in AUTHORIZER_KEYS and not name.startswith("config.providers.")
+            if name not in BROKER_KEYS
+            and listener_key(name) is None
+            and name not in AUTHORIZER_KEYS
+            and not name.startswith("config.providers.")
         }
 
     def without_effect(self) -> set[str]:
@@ -70,7 +81,9 @@ class BrokerConfig:
         return {
             name
             for name, text in self.static.items()
-            if (key := BROKER_KEYS.get(name)) is not None and not key.honoured and not key.is_default(text)
+            if (key := BROKER_KEYS.get(name) or listener_key(name)) is not None
+            and not key.honoured
+            and not key.is_default(text)
         }
 
     def with_dynamic(

@@ -5,7 +5,7 @@
 //! says how long the client is to wait, and its connection is mute for as long (KIP-219). `ottla.security.quotas` counts
 //! in the same way what Python answers.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 use super::{DataPlane, Now, SessionId};
 
@@ -95,7 +95,8 @@ impl DataPlane {
     pub fn set_quotas(&mut self, quotas: &[(QuotaId, f64)], is_on: bool, windows_max: usize, window_ms: i64) {
         let before = std::mem::take(&mut self.quotas);
         let mut meters = before.meters;
-        meters.retain(|id, _| quotas.iter().any(|(other, _)| other == id));
+        let kept: HashSet<QuotaId> = quotas.iter().map(|(id, _)| *id).collect();
+        meters.retain(|id, _| kept.contains(id));
         for (id, bytes_per_second) in quotas {
             let meter = meters.entry(*id).or_insert_with(|| Meter {
                 bytes_per_second: 0.0,

@@ -161,6 +161,17 @@ impl Fetcher {
         !self.in_flight.is_empty()
     }
 
+    /// Drop the partitions whose role has changed; returns whether any are left. SLOW as `next_request`.
+    pub fn forget_unfollowed(&mut self) -> bool {
+        self.partitions.retain(|_, followed| {
+            !matches!(
+                position_of(followed),
+                Err(Error::FencedLeaderEpoch { .. } | Error::LogClosed { .. })
+            )
+        });
+        !self.partitions.is_empty()
+    }
+
     /// The next request to send, with its size in front; None: wait until `next_deadline_ms`, or for the response.
     /// `broker_epoch`: in which this broker is registered. SLOW only for partitions that were just led here.
     pub fn next_request(&mut self, broker_epoch: i64, now_ms: i64) -> Option<Vec<u8>> {

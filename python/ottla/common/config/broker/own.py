@@ -39,4 +39,5 @@ OWN_KEYS: Final[tuple[ConfigKey, ...]] = (
         "The least important events that the broker's own log shows.",
         valid=one_of_any_case("DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"),
     ),
+    key("ottla.sasl.oauthbearer.required.scopes", LIST, "", LOW, "Scopes that an OAuth token must all have."),
 )

@@ -101,7 +101,7 @@ SECURITY_KEYS: Final[tuple[ConfigKey, ...]] = (
         "Pause between two renewals of a Kerberos ticket.",
         mode=PER_BROKER,
     ),
-    unused(
+    key(
         "sasl.kerberos.principal.to.local.rules",
         LIST,
         "DEFAULT",
@@ -110,7 +110,7 @@ SECURITY_KEYS: Final[tuple[ConfigKey, ...]] = (
         valid=unique_list(),
         mode=PER_BROKER,
     ),
-    unused(
+    key(
         "sasl.kerberos.service.name",
         STRING,
         None,
@@ -179,8 +179,8 @@ SECURITY_KEYS: Final[tuple[ConfigKey, ...]] = (
     unused(
         "sasl.login.retry.backoff.ms", LONG, "100", LOW, "First pause between attempts to reach an identity provider."
     ),
-    unused("sasl.mechanism.controller.protocol", STRING, "GSSAPI", HIGH, "SASL mechanism towards controllers."),
-    unused(
+    key("sasl.mechanism.controller.protocol", STRING, "GSSAPI", HIGH, "SASL mechanism towards controllers."),
+    key(
         "sasl.mechanism.inter.broker.protocol",
         STRING,
         "GSSAPI",
@@ -232,21 +232,21 @@ SECURITY_KEYS: Final[tuple[ConfigKey, ...]] = (
         MEDIUM,
         "A file with further claims for OAuth assertions.",
     ),
-    unused(
+    key(
         "sasl.oauthbearer.client.credentials.client.id",
         STRING,
         None,
         MEDIUM,
         "Client id for the OAuth identity provider.",
     ),
-    unused(
+    key(
         "sasl.oauthbearer.client.credentials.client.secret",
         PASSWORD,
         None,
         MEDIUM,
         "Client secret for the OAuth identity provider.",
     ),
-    unused(
+    key(
         "sasl.oauthbearer.allow.unverified.audience",
         BOOLEAN,
         "false",
@@ -312,10 +312,10 @@ SECURITY_KEYS: Final[tuple[ConfigKey, ...]] = (
         MEDIUM,
         "What checks a token.",
     ),
-    unused("sasl.oauthbearer.scope", STRING, None, MEDIUM, "Scope that is asked for with a token."),
-    unused("sasl.oauthbearer.scope.claim.name", STRING, "scope", LOW, "The claim that holds the scope."),
+    key("sasl.oauthbearer.scope", STRING, None, MEDIUM, "Scope that is asked for with a token."),
+    key("sasl.oauthbearer.scope.claim.name", STRING, "scope", LOW, "The claim that holds the scope."),
     key("sasl.oauthbearer.sub.claim.name", STRING, "sub", LOW, "The claim that holds the subject."),
-    unused("sasl.oauthbearer.token.endpoint.url", STRING, None, MEDIUM, "Where tokens are issued."),
+    key("sasl.oauthbearer.token.endpoint.url", STRING, None, MEDIUM, "Where tokens are issued."),
     unused("sasl.server.callback.handler.class", CLASS, None, MEDIUM, "The server side's hook into SASL."),
     key("sasl.server.max.receive.size", INT, "524288", MEDIUM, "Largest SASL message before authentication."),
     key(
@@ -360,7 +360,7 @@ SECURITY_KEYS: Final[tuple[ConfigKey, ...]] = (
         valid=unique_list(),
         mode=PER_BROKER,
     ),
-    unused(
+    key(
         "ssl.endpoint.identification.algorithm",
         STRING,
         "https",

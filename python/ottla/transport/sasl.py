@@ -9,10 +9,13 @@ import base64
 import binascii
 import hashlib
 import hmac
-from collections.abc import Generator, Mapping
-from typing import Final
+from collections.abc import Awaitable, Callable, Generator, Mapping
+from typing import Any, Final
 
 from ottla.errors import ErrorCode, KafkaError
+from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
+from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
+from ottla.protocol.versions import ApiKey
 
 Exchange = Generator[bytes, bytes, None]
 
@@ -23,6 +26,31 @@ SCRAM_ITERATIONS_MAX: Final = 1_000_000
 
 def refused(text: str) -> KafkaError:
     return KafkaError(ErrorCode.SASL_AUTHENTICATION_FAILED, text)
+
+
+async def log_in(name: str, mechanism: str, exchange: Exchange, ask: Callable[[ApiKey, Any], Awaitable[Any]]) -> int:
+    """Run an exchange with the broker `name`, and return the session's lifetime in ms (0: no end).
+
+    Args:
+        ask: Sends the broker a request and returns its response.
+    Raises: KafkaError (SASL_AUTHENTICATION_FAILED, UNSUPPORTED_SASL_MECHANISM).
+    """
+    offered: SaslHandshakeResponse = await ask(ApiKey.SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=mechanism))
+    if offered.error_code is not ErrorCode.NONE:
+        text = f"{name} does not take {mechanism}, but {', '.join(offered.mechanisms) or 'nothing'}"
+        raise KafkaError(offered.error_code, text)
+    message = next(exchange)
+    while True:
+        response: SaslAuthenticateResponse = await ask(
+            ApiKey.SASL_AUTHENTICATE, SaslAuthenticateRequest(auth_bytes=message)
+        )
+        if response.error_code is not ErrorCode.NONE:
+            text = response.error_message or response.error_code.name
+            raise KafkaError(response.error_code, f"{name} refuses this client: {text}")
+        try:
+            message = exchange.send(response.auth_bytes)
+        except StopIteration:
+            return response.session_lifetime_ms
 
 
 def plain(username: str, password: str) -> Exchange:

@@ -1,25 +1,23 @@
 //! Following other brokers: a thread for each leader with a blocking connection to it, which never meets the interpreter's lock.
+//!
+//! A thread opens plain connections itself. Where brokers use TLS or SASL, the control plane connects and logs in, and hands
+//! the finished `Link` over.
 
 use std::collections::HashMap;
 use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use bytes::BytesMut;
 use ottla_core::data_plane::DataPlane;
 use ottla_core::partition::{BrokerEpochs, Partition};
 use ottla_core::replication::{Fetcher, FetcherOptions};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
 
-/// How long a connection may take to be made; `close` may have to wait for that.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// What is read at a time at least.
-const READ_BYTES: usize = 64 << 10;
-/// A response is not larger than this: the records that were asked for, and what stands beside them.
-const FRAME_BYTES_MAX: usize = 1 << 30;
+use crate::link::Link;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -33,7 +31,7 @@ pub struct Signal {
 }
 
 impl Signal {
-    pub fn new() -> io::Result<Self> {
+    fn new() -> io::Result<Self> {
         let (sender, receiver) = UnixStream::pair()?;
         sender.set_nonblocking(true)?;
         receiver.set_nonblocking(true)?;
@@ -48,44 +46,27 @@ impl Signal {
         Ok(signal)
     }
 
+    /// The descriptor to wait for.
     pub fn fd(&self) -> RawFd {
         self.receiver.as_raw_fd()
     }
 
-    pub fn raise(&self) {
+    fn raise(&self) {
         // It fails only if so many bytes are there that it is raised already.
         let _ = (&self.sender).write(&[0]);
     }
 
+    /// Make the descriptor unreadable.
     pub fn clear(&self) {
         while matches!((&self.receiver).read(&mut [0; 64]), Ok(64)) {}
     }
 }
 
-/// The bytes between a follower and its leader.
-trait Stream: Read + Write + Send {
-    fn fd(&self) -> RawFd;
-}
-
-impl Stream for TcpStream {
-    fn fd(&self) -> RawFd {
-        self.as_raw_fd()
-    }
-}
-
-fn connect((host, port): &(String, u16), timeout: Duration) -> io::Result<Box<dyn Stream>> {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for address in (host.as_str(), *port).to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT.min(timeout)) {
-            Ok(stream) => {
-                stream.set_nodelay(true)?;
-                stream.set_write_timeout(Some(timeout))?;
-                return Ok(Box::new(stream));
-            }
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
+/// The links that threads have asked the control plane for: the leader's id, host and port.
+#[derive(Debug)]
+struct LinkRequests {
+    wanted: Mutex<Vec<(i32, String, u16)>>,
+    signal: Signal,
 }
 
 /// What a fetching thread is told.
@@ -93,6 +74,8 @@ fn connect((host, port): &(String, u16), timeout: Duration) -> io::Result<Box<dy
 struct Inbox {
     address: Option<(String, u16)>,
     followed: Vec<(Arc<Partition>, i32)>,
+    /// The answer to a request for a link.
+    link: Option<io::Result<Link>>,
     is_closing: bool,
 }
 
@@ -100,6 +83,7 @@ struct Inbox {
 struct Shared {
     leader_id: i32,
     inbox: Mutex<Inbox>,
+    link_requests: Option<Arc<LinkRequests>>,
     signal: Signal,
     broker_epochs: Arc<BrokerEpochs>,
     warnings: Arc<Mutex<Vec<String>>>,
@@ -118,6 +102,7 @@ pub struct ReplicaFetchers {
     options: FetcherOptions,
     broker_epochs: Arc<BrokerEpochs>,
     state: Mutex<State>,
+    link_requests: OnceLock<Arc<LinkRequests>>,
     warnings: Arc<Mutex<Vec<String>>>,
 }
 
@@ -129,12 +114,39 @@ struct State {
 }
 
 impl ReplicaFetchers {
+    /// No thread runs until a partition is followed.
     pub fn new(options: FetcherOptions, broker_epochs: Arc<BrokerEpochs>) -> Self {
         Self {
             options,
             broker_epochs,
             state: Mutex::default(),
+            link_requests: OnceLock::new(),
             warnings: Arc::default(),
+        }
+    }
+
+    /// Leave connecting to the control plane; call this before `follow`. Returns a descriptor that is readable when
+    /// `take_link_requests` has something.
+    pub fn delegate_links(&self) -> io::Result<RawFd> {
+        let requests = LinkRequests {
+            wanted: Mutex::default(),
+            signal: Signal::new()?,
+        };
+        Ok(self.link_requests.get_or_init(|| Arc::new(requests)).signal.fd())
+    }
+
+    /// The leaders to connect to, with host and port. Each request needs one call of `give_link`.
+    pub fn take_link_requests(&self) -> Vec<(i32, String, u16)> {
+        self.link_requests.get().map_or_else(Vec::new, |requests| {
+            requests.signal.clear();
+            std::mem::take(&mut *lock(&requests.wanted))
+        })
+    }
+
+    /// Answer a request for a link.
+    pub fn give_link(&self, leader_id: i32, link: io::Result<Link>) {
+        if let Some((shared, _)) = lock(&self.state).threads.get(&leader_id) {
+            shared.tell(|inbox| inbox.link = Some(link));
         }
     }
 
@@ -163,6 +175,7 @@ impl ReplicaFetchers {
                     address: state.addresses.get(&leader_id).cloned(),
                     ..Inbox::default()
                 }),
+                link_requests: self.link_requests.get().cloned(),
                 signal: Signal::new()?,
                 broker_epochs: Arc::clone(&self.broker_epochs),
                 warnings: Arc::clone(&self.warnings),
@@ -212,47 +225,14 @@ impl Drop for ReplicaFetchers {
     }
 }
 
-struct Connection {
-    stream: Box<dyn Stream>,
-    received: BytesMut,
-}
-
-impl Connection {
-    /// Read what there is; returns the frames that are whole.
-    fn receive(&mut self) -> io::Result<Vec<BytesMut>> {
-        let start = self.received.len();
-        let wanted = frame_size(&self.received)?.map_or(0, |size| (4 + size).saturating_sub(start));
-        self.received.resize(start + wanted.max(READ_BYTES), 0);
-        let read = self.stream.read(&mut self.received[start..]);
-        self.received.truncate(start + *read.as_ref().unwrap_or(&0));
-        if read? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        let mut frames = Vec::new();
-        while let Some(size) = frame_size(&self.received)?.filter(|size| self.received.len() >= 4 + size) {
-            let mut frame = self.received.split_to(4 + size);
-            frames.push(frame.split_off(4));
-        }
-        Ok(frames)
-    }
-}
-
-fn frame_size(received: &[u8]) -> io::Result<Option<usize>> {
-    let Some(size) = received.first_chunk::<4>() else {
-        return Ok(None);
-    };
-    let size = usize::try_from(i32::from_be_bytes(*size)).ok();
-    size.filter(|size| *size <= FRAME_BYTES_MAX)
-        .map(Some)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the leader's answer has no sensible size"))
-}
-
 struct FetcherThread {
     shared: Arc<Shared>,
     fetcher: Fetcher,
     socket_timeout: Duration,
     address: Option<(String, u16)>,
-    connection: Option<Connection>,
+    connection: Option<Link>,
+    /// The address that the control plane is connecting to.
+    requested: Option<(String, u16)>,
     started: Instant,
     last_active: Instant,
     /// The last failure was told.
@@ -267,6 +247,7 @@ impl FetcherThread {
             fetcher: Fetcher::new(options),
             address: None,
             connection: None,
+            requested: None,
             started: Instant::now(),
             last_active: Instant::now(),
             has_failed: false,
@@ -281,10 +262,10 @@ impl FetcherThread {
         self.address.clone_from(&lock(&self.shared.inbox).address);
         loop {
             self.shared.signal.clear();
-            let (address, followed, is_closing) = {
+            let (address, followed, link, is_closing) = {
                 let mut inbox = lock(&self.shared.inbox);
                 let followed = std::mem::take(&mut inbox.followed);
-                (inbox.address.clone(), followed, inbox.is_closing)
+                (inbox.address.clone(), followed, inbox.link.take(), inbox.is_closing)
             };
             if is_closing {
                 return;
@@ -293,6 +274,14 @@ impl FetcherThread {
                 self.address = address;
                 self.connection = None;
                 self.fetcher.on_disconnected(self.now_ms());
+            }
+            if let Some(link) = link
+                && self.requested.take() == self.address
+            {
+                match link.and_then(|link| link.blocking(self.socket_timeout)) {
+                    Ok(link) => self.connection = Some(link),
+                    Err(error) => self.on_failure(&error),
+                }
             }
             let has_more = !followed.is_empty();
             for (partition, leader_epoch) in followed {
@@ -307,6 +296,14 @@ impl FetcherThread {
     /// Send what there is to send, wait for an answer, a deadline or news, and take the answer in.
     fn turn(&mut self, has_more: bool) -> io::Result<()> {
         let (now_ms, broker_epoch) = (self.now_ms(), self.shared.broker_epochs.get(self.fetcher.node_id()));
+        if !self.fetcher.is_waiting() && self.connection.as_ref().is_some_and(Link::is_expired) {
+            self.connection = None; // the fetch session continues on the next link
+        }
+        if self.connection.is_none()
+            && let Some(requests) = self.shared.link_requests.clone()
+        {
+            return self.request_link(&requests, now_ms);
+        }
         let request = match has_more.then(|| self.fetcher.nudge(broker_epoch)).flatten() {
             Some(nudge) => Some(nudge),
             None if self.address.is_some() => self.fetcher.next_request(broker_epoch, now_ms),
@@ -344,44 +341,44 @@ impl FetcherThread {
         Ok(())
     }
 
+    /// Ask the control plane for a link once there is something to fetch, and wait for news.
+    fn request_link(&mut self, requests: &LinkRequests, now_ms: i64) -> io::Result<()> {
+        let mut wait = None;
+        if self.requested.is_none()
+            && let (Some((host, port)), Some(due_ms)) = (&self.address, self.fetcher.next_deadline_ms())
+        {
+            if due_ms > now_ms {
+                wait = Some(Duration::from_millis(due_ms.abs_diff(now_ms)));
+            } else if self.fetcher.forget_unfollowed() {
+                lock(&requests.wanted).push((self.shared.leader_id, host.clone(), *port));
+                requests.signal.raise();
+                self.requested.clone_from(&self.address);
+            }
+        }
+        self.wait(wait).map(|_| ())
+    }
+
     fn send(&mut self, request: &[u8]) -> io::Result<()> {
         let connection = if let Some(connection) = &mut self.connection {
             connection
         } else {
             let address = self.address.as_ref().ok_or(io::ErrorKind::NotConnected)?;
-            self.connection.insert(Connection {
-                stream: connect(address, self.socket_timeout)?,
-                received: BytesMut::new(),
-            })
+            self.connection.insert(Link::connect(address, self.socket_timeout)?)
         };
         self.last_active = Instant::now();
-        connection.stream.write_all(request)
+        connection.send(request)
     }
 
     /// Wait for the leader, for news, or at most so long; returns whether the leader sent something.
     fn wait(&self, wait_max: Option<Duration>) -> io::Result<bool> {
-        let descriptor = |fd| libc::pollfd {
-            fd,
-            events: libc::POLLIN,
-            revents: 0,
-        };
-        // A negative descriptor is passed over.
-        let leader_fd = self.connection.as_ref().map_or(-1, |connection| connection.stream.fd());
-        let mut watched = [descriptor(self.shared.signal.fd()), descriptor(leader_fd)];
-        let wait_ms = wait_max.map_or(-1, |wait| {
-            i32::try_from(wait.as_micros().div_ceil(1000)).unwrap_or(i32::MAX)
-        });
-        // SAFETY: two structures that outlive the call.
-        let count = unsafe { libc::poll(watched.as_mut_ptr(), 2, wait_ms) };
-        if count < 0 {
-            let error = io::Error::last_os_error();
-            return if error.kind() == io::ErrorKind::Interrupted {
-                Ok(false)
-            } else {
-                Err(error)
-            };
+        let mut watched = vec![PollFd::new(&self.shared.signal.receiver, PollFlags::IN)];
+        watched.extend(self.connection.iter().map(|link| PollFd::new(link, PollFlags::IN)));
+        let wait_max = wait_max.and_then(|wait| Timespec::try_from(wait).ok());
+        match poll(&mut watched, wait_max.as_ref()) {
+            Ok(_) => Ok(watched.get(1).is_some_and(|leader| !leader.revents().is_empty())),
+            Err(Errno::INTR) => Ok(false),
+            Err(error) => Err(error.into()),
         }
-        Ok(watched[1].revents != 0)
     }
 
     fn on_failure(&mut self, error: &io::Error) {

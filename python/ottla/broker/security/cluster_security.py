@@ -1,0 +1,39 @@
+"""What a node of a cluster needs to talk to the other nodes, checked and loaded before it starts."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Mapping
+
+from ottla.broker.observability.metrics import Metrics
+from ottla.broker.roles import Membership
+from ottla.broker.security.controller_entrance import ControllerEntrance
+from ottla.broker.security.listener_security import (
+    PLAINTEXT,
+    ListenerSecurity,
+    controller_security,
+    inter_broker_security,
+)
+from ottla.broker.security.node_credentials import NodeCredentials
+from ottla.common.config import BrokerConfig, InvalidConfig
+
+
+class ClusterSecurity:
+    """The controller's listeners, and the node's credentials; None where it has no such link, or a plain one."""
+
+    def __init__(
+        self, config: BrokerConfig, member: Membership, listening: Mapping[str, socket.socket], metrics: Metrics
+    ) -> None:
+        """SLOW: reads key stores. Args: listening: The controller's sockets by listener name. Raises: InvalidConfig."""
+        self.entrance = ControllerEntrance(config, listening, metrics) if listening else None
+        self.to_controllers = _credentials(controller_security(config), config, listens=bool(listening))
+        self.to_brokers = (
+            _credentials(inter_broker_security(config), config, listens=True) if member.is_broker else None
+        )
+
+
+def _credentials(security: ListenerSecurity, config: BrokerConfig, *, listens: bool) -> NodeCredentials | None:
+    key = security.node_mechanism_key(config)
+    if listens and security.has_sasl and key and config.string(key) not in security.mechanisms(config):
+        raise InvalidConfig(f"{key} is {config.string(key)}, which listener {security.name} has not enabled.")
+    return None if security.protocol == PLAINTEXT else NodeCredentials(security, config)

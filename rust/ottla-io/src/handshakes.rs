@@ -1,0 +1,95 @@
+//! TLS handshakes run on two threads of their own, so that a flood of them delays no connected client.
+//!
+//! The I/O thread keeps watching the socket. When the socket is ready, it lends the connection's TLS state to a handshake
+//! thread, which computes as far as it can and never waits for the peer. A connection has at most one job at a time.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Weak};
+
+use ottla_core::data_plane::SessionId;
+use parking_lot::Mutex;
+
+use crate::tls::Tls;
+
+const THREADS: usize = 2;
+
+type Job = (SessionId, Weak<OwnedFd>, Box<Tls>);
+type Done = (SessionId, io::Result<Box<Tls>>);
+
+/// The threads. They end when this is dropped.
+pub struct Handshakes {
+    jobs: Option<Sender<Job>>,
+    done: (Sender<Done>, Receiver<Done>),
+    waker: Arc<dyn Fn() + Send + Sync>,
+}
+
+impl std::fmt::Debug for Handshakes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Handshakes").finish_non_exhaustive()
+    }
+}
+
+impl Handshakes {
+    /// `waker` is called when `drain` has something.
+    pub fn new(waker: Arc<dyn Fn() + Send + Sync>) -> Self {
+        Self {
+            jobs: None,
+            done: channel(),
+            waker,
+        }
+    }
+
+    /// Start the threads, unless they run.
+    pub fn start(&mut self) -> io::Result<()> {
+        if self.is_started() {
+            return Ok(());
+        }
+        let (sender, jobs) = channel();
+        let jobs = Arc::new(Mutex::new(jobs));
+        for _ in 0..THREADS {
+            let (jobs, done, waker) = (Arc::clone(&jobs), self.done.0.clone(), Arc::clone(&self.waker));
+            std::thread::Builder::new()
+                .name("ottla-handshake".to_owned())
+                .spawn(move || run(&jobs, &done, &*waker))?;
+        }
+        self.jobs = Some(sender);
+        Ok(())
+    }
+
+    pub fn is_started(&self) -> bool {
+        self.jobs.is_some()
+    }
+
+    /// Continue a handshake. The job is dropped if the connection ends first.
+    pub fn submit(&self, session_id: SessionId, socket: Weak<OwnedFd>, tls: Box<Tls>) {
+        if let Some(jobs) = &self.jobs {
+            // The threads outlive the sender.
+            let _ = jobs.send((session_id, socket, tls));
+        }
+    }
+
+    /// The handshakes that are complete, have failed, or wait for their peers.
+    pub fn drain(&self) -> Vec<Done> {
+        self.done.1.try_iter().collect()
+    }
+}
+
+fn run(jobs: &Mutex<Receiver<Job>>, done: &Sender<Done>, wake: &dyn Fn()) {
+    // Connected clients go first when processors are scarce. Only Linux has a nice value for each thread.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::nice(5);
+    loop {
+        let job = jobs.lock().recv();
+        let Ok((session_id, socket, mut tls)) = job else { return };
+        let Some(socket) = socket.upgrade() else { continue };
+        let result = catch_unwind(AssertUnwindSafe(|| tls.continue_handshake(&socket)));
+        let result = result.unwrap_or_else(|_| Err(io::Error::other("internal error")));
+        drop(socket);
+        if done.send((session_id, result.map(|()| tls))).is_ok() {
+            wake();
+        }
+    }
+}
