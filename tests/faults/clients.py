@@ -9,6 +9,7 @@ import itertools
 import random
 import select
 import sys
+import time
 from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
@@ -38,11 +39,16 @@ def rounds(pause_s: float) -> Iterator[int]:
 
 
 def idempotent(servers: str) -> None:
-    """No fault may cost this producer a record, or end it."""
+    """No fault may cost this producer a record, or end it. Its log has the gaps between acknowledgements."""
     producer = new_producer(servers)
+    acknowledged_s: dict[int, float] = {}
 
-    def delivered(number: int, error: KafkaError | None, _: object) -> None:
+    def delivered(number: int, error: KafkaError | None, record: Any) -> None:
         assert error is None, error
+        now_s = time.monotonic()
+        if (gap_s := now_s - acknowledged_s.get(record.partition(), now_s)) > 0.5:
+            print(time.strftime("%X"), f"partition {record.partition()}: a gap of {gap_s:.2f} s", file=sys.stderr)
+        acknowledged_s[record.partition()] = now_s
         say(f"committed idempotent/{number}")
 
     for number in rounds(0.02):

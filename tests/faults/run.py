@@ -124,7 +124,7 @@ def main(directory: Path, brokers: int, voters: int, seconds: float, seed: int, 
     wait_for_all_writers()
     random, deadline_s = Random(seed), time.monotonic() + seconds
     while time.monotonic() < deadline_s:
-        fault, order, lasts_s = random.choice(faults), random.sample(hosts, brokers), random.uniform(0.5, 9)
+        fault, order, lasts_s = random.choice(faults), random.sample(hosts, brokers), random.choice((0.5, 3, 9, 20))
         print(time.strftime("%X"), fault, [host.node_id for host in order], f"{lasts_s:.1f} s", flush=True)
         inflict(fault, order, lasts_s)
         time.sleep(random.uniform(0, 12))

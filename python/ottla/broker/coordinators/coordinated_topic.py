@@ -169,7 +169,10 @@ class CoordinatedTopic:
                 replication_factor=replication_factor,
                 configs=tuple([CreatableTopicConfig(name=name, value=value) for name, value in configs.items()]),
             )
-            response = await self._create_topics(CreateTopicsRequest(topics=(topic,), timeout_ms=CREATE_TIMEOUT_MS))
+            try:
+                response = await self._create_topics(CreateTopicsRequest(topics=(topic,), timeout_ms=CREATE_TIMEOUT_MS))
+            except KafkaError as error:
+                raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(error)) from error
             (result,) = response.topics
             if result.error_code is ErrorCode.TOPIC_ALREADY_EXISTS:
                 # Another broker had it made a moment ago, and this one is about to hear of it.

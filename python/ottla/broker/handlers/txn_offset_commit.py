@@ -20,7 +20,7 @@ from ottla.broker.network.context import RequestContext
 from ottla.common.topics import CONSUMER_OFFSETS
 from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.group.transactional_offsets import txn_commit_error
-from ottla.coordinator.shard import Producer
+from ottla.coordinator.shard import Producer, coordinator_error
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
@@ -47,7 +47,7 @@ async def handle_txn_offset_commit(context: RequestContext, request: TxnOffsetCo
     try:
         response = await _commit(context, accepted)
     except KafkaError as failure:
-        code = failure.code
+        code = coordinator_error(failure.code)
         if code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and context.version < _LOADING_KNOWN_FROM:
             code = ErrorCode.COORDINATOR_NOT_AVAILABLE
         response = txn_commit_error(accepted, code)

@@ -36,6 +36,7 @@ from ottla.common.config import BrokerConfig
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.image import MetadataImage
 from ottla.metadata.records import MetadataRecord, NoOpRecord
+from ottla.protocol.messages.broker_heartbeat import BrokerHeartbeatRequest
 from ottla.transport.peer import Connection, Peer
 from ottla.transport.values import decode_value, encode_value
 
@@ -293,6 +294,9 @@ class ClusterNode:
 
     async def handle(self, request: Any) -> Any:
         """As `ControllerRuntime.handle`, wherever the active controller is. Raises: KafkaError."""
+        if isinstance(request, BrokerHeartbeatRequest) and self._runtime and self._runtime.quorum.is_stalled:
+            # This broker would not learn of partitions that it is given: the controller is to fence it.
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "The metadata log of this node cannot be written.")
         response, offset = await self._link.ask(request)
         if offset >= 0:
             await self._relay.wait_published(offset)

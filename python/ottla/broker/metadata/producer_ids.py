@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
+from ottla.errors import ErrorCode, KafkaError
+
 Block = range
 
 
@@ -19,13 +21,16 @@ class ProducerIds:
         self._asking = trio.Lock()
 
     async def take(self) -> int:
-        """Return an id that was never given out. Raises: KafkaError, if the controller gives no block."""
+        """Return an id that was never given out. Raises: KafkaError that clients retry, if there is no block."""
         producer_id = next(self._ids, None)
         if producer_id is not None:
             return producer_id
         async with self._asking:
             producer_id = next(self._ids, None)
             while producer_id is None:
-                self._ids = iter(await self._allocate())
+                try:
+                    self._ids = iter(await self._allocate())
+                except KafkaError as error:
+                    raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, str(error)) from error
                 producer_id = next(self._ids, None)
             return producer_id

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 
 log = EventLog("quorum")
 
+STALLED_S: Final = 5.0
 NO_SPACE_RETRY_S: Final = 1.0
 BATCH_BYTES_MAX: Final = 8 << 20
 """Kafka: KafkaRaftClient.MAX_BATCH_SIZE_BYTES."""
@@ -166,6 +167,7 @@ class QuorumRuntime:
         self._quorum: Quorum | None = None
         self._job: QuorumJob | None = None
         self._job_ready = trio.Event()
+        self._writing_since_s = math.inf
         self._writer_thread = trio.CapacityLimiter(1)
         """Its own, which no disk of partitions that stalls can take."""
         self._waiters: deque[_Waiter] = deque()
@@ -232,6 +234,11 @@ class QuorumRuntime:
             log.warning("metadata_snapshot_damaged", reason=reason)
         log.info("metadata_log_opened", batches=batches, directory=settings.directory)
         return quorum, writer
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the log's disk is full or hangs. The voter is silent meanwhile, so that the others replace it."""
+        return trio.current_time() - self._writing_since_s > STALLED_S
 
     def status(self) -> QuorumStatus:
         """Raises: QuorumNotLeaderError if the quorum is not running."""
@@ -330,7 +337,7 @@ class QuorumRuntime:
             while self._pump_again and self._quorum is not None and self._fault is None:
                 self._pump_again = False
                 messages, events, job = self._quorum.take_work()
-                if self._send is not None:
+                if self._send is not None and not self.is_stalled:
                     for voter, message in messages:
                         self._send(voter, message)
                 if job is not None:
@@ -423,6 +430,7 @@ class QuorumRuntime:
         self._job_ready = trio.Event()
         assert job is not None
         is_full = False
+        self._writing_since_s = trio.current_time()
         while True:
             try:
                 done = await in_thread(partial(writer.run, job), limiter=self._writer_thread)
@@ -433,6 +441,7 @@ class QuorumRuntime:
                     log.error("metadata_log_no_space", reason=str(error), retry_s=NO_SPACE_RETRY_S)
                 is_full = True
                 await trio.sleep(NO_SPACE_RETRY_S)
+        self._writing_since_s = math.inf
         if is_full:
             log.info("metadata_log_has_space")
         if self._quorum is not None:
