@@ -71,6 +71,10 @@ compat: $(NATIVE) compat-tools
 connect: $(NATIVE)
 	$(BIN)/python -m pytest -m systems $(SLOWEST) $(PYTEST_ARGS) tests/systems
 
+.PHONY: connect-demo
+connect-demo: $(NATIVE)
+	$(BIN)/python -m tests.systems.demo
+
 bench: compat-tools
 	$(MAKE) --no-print-directory PROFILE=release .venv/.native-release
 	$(BIN)/python -m pip install --quiet --constraint constraints.txt --group bench

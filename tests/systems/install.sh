@@ -55,6 +55,8 @@ for name in "$@"; do
       package krb5kdc krb5-kdc krb5-admin-server krb5-user libkrb5-dev libsasl2-modules-gssapi-mit
       .venv/bin/python -m pip install --quiet --constraint constraints.txt --group kerberos
       ;;
+    collector) go build -C "$here/collector" -o "$tools/collector/collector" . ;;
+    minio) conda minio minio-server=2025.01.20.14.49.07 ;;
     mariadb) package mariadbd mariadb-server ;;
     mongodb) conda mongodb mongodb=8.0 ;;
     mysql) conda mysql mysql-server=9.6 ;;

@@ -60,6 +60,7 @@ class Pipe:
 
     def __init__(self, directory: Path, topic: str, **connectors: dict[str, Any]) -> None:
         self._directory, self._topic, self._connectors = directory, topic, connectors
+        self.settings = dict(_WORKER)
         self.broker = BrokerProcess(directory / "broker", port=free_port(), settings=_BROKER)
         self.records: list[tuple[Any, Any]] = []
         """The payloads of keys and values so far."""
@@ -84,7 +85,9 @@ class Pipe:
             self.kill_worker()
 
     def start_worker(self) -> None:
-        self.worker = self._stack.enter_context(distributed(self.broker.bootstrap_servers, self._directory, **_WORKER))
+        self.worker = self._stack.enter_context(
+            distributed(self.broker.bootstrap_servers, self._directory, **self.settings)
+        )
 
     def kill_worker(self) -> None:
         """`kill -9` for the worker and its tasks."""

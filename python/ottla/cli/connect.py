@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -20,8 +21,10 @@ Files = Annotated[list[Path], typer.Argument(help="Connectors as JSON, YAML or p
 
 def _serve(texts: dict[str, str], connectors: list[dict[str, str]]) -> None:
     """Run a worker until somebody ends it."""
+    import gc
     import logging
 
+    gc.disable()  # until the modules are imported: they leave no garbage
     try:
         import trio
 
@@ -42,6 +45,8 @@ def _serve(texts: dict[str, str], connectors: list[dict[str, str]]) -> None:
 
     async def main() -> None:
         settings = Worker(texts)
+        gc.freeze()
+        gc.enable()
         async with open_admin(settings.consumer_settings()) as admin:
             await reach(admin.network, settings.config.bootstrap_servers, timeout_ms=REACH_TIMEOUT_MS)
         await run(settings, connectors, on_ready=say)
@@ -69,12 +74,19 @@ def _read(files: list[Path]) -> Any:
     if "" not in sys.path:
         sys.path.insert(0, "")  # connectors and functions of one's own may lie beside their configuration
     from ottla.connect.files import read_files
-    from ottla.connect.settings import ConfigError
+    from ottla.connect.settings import keys_of
+    from ottla.connect.tasks import resolved
+    from ottla.connect.validation import typos
+    from ottla.connect.worker_config import WorkerConfig
 
     try:
-        return read_files(files)
-    except ConfigError as error:
-        raise typer.BadParameter(error.message) from error
+        found = read_files(files)
+        found.worker = resolved(found.worker, found.worker)
+        for _, message in typos(found.worker, (key.name for key in keys_of(WorkerConfig))):
+            raise typer.BadParameter(message)
+        return found
+    except ValueError as error:
+        raise typer.BadParameter(str(error)) from error
     except ModuleNotFoundError as error:
         print(f"YAML needs {error.name}: pip install 'ottla[connect]'")
         raise typer.Exit(2) from error
@@ -93,6 +105,9 @@ def run(
 
     Example: ottla connect run lines.yaml
     """
+    from ottla.connect import plugins
+    from ottla.connect.validation import plugin_keys, typos
+
     found = _read(files)
     if not found.connectors:
         raise typer.BadParameter("the files name no connector: one has a connector.class")
@@ -103,6 +118,11 @@ def run(
         **found.worker,
     }
     texts.pop("group.id", None)
+    for name, config in found.connectors.items():
+        with suppress(plugins.UnknownPlugin):  # the worker explains that
+            keys = plugin_keys(plugins.find(config.get("connector.class", ""), "source", "sink"))
+            for _, message in typos(config, (key.name for key in keys)):
+                raise typer.BadParameter(f"{name}: {message}")
     _serve(texts, list(found.connectors.values()))
 
 
@@ -143,7 +163,12 @@ def _chosen(words: list[str], wanted: str | None, url: str) -> tuple[dict[str, s
     address = f"{url.rstrip('/')}/connectors/{quote(words[0], safe='')}/config"
     try:
         with urllib.request.urlopen(address, timeout=30) as answer:
-            return json.load(answer), {}
+            config = json.load(answer)
+        with urllib.request.urlopen(f"{url.rstrip('/')}/converters", timeout=30) as answer:
+            converters = json.load(answer)
+        if hidden := [name for name, text in (converters | config).items() if text == "[hidden]"]:
+            raise typer.BadParameter(f"the worker hides {', '.join(hidden)}: give the connector as a file instead")
+        return config, converters
     except urllib.error.HTTPError as refused:
         raise typer.BadParameter(f"{words[0]} is no file, and no connector of {url}") from refused
     except OSError as error:
@@ -170,7 +195,7 @@ def validate(files: Files, as_json: AsJson = False) -> None:
     Example: ottla connect validate lines.yaml
     """
     from ottla.connect import plugins
-    from ottla.connect.validation import errors_of
+    from ottla.connect.validation import errors_of, names_in, typos
     from ottla.connect.validation import validate as check
     from ottla.connect.worker_config import Worker
 
@@ -178,8 +203,10 @@ def validate(files: Files, as_json: AsJson = False) -> None:
     wrong: dict[str, Sequence[tuple[str, str]]] = {}
     for name, config in found.connectors.items():
         try:
-            plugin = plugins.find(config["connector.class"], "source", "sink")
-            wrong[name] = errors_of(check(plugin, config, Worker(found.worker).texts))
+            plugin = plugins.find(config.get("connector.class", ""), "source", "sink")
+            settings = Worker(found.worker)
+            answer = check(plugin, config, settings.texts, is_exactly_once=settings.config.is_exactly_once)
+            wrong[name] = [*typos(config, names_in(answer)), *errors_of(answer)]
         except ValueError as error:
             wrong[name] = [("connector.class", str(error))]
     if as_json:
@@ -209,7 +236,7 @@ def preview(
 
     import trio
 
-    from ottla.connect.api import ConnectRecord
+    from ottla.connect.api import ConfigError, ConnectError, ConnectRecord
     from ottla.connect.convert.json_values import write_json
     from ottla.connect.pipeline import StageError
     from ottla.connect.runtime.preview import preview as run_preview
@@ -232,8 +259,11 @@ def preview(
         count = counts[0] if counts else 10
         return await run_preview(parts, settings.consumer_settings(), count=count, patience_s=patience, show=show)
 
-    if not trio.run(main):
-        print(f"There was nothing within {patience:g} s.")
+    try:
+        if not trio.run(main):
+            print(f"There was nothing within {patience:g} s.")
+    except (ConnectError, ConfigError) as error:
+        raise typer.BadParameter(str(error)) from error
 
 
 @app.command()
@@ -266,7 +296,7 @@ def replay(
 
     try:
         arrived, failed = trio.run(main)
-    except ConnectError as error:
+    except (ConnectError, ValueError) as error:
         raise typer.BadParameter(str(error)) from error
     print_done(f"{arrived} sent, {failed} failed again", as_json=as_json, sent=arrived, failed=failed)
     if failed:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
@@ -13,6 +15,7 @@ from ottla.connect.connector_config import ConnectorKind, connector_keys
 from ottla.connect.errors import RestError, bad_request
 from ottla.connect.pipeline import SIMPLE_HEADERS, names
 from ottla.connect.plugins import Plugin, UnknownPlugin
+from ottla.connect.secrets import masked, scrubbed
 from ottla.connect.settings import (
     HIDDEN,
     REQUIRED,
@@ -25,6 +28,7 @@ from ottla.connect.settings import (
     read_config,
 )
 from ottla.connect.tasks import kind_of, resolved
+from ottla.connect.worker_config import WorkerConfig
 
 Json = dict[str, Any]
 _IMPORTANCE: Final = {"HIGH": 0, "MEDIUM": 1, "LOW": 2}
@@ -111,7 +115,7 @@ class _Validation:
 
     def __init__(self, plugin: Plugin, config: Mapping[str, str], worker: Mapping[str, str]) -> None:
         self._plugin, self._connector = plugin, plugin.load()
-        self._worker = worker
+        self._worker, self._written = worker, config
         self.problem: str | None = None
         try:
             self.config: Mapping[str, str] = resolved(config, worker)
@@ -127,6 +131,7 @@ class _Validation:
         for alias in names(self.config.get("predicates", "")):
             self._check(self._steps(alias, "predicates", "Predicate", "predicate"))
         self._check(keys_of(self._connector.config_type))
+        self._check_overrides()
         if self.kind == "sink":
             self._check_topics()
         else:
@@ -136,6 +141,23 @@ class _Validation:
             self.fail(name if name in self.found else "connector.class", self.problem)
         elif not any(checked.errors for checked in self.found.values()):
             self._ask_connector()
+        self._hide_secrets()
+
+    def _hide_secrets(self) -> None:
+        """The answer shows references to config providers, never what they stand for."""
+        shown = {name: text for name, text in masked(self._written).items() if text != self.config[name]}
+        for name, checked in self.found.items():
+            checked.errors = [scrubbed(error, map(self.config.__getitem__, shown)) for error in checked.errors]
+            if name in shown and checked.value != HIDDEN:
+                checked.value = shown[name]
+
+    def _check_overrides(self) -> None:
+        worker = read_config(WorkerConfig, self._worker)
+        for name in self.config:
+            client, _, setting = name.partition(".override.")
+            if setting and client in ("producer", "consumer", "admin") and not worker.allows_override(setting):
+                text = f"the worker's connector.client.config.override.policy does not allow {name}"
+                self.found[name] = Checked(ConfigKey(name, ConfigType.STRING, None), self.config[name], [text])
 
     def fail(self, name: str, message: str) -> None:
         self.found.get(name, self.found["connector.class"]).errors.append(message)
@@ -234,6 +256,8 @@ class _Validation:
             self.fail(name, f"the dead letter queue {letters!r} is one of the topics that are read")
 
     def _check_exactly_once(self, is_exactly_once: bool) -> None:
+        if self.config.get("transaction.boundary", "").lower() == "connector":
+            self.fail("transaction.boundary", "the connector defines no transaction.boundary: use poll or interval")
         name = "exactly.once.support"
         if self.config.get(name, "").lower() != "required":
             return
@@ -292,6 +316,31 @@ def errors_of(answer: Json) -> Sequence[tuple[str, str]]:
     return [(value["name"], message) for value in values for message in value["errors"]]
 
 
+def _is_slip(written: str, known: str) -> bool:
+    """Whether two names differ only in case, in separators, and in one letter or one swap of neighbours."""
+    one, other = (re.sub("[._-]", "", name.lower()) for name in (written, known))
+    for _ in range(2):  # drop the common beginning, then the common end
+        same = next((n for n, (a, b) in enumerate(zip(one, other, strict=False)) if a != b), min(len(one), len(other)))
+        one, other = one[same:][::-1], other[same:][::-1]
+    return max(len(one), len(other)) <= 1 or (len(one) == 2 and one == other[::-1])
+
+
+def typos(config: Mapping[str, str], known: Iterable[str]) -> list[tuple[str, str]]:
+    """Key and message of each unknown key that is nearly a known one. Java's connectors have keys that ours ignore."""
+    keys = set(known)
+    return [
+        (name, f"there is no setting {name}: did you mean {meant}?")
+        for name in sorted(config.keys() - keys)
+        for meant in sorted(keys - config.keys())
+        if _is_slip(name, meant)
+    ]
+
+
+def names_in(answer: Json) -> list[str]:
+    """All keys that a validation has looked at."""
+    return [config["value"]["name"] for config in answer["configs"]]
+
+
 def refuse_invalid(config: Mapping[str, str], worker: Mapping[str, str], is_exactly_once: bool) -> None:
     """Raises RestError with all that is wrong, one line an error."""
     if not config.get("connector.class"):
@@ -301,8 +350,11 @@ def refuse_invalid(config: Mapping[str, str], worker: Mapping[str, str], is_exac
         answer = validate(plugin, config, worker, is_exactly_once=is_exactly_once)
     except UnknownPlugin as error:
         raise bad_request(f"Failed to find any class that implements Connector: {error}") from None
+    hints = [message for _, message in typos(config, names_in(answer))]
+    for hint in hints:  # Kafka Connect accepts unknown keys
+        logging.getLogger("ottla.connect").warning("%s: %s", config.get("name"), hint)
     if errors := errors_of(answer):
         lines = [f"Connector configuration is invalid and contains the following {len(errors)} error(s):"]
-        lines += [message for _, message in errors]
+        lines += [message for _, message in errors] + hints
         lines.append("The same list is at the endpoint `/connector-plugins/{connectorType}/config/validate`")
         raise RestError(400, "\n".join(lines))

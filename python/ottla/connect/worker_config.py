@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Annotated, Final
 
 from ottla.client.core.configuration import CONSUMER, PRODUCER, Table
-from ottla.connect.settings import Setting, read_config
+from ottla.connect.settings import ConfigError, Setting, read_config
 
 KEY_CONVERTER: Final = "org.apache.kafka.connect.storage.StringConverter"
 _SECURITY: Final = ("security.", "sasl.", "ssl.")
@@ -41,14 +41,21 @@ class WorkerConfig:
     topic_tracking_enable: Annotated[bool, Setting("Whether topics in use are noted.")] = True
     topic_tracking_allow_reset: Annotated[bool, Setting("Whether that may be forgotten by hand.")] = True
     exactly_once_source_support: Annotated[
-        str, Setting("Whether sources write records and offsets in transactions.", any_case=True)
+        str,
+        Setting(
+            "Whether sources write records and offsets in transactions.",
+            choices=("DISABLED", "PREPARING", "ENABLED"),
+            any_case=True,
+        ),
     ] = "disabled"
     session_timeout_ms: Annotated[int, Setting("A worker that is silent for so long is gone.")] = 10_000
     heartbeat_interval_ms: Annotated[int, Setting("How often it shows that it is there.")] = 3_000
     rebalance_timeout_ms: Annotated[int, Setting("How long workers may take to join again.")] = 60_000
-    scheduled_rebalance_max_delay_ms: Annotated[
-        int, Setting("How long the work of a worker that is gone waits for it to come back.")
-    ] = 300_000
+    connector_client_config_override_policy: Annotated[
+        str, Setting("Which client settings a connector may change: All, Allowlist, Principal or None.")
+    ] = "All"
+    connector_client_config_override_allowlist: Annotated[tuple[str, ...], Setting("Those of Allowlist.")] = ()
+    rest_extension_classes: Annotated[str, Setting("Java's extensions cannot be loaded.")] = ""
     task_restarts_max: Annotated[
         int,
         Setting(
@@ -58,6 +65,24 @@ class WorkerConfig:
     task_restart_delay_ms: Annotated[
         int, Setting("The pause before the first time; it doubles.", name="ottla.task.restart.delay.ms", minimum=1)
     ] = 1_000
+
+    def __post_init__(self) -> None:
+        if self.rest_extension_classes:  # most of them ask for a login: the API must not be open instead
+            text = "rest.extension.classes needs a JVM: remove it, and put a proxy with a login in front of the worker"
+            raise ConfigError("rest.extension.classes", text)
+        if self.is_exactly_once and self.group_id is None:
+            text = "exactly.once.source.support needs offsets in a topic: use `ottla connect worker` with a group.id"
+            raise ConfigError("exactly.once.source.support", text)
+
+    def allows_override(self, name: str) -> bool:
+        """Whether a connector may change this setting of its clients (KIP-458). An unknown policy allows nothing."""
+        policy = self.connector_client_config_override_policy.rpartition(".")[2]
+        allowed = {
+            "All": (name,),
+            "Allowlist": self.connector_client_config_override_allowlist,
+            "Principal": ("security.protocol", "sasl.jaas.config", "sasl.mechanism"),
+        }
+        return name in allowed.get(policy.removesuffix("ConnectorClientConfigOverridePolicy"), ())
 
     @property
     def is_exactly_once(self) -> bool:

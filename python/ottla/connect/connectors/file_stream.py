@@ -79,7 +79,7 @@ class FileStreamSourceTask(SourceTask[FileStreamSourceConfig]):
             self._file = sys.stdin.buffer
             return True
         try:
-            self._file = Path(path).open("rb")  # noqa: SIM115  # `stop` closes it
+            self._file = Path(path).open("rb", buffering=0)  # noqa: SIM115
         except FileNotFoundError:
             return False
         except OSError as error:
@@ -92,7 +92,7 @@ class FileStreamSourceTask(SourceTask[FileStreamSourceConfig]):
         """Whole lines with their ends: LF, CR LF, or CR alone, as in Kafka. Raises ConnectError."""
         assert self._file is not None
         size = self.config.batch_size
-        while len(self._ahead) < size and (data := self._file.read(READ_BYTES)):
+        while len(self._ahead) < size and (data := os.read(self._file.fileno(), READ_BYTES)):
             self._ahead += (self._rest + data).splitlines(keepends=True)
             self._rest = b"" if data.endswith(b"\n") else self._ahead.pop()
             if self._ahead:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import dataclass
 from typing import Annotated, Any
 
@@ -10,6 +11,8 @@ from ottla.connect.convert.json_schemas import from_json, to_json
 from ottla.connect.convert.json_values import Convert, decoder, encoder, read_json, write_json
 from ottla.connect.schema import PerSchema, Schema
 from ottla.connect.settings import ConfigType
+
+_scan = json.JSONDecoder().raw_decode
 
 
 def _check_schema(text: str | None) -> str | None:
@@ -91,6 +94,8 @@ class JsonConverter:
         fixed = from_json(read_json(config.schema_content.encode())) if config.schema_content else None
         self._keep_null = keep_null
         self._fixed = (fixed, decoder(fixed, keep_null=keep_null)) if fixed is not None else None
+        self._last: tuple[bytes, Schema | None, Convert] = b"", None, decoder(None)
+        """The last envelope up to its payload, with its schema."""
         self._decoders: dict[bytes, tuple[Schema | None, Convert]] = {}
 
     def to_bytes(self, topic: str, schema: Schema | None, value: Any) -> bytes | None:
@@ -105,6 +110,15 @@ class JsonConverter:
     def from_bytes(self, topic: str, data: bytes | None) -> tuple[Schema | None, Any]:
         if data is None:
             return None, None
+        beginning, schema, decode = self._last
+        if beginning and data.startswith(beginning):  # the schema is most of the bytes, and seldom changes
+            try:
+                payload, end = _scan(text := data[len(beginning) :].decode())
+            except (ValueError, RecursionError):
+                pass  # `read_json` explains it
+            else:
+                if text[end:] == "}":
+                    return schema, decode(payload)
         found = read_json(data)
         if not self._with_schemas:
             return None, found
@@ -127,4 +141,5 @@ class JsonConverter:
             if len(self._decoders) >= 1_000:
                 self._decoders.clear()
             self._decoders[key] = found
+        self._last = b'{"schema":%b,"payload":' % key, *found
         return found

@@ -244,10 +244,13 @@ def _without_infinity(value: Any) -> Any:
     return [_without_infinity(v) for v in value] if isinstance(value, list | tuple) else value
 
 
+_encode = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False, default=_plain).encode
+
+
 def write_json(value: Any) -> bytes:
     """Compact JSON in UTF-8. Raises DataError."""
     try:
-        text = json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False, default=_plain)
+        text = _encode(value)
     except ValueError:
         text = json.dumps(_without_infinity(value), separators=(",", ":"), ensure_ascii=False, default=_plain)
     except (TypeError, RecursionError) as error:

@@ -11,18 +11,18 @@ import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 import anyio
 
-from ottla.client import Admin, Consumer, NewTopic, Producer, TopicPartition
+from ottla.client import Admin, Consumer, NewTopic, Producer, ResourceType, TopicPartition
 from ottla.client.offsets import LATEST
 from ottla.connect.runtime.clients import open_admin
 from ottla.connect.worker.codec import JournalRecord
 from ottla.connect.worker.configs import Configs
-from ottla.connect.worker.offsets import SourceOffsets
+from ottla.connect.worker.offsets import Json, SourceOffsets, offset_record
 from ottla.connect.worker.offsets_file import MalformedOffsetsFile, read_offsets, write_offsets
 from ottla.connect.worker.statuses import Statuses
 from ottla.errors import ErrorCode, KafkaError
@@ -45,6 +45,15 @@ class Journal(ABC):
         self.changed.set()
         self.changed = anyio.Event()
 
+    async def offsets_of(self, connector: str, *, past_transactions: bool = False) -> list[tuple[Json, Json]]:
+        """A source's committed offsets. Raises KafkaError."""
+        await self.catch_up(past_transactions=past_transactions)
+        return self.offsets.of(connector)
+
+    def own_offsets_topics(self, connector: str) -> list[str]:
+        """The connector's `offsets.storage.topic`, if it has one. The worker's topic gets a copy of its offsets."""
+        return [name] if (name := self.configs.connectors.get(connector, {}).get("offsets.storage.topic")) else []
+
     @abstractmethod
     async def open(self, stack: AsyncExitStack) -> None:
         """Read all that is there. Raises KafkaError, OSError."""
@@ -65,7 +74,7 @@ class Journal(ABC):
     async def write_statuses(self, records: Sequence[JournalRecord]) -> None: ...
 
     @abstractmethod
-    async def write_offsets(self, records: Sequence[JournalRecord]) -> None: ...
+    async def write_offsets(self, connector: str, records: Sequence[JournalRecord]) -> None: ...
 
 
 class LocalJournal(Journal):
@@ -94,7 +103,7 @@ class LocalJournal(Journal):
     async def write_statuses(self, records: Sequence[JournalRecord]) -> None:
         self._replay(self.statuses.replay, records)
 
-    async def write_offsets(self, records: Sequence[JournalRecord]) -> None:
+    async def write_offsets(self, connector: str, records: Sequence[JournalRecord]) -> None:
         self._replay(self.offsets.replay, records)
         if self._file is not None:
             async with self._saving:
@@ -151,9 +160,7 @@ class TopicJournal(Journal):
     async def open(self, stack: AsyncExitStack) -> None:
         self._admin = await stack.enter_async_context(open_admin(self._consumer_settings))
         self._partitions = [p for topic in self._topics for p in await self._make(self._admin, topic)]
-        # Offsets of exactly-once sources are part of transactions.
-        consumer = Consumer(self._consumer_settings, auto_offset_reset="earliest", isolation_level="read_committed")
-        self._consumer = await stack.enter_async_context(consumer)
+        self._consumer = await stack.enter_async_context(self._reader())
         self._producer = await stack.enter_async_context(Producer(self._producer_settings, linger_ms=0))
         await self._consumer.assign(self._partitions)
         ends = await self._ends()
@@ -210,13 +217,24 @@ class TopicJournal(Journal):
         except KafkaError as error:
             if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                 raise
+            await self._check_compacted(topic.name)
         # Another worker may have made it in this moment: not all brokers know of it yet.
         await admin.network.refresh_until_known({topic.name}, auto_create=False, timeout_ms=30_000)
         (view,) = await admin.topics.describe([topic.name])
-        if topic.partitions == 1 and len(view.partitions) != 1:
+        if topic is self._topics[0] and len(view.partitions) != 1:
             text = f"the config topic {topic.name} has {len(view.partitions)} partitions: it must have one"
             raise KafkaError(ErrorCode.INVALID_PARTITIONS, text)
         return [TopicPartition(topic.name, partition) for partition in range(len(view.partitions))]
+
+    async def _check_compacted(self, topic: str) -> None:
+        try:
+            entries = await self._admin.configs.describe(ResourceType.TOPIC, topic, keys=["cleanup.policy"])
+        except KafkaError as error:  # the worker may lack the right to ask
+            log.info("cleanup.policy of %s is not checked: %s", topic, error)
+            return
+        if any(entry.value != "compact" for entry in entries):
+            text = f"the topic {topic} would lose the worker's records: set its cleanup.policy to compact"
+            raise KafkaError(ErrorCode.INVALID_CONFIG, text)
 
     async def write_configs(self, records: Sequence[JournalRecord]) -> None:
         await self._write(self._topics[0].name, records, partition=0)
@@ -224,8 +242,30 @@ class TopicJournal(Journal):
     async def write_statuses(self, records: Sequence[JournalRecord]) -> None:
         await self._write(self._topics[1].name, records)
 
-    async def write_offsets(self, records: Sequence[JournalRecord]) -> None:
+    async def write_offsets(self, connector: str, records: Sequence[JournalRecord]) -> None:
+        for topic in self.own_offsets_topics(connector):
+            await self._make(self._admin, replace(self._topics[2], name=topic))
+            for key, value in records:
+                await self._producer.send_and_wait(topic, value, key=key)
         await self._write(self._topics[2].name, records)
+
+    async def offsets_of(self, connector: str, *, past_transactions: bool = False) -> list[tuple[Json, Json]]:
+        found = SourceOffsets()
+        for pair in await super().offsets_of(connector, past_transactions=past_transactions):
+            found.replay(*offset_record(connector, *pair))
+        for topic in self.own_offsets_topics(connector):
+            asked = dict.fromkeys(await self._make(self._admin, replace(self._topics[2], name=topic)), LATEST)
+            ends = await self._admin.offsets.list_offsets(asked, read_committed=not past_transactions)
+            async with self._reader() as reader:
+                await reader.assign(asked)
+                while any((reader.position(partition) or 0) < end.offset for partition, end in ends.items()):
+                    for record in await reader.poll(100):
+                        found.replay(record.key or b"", record.value)
+        return found.of(connector)
+
+    def _reader(self) -> Consumer:
+        """Exactly-once sources write their offsets in transactions."""
+        return Consumer(self._consumer_settings, auto_offset_reset="earliest", isolation_level="read_committed")
 
     async def _write(self, topic: str, records: Sequence[JournalRecord], partition: int | None = None) -> None:
         try:

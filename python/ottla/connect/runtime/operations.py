@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
@@ -17,7 +16,8 @@ from ottla.connect.errors import RestError, bad_request, not_found
 from ottla.connect.plugins import UnknownPlugin, find
 from ottla.connect.runtime.clients import open_admin
 from ottla.connect.runtime.worker import Worker
-from ottla.connect.settings import HIDDEN, ConfigType, InvalidConfig, keys_of, read_config
+from ottla.connect.secrets import masked
+from ottla.connect.settings import HIDDEN, InvalidConfig, read_config
 from ottla.connect.validation import refuse_invalid
 from ottla.connect.worker.codec import TaskId
 from ottla.connect.worker.configs import (
@@ -36,26 +36,6 @@ from ottla.errors import ErrorCode, KafkaError
 Json = dict[str, Any]
 Offsets = Sequence[tuple[Mapping[str, Any], Mapping[str, Any] | None]]
 VALIDATION_TIMEOUT_S: Final = 60.0
-_SECRET: Final = re.compile(
-    r"(password|passphrase|secret|token|access\.key|jaas\.config|user\.info|keystore\.key)$|^headers$", re.IGNORECASE
-)
-"""Names of settings that hold secrets, whoever reads them."""
-
-
-def secrets_of(config: Config) -> set[str]:
-    """Keys whose values are passwords, by what the connector, its converters and transforms say."""
-    found = {name for name in config if _SECRET.search(name)}
-    try:
-        connector = find(config.get("connector.class", ""), "source", "sink").load()
-    except UnknownPlugin:
-        return found
-    return found | {key.name for key in keys_of(connector.config_type) if key.type is ConfigType.PASSWORD}
-
-
-def masked(config: Config) -> dict[str, str]:
-    """A configuration for people: `[hidden]` for secrets. References to config providers are none."""
-    hidden = secrets_of(config)
-    return {k: HIDDEN if k in hidden and not v.startswith("${") else v for k, v in config.items()}
 
 
 class Operations:
@@ -178,7 +158,11 @@ class Operations:
     async def _check(self, config: Config) -> None:
         with trio.move_on_after(VALIDATION_TIMEOUT_S):
             await trio.to_thread.run_sync(
-                refuse_invalid, config, self._worker.settings.texts, self._worker.settings.config.is_exactly_once
+                refuse_invalid,
+                config,
+                self._worker.settings.texts,
+                self._worker.settings.config.is_exactly_once,
+                abandon_on_cancel=True,
             )
             return
         raise RestError(500, "the connector did not say in time whether its configuration is valid")
@@ -217,8 +201,7 @@ class Operations:
 
     async def offsets(self, name: str) -> Json:
         if not self._is_sink(name):
-            await self._journal.catch_up()
-            found = [{"partition": p, "offset": o} for p, o in self._journal.offsets.of(name)]
+            found = [{"partition": p, "offset": o} for p, o in await self._journal.offsets_of(name)]
             return {"offsets": found}
         async with open_admin(self._worker.settings.consumer_settings()) as admin:
             committed = await admin.offsets.committed(self._group(name), None)
@@ -251,7 +234,7 @@ class Operations:
         async with self._lock:
             self._check_stopped(name)
             if not self._is_sink(name):
-                known = self._journal.offsets.of(name)
+                known = await self._journal.offsets_of(name)
                 await self._alter_source(name, [(partition, None) for partition, _ in known])
             else:
                 async with open_admin(self._worker.settings.consumer_settings()) as admin:
@@ -275,7 +258,7 @@ class Operations:
             await trio.to_thread.run_sync(check)
         except (ConnectError, InvalidConfig) as error:
             raise RestError(500, f"the connector refuses the offsets: {error}") from error
-        await self._journal.write_offsets([offset_record(name, p, o) for p, o in offsets])
+        await self._journal.write_offsets(name, [offset_record(name, p, o) for p, o in offsets])
 
     async def _alter_sink(self, name: str, offsets: Offsets) -> None:
         setting: dict[TopicPartition, OffsetAndMetadata] = {}

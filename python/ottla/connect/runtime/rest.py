@@ -27,6 +27,7 @@ from ottla.connect.plugins import UnknownPlugin
 from ottla.connect.runtime.loggers import LEVELS
 from ottla.connect.runtime.operations import Operations
 from ottla.connect.runtime.worker import Worker
+from ottla.connect.secrets import masked
 from ottla.connect.validation import definition, plugin_keys, validate
 from ottla.connect.worker.codec import TaskId
 from ottla.connect.worker.configs import TargetState, logger_record
@@ -176,6 +177,10 @@ class Pages:
         return answer(
             [{"connector": t.connector, "task": t.task} | r.progress.to_dict() for t, r in runs if r.progress]
         )
+
+    async def converters(self, request: Request) -> Response:
+        """The worker's converters, for `preview` and `replay`: Kafka Connect has nothing like it."""
+        return answer(masked(self._worker.settings.converter_settings()))
 
     async def tasks(self, request: Request) -> Response:
         return answer(self._operations.tasks(_name(request)))
@@ -374,6 +379,7 @@ def _routes(pages: Pages, forwarding: _Forwarding) -> list[Route]:
         one + "/topics": {"GET": pages.topics},
         one + "/topics/reset": {"PUT": pages.reset_topics},
         one + "/offsets": {"GET": pages.offsets, "PATCH": pages.alter_offsets, "DELETE": pages.reset_offsets},
+        "/converters": {"GET": pages.converters},
         "/progress": {"GET": pages.progress},
         "/connector-plugins": {"GET": pages.plugins},
         "/connector-plugins/{name}/config": {"GET": pages.plugin_config},

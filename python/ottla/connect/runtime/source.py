@@ -111,18 +111,18 @@ class SourceRunner:
         retries: Retries,
         topics: TopicCreation,
         flush_interval_ms: int,
-        offsets_topic: str | None,
+        offsets_topics: Sequence[str],
         transaction_interval_ms: int,
     ) -> None:
         """Args:
-        offsets_topic: Records and offsets are written in one transaction, the offsets to this topic.
+        offsets_topics: Records and offsets are written in one transaction, the offsets to these topics.
         transaction_interval_ms: So long a transaction takes; 0: one call of `poll`.
         """
         self._task, self._context, self._worker, self._producer = task, context, worker, producer
         self._transforms, self._converters = transforms, converters
         self._tolerance, self._retries, self._topics = tolerance, retries, topics
         self._flush_interval_ms = flush_interval_ms
-        self._offsets_topic, self._transaction_interval_ms = offsets_topic, transaction_interval_ms
+        self._offsets_topics, self._transaction_interval_ms = offsets_topics, transaction_interval_ms
         self._calls = Calls()
         self._stop = trio.Event()
         self._sent: deque[_Sent] = deque()
@@ -137,7 +137,7 @@ class SourceRunner:
 
     async def run(self) -> None:
         """Raises whatever fails the task."""
-        if self._offsets_topic is not None:
+        if self._offsets_topics:
             async with self._producer.transaction():
                 pass  # fences off who had this task before: what it has written by now counts, nothing comes later
         self._context.on_offsets(await self._worker.read_offsets())
@@ -145,7 +145,7 @@ class SourceRunner:
             await self._calls(self._task.start)
             await self._keep(self._context.beginnings)
             await self._worker.on_healthy()
-            if self._offsets_topic is not None:
+            if self._offsets_topics:
                 await self._run_in_transactions()
             else:
                 await self._run()
@@ -155,7 +155,7 @@ class SourceRunner:
     async def _advance(self) -> None:
         """Commit the offsets that moved without a record."""
         offsets, self._context.advanced = self._context.advanced, []
-        if offsets and self._offsets_topic is None:
+        if offsets and not self._offsets_topics:
             self._sent.append(_Sent((), (), set(), [], offsets))
             self._news.set()
         elif offsets:
@@ -165,13 +165,14 @@ class SourceRunner:
     async def _keep(self, offsets: Offsets) -> None:
         if not offsets:
             return
-        if self._offsets_topic is None:
+        if not self._offsets_topics:
             await self._worker.write_offsets(offsets)
             return
         async with self._producer.transaction():
             for partition, offset in offsets:
                 key, value = offset_record(self._context.connector, partition, offset)
-                await self._producer.send(self._offsets_topic, value, key=key)
+                for topic in self._offsets_topics:
+                    await self._producer.send(topic, value, key=key)
 
     async def _pause(self, seconds: float) -> None:
         with trio.move_on_after(seconds):
@@ -311,7 +312,6 @@ class SourceRunner:
 
     async def _transaction(self, records: Sequence[SourceRecord]) -> None:
         """Write these records, and what comes within the interval, with their offsets: all or nothing."""
-        assert self._offsets_topic is not None
         deadline = trio.current_time() + self._transaction_interval_ms / 1000
         everything: list[_Sent] = []
         offsets: dict[str, tuple[Json, Json]] = {}
@@ -324,7 +324,8 @@ class SourceRunner:
                 records = await self._poll()
             for partition, offset in offsets.values():
                 key, value = offset_record(self._context.connector, partition, offset)
-                await self._producer.send(self._offsets_topic, value, key=key)
+                for topic in self._offsets_topics:
+                    await self._producer.send(topic, value, key=key)
         for sent in everything:
             await self._wait(sent)
         await self._calls(self._task.on_committed, list(offsets.values()))

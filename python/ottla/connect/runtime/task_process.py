@@ -42,6 +42,7 @@ class WorkerLink:
         self._answers: dict[str, trio.Event] = {}
         self._answer: Message = {}
         self._topics: set[str] = set()
+        self._topics_due = 0.0
 
     async def _ask(self, question: str, **details: Any) -> Message:
         """One question of a kind at a time."""
@@ -64,6 +65,8 @@ class WorkerLink:
         await self._ask("write_offsets", offsets=offsets)
 
     async def on_topics(self, topics: set[str]) -> None:
+        if trio.current_time() > self._topics_due:  # a user may have reset the worker's list
+            self._topics, self._topics_due = set(), trio.current_time() + PROGRESS_INTERVAL_S
         if new := topics - self._topics:
             self._topics |= new
             await self._channel.send({"topics": sorted(new)})
@@ -112,7 +115,7 @@ async def _run_source(start: Message, parts: Parts, tolerance: Tolerance, worker
             retries=_retries(parts.common),
             topics=TopicCreation(start["config"], start["producer"], is_enabled=start["topic_creation"]),
             flush_interval_ms=flush_interval_ms,
-            offsets_topic=start.get("offsets_topic"),
+            offsets_topics=start.get("offsets_topics", ()),
             transaction_interval_ms=source.transaction_interval_ms(parts.common, flush_interval_ms),
         )
         listen(runner, context)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import signal
 import socket
-import subprocess
 import sys
 from collections.abc import Awaitable, Callable
 from typing import Final
@@ -13,13 +12,15 @@ from typing import Final
 import trio
 
 from ottla.connect.runtime.channel import Channel, Message
+from ottla.connect.secrets import scrubbed, secrets_of
 from ottla.connect.worker.codec import TaskId
-from ottla.connect.worker.progress import Progress
+from ottla.connect.worker.progress import Progress, progress_text
 from ottla.connect.worker.restarts import Restarts
 from ottla.connect.worker.statuses import State
 
 log = logging.getLogger("ottla.connect.tasks")
 
+PROGRESS_LOG_INTERVAL_MS: Final = 3_000
 MODULE: Final = "ottla.connect.runtime.task_process"
 
 Answer = Callable[[TaskId, Message], Awaitable[Message | None]]
@@ -50,6 +51,7 @@ class TaskRun:
         """
         self.task = task
         self.progress: Progress | None = None
+        self._progress_due_ms = 0
         self._make_start, self._answer, self._report = make_start, answer, report
         self._restarts, self._graceful_timeout_ms = restarts, graceful_timeout_ms
         self._channel: Channel | None = None
@@ -124,7 +126,6 @@ class TaskRun:
             process = await trio.lowlevel.open_process(
                 [sys.executable, "-m", MODULE, str(theirs.fileno())],
                 pass_fds=[theirs.fileno()],
-                stdin=subprocess.DEVNULL,
                 start_new_session=True,  # signals to the worker's group are for the worker, which stops its tasks
             )
         self._channel = channel = Channel(ours)
@@ -142,8 +143,7 @@ class TaskRun:
                     elif "healthy" in message:
                         await self._on_healthy()
                     elif "progress" in message:
-                        self.progress = self.progress or Progress()
-                        self.progress.on_report(*message["progress"], now_ms=now_ms())
+                        self._on_progress(*message["progress"])
                     elif (answer := await self._answer(self.task, message)) is not None:
                         await self.send(answer)
                 await process.wait()
@@ -160,7 +160,14 @@ class TaskRun:
             return (
                 f"ProcessEnded: the process of the task {_how(process.returncode)}; its output is in the worker's log\n"
             )
-        return trace
+        return trace and scrubbed(trace, (start["config"][name] for name in secrets_of(start["config"])))
+
+    def _on_progress(self, done: int, total: int | None, what: str) -> None:
+        self.progress = self.progress or Progress()
+        self.progress.on_report(done, total, what, now_ms=now_ms())
+        if now_ms() >= self._progress_due_ms or done == total:
+            self._progress_due_ms = now_ms() + PROGRESS_LOG_INTERVAL_MS
+            log.info("%s %s", self.task, progress_text(self.progress.to_dict()))
 
     async def _on_healthy(self) -> None:
         self._restarts.on_healthy(now_ms())

@@ -10,8 +10,8 @@ from typing import Any, Final
 
 import trio
 
+from ottla.client import Producer
 from ottla.connect import tasks as making
-from ottla.connect.api import SinkTask
 from ottla.connect.plugins import UnknownPlugin, find
 from ottla.connect.runtime.calls import described
 from ottla.connect.runtime.channel import Message
@@ -21,7 +21,7 @@ from ottla.connect.runtime.loggers import set_level
 from ottla.connect.runtime.task_run import TaskRun
 from ottla.connect.worker.assignment import Assignment, Members, assignment_of
 from ottla.connect.worker.codec import JournalRecord, TaskId
-from ottla.connect.worker.configs import Config, TargetState, task_records
+from ottla.connect.worker.configs import Config, TargetState, fencing_record, task_records
 from ottla.connect.worker.offsets import offset_record
 from ottla.connect.worker.restarts import Restarts
 from ottla.connect.worker.statuses import State, Status, status_record, topic_record
@@ -74,17 +74,9 @@ class Worker:
             self._nursery = nursery
             self.journal.configs.restarts.clear()  # these were meant for earlier workers
             try:
-                while not stop.is_set():
-                    changed, self._nudge = self.journal.changed, trio.Event()
-                    try:
-                        await self._reconcile()
-                    except KafkaError as error:  # the brokers are away: tasks wait for them too
-                        log.warning("trying again: %s", error)
-                        self._nudge.set()
-                        await self._pause(stop)
-                    async with trio.open_nursery() as waiting:
-                        for wait in (changed.wait, self._nudge.wait, stop.wait):
-                            waiting.start_soon(_first, wait, waiting.cancel_scope)
+                async with trio.open_nursery() as following:
+                    following.start_soon(self._follow)
+                    await _first(stop.wait, following.cancel_scope)
             finally:
                 with trio.CancelScope(shield=True):
                     await self._hand_over()
@@ -97,10 +89,18 @@ class Worker:
             self.journal.statuses.keep_claims_of(members.urls)
         self._nudge.set()
 
-    @staticmethod
-    async def _pause(stop: trio.Event) -> None:
-        with trio.move_on_after(RETRY_S):
-            await stop.wait()
+    async def _follow(self) -> None:
+        while True:
+            changed, self._nudge = self.journal.changed, trio.Event()
+            try:
+                await self._reconcile()
+            except KafkaError as error:  # the brokers are away: tasks wait for them too
+                log.warning("trying again: %s", error)
+                await trio.sleep(RETRY_S)
+                continue
+            async with trio.open_nursery() as waiting:
+                for wait in (changed.wait, self._nudge.wait):
+                    waiting.start_soon(_first, wait, waiting.cancel_scope)
 
     async def _hand_over(self) -> None:
         """Stop, and let others begin at once."""
@@ -142,13 +142,14 @@ class Worker:
 
     async def _reconcile(self) -> None:
         configs = self.journal.configs
-        for name, level in configs.loggers.items():
+        for name, level in list(configs.loggers.items()):
             if self._cluster_loggers.get(name) != level:
                 self._cluster_loggers[name] = level
                 await self.set_level(name, level)
         everything = self._assign()
         wanted = {task: config for task, config in everything.items() if task in self._assignment.tasks}
         running = {t for t in self.tasks if configs.target(t.connector) is TargetState.STARTED}
+        running -= {t for t in running if self._needs_fencing(t.connector)}
         ending = [t for t in self.tasks if t not in running or wanted.get(t) != self._task_configs[t]]
         await self._stop_tasks(ending)
         if not self._workers():
@@ -161,7 +162,7 @@ class Worker:
         for task, config in wanted.items():
             target = configs.target(task.connector)
             if target is TargetState.STARTED and task not in self.tasks:
-                if await self._claim(task):
+                if not self._needs_fencing(task.connector) and await self._claim(task):
                     self._start_task(task, config)
             elif target is TargetState.PAUSED and self._state_of(task) not in (State.PAUSED, State.FAILED):
                 await self._report(task, State.PAUSED, None)
@@ -170,6 +171,8 @@ class Worker:
         restarts, configs.restarts = configs.restarts, []
         for restart in restarts:
             await self.restart(restart.connector, include_tasks=restart.include_tasks, only_failed=restart.only_failed)
+        for name in filter(self._needs_fencing, self._assignment.connectors):
+            await self._fence(name)
 
     def _obsolete(self) -> list[str | TaskId]:
         """Connectors and tasks that have a status, no longer exist, and run nowhere."""
@@ -209,7 +212,7 @@ class Worker:
             del self._started[name]
             if scope := self._starting.pop(name, None):
                 scope.cancel()
-        for name in configs.connectors:
+        for name in filter(configs.connectors.__contains__, list(configs.connectors)):  # they change at each await
             now = configs.revisions[name], configs.target(name)
             if self._owns(name) and self._started.get(name) != now:
                 if now[1] is TargetState.STOPPED and self.journal.statuses.tasks_of(name):
@@ -259,6 +262,31 @@ class Worker:
 
     # tasks
 
+    def _is_transactional(self, name: str) -> bool:
+        try:
+            plugin = find(self.journal.configs.connectors[name]["connector.class"], "source", "sink")
+        except (KeyError, UnknownPlugin):
+            return False
+        return self.settings.config.is_exactly_once and plugin.kind == "source"
+
+    def _needs_fencing(self, name: str) -> bool:
+        return name in self.journal.configs.unfenced and self._is_transactional(name)
+
+    async def _fence(self, name: str) -> None:
+        """Shut out the producers of a source's earlier tasks: a new task with another number may have their work."""
+        configs = self.journal.configs
+        before, tasks = configs.fenced_tasks.get(name, 0), configs.tasks.get(name, ())
+        try:
+            texts = await trio.to_thread.run_sync(making.resolved, configs.connectors[name], self.settings.texts)
+        except ValueError:
+            return  # the connector has failed with the same error
+        for number in range(0 if before == len(tasks) == 1 else before):  # a lone task shuts out its predecessor
+            transactional_id = f"{self.settings.config.group_id}-{TaskId(name, number)}"
+            async with Producer(self.settings.producer_settings(texts), transactional_id=transactional_id) as producer:
+                await producer.init_transactions()
+        if configs.tasks.get(name, ()) is tasks:
+            await self.journal.write_configs([fencing_record(name, len(tasks))])
+
     def _start_task(self, task: TaskId, config: Config) -> None:
         settings = self.settings.config
         run = self.tasks[task] = TaskRun(
@@ -300,11 +328,13 @@ class Worker:
             "flush_interval_ms": settings.config.offset_flush_interval_ms,
             "loggers": self._loggers,
         }
-        is_sink = issubclass(find(config["connector.class"], "source", "sink").load().task_type, SinkTask)
-        if settings.config.is_exactly_once and not is_sink and settings.config.group_id is not None:
+        if self._is_transactional(task.connector):
             message |= {
                 "transactional_id": f"{settings.config.group_id}-{task}",
-                "offsets_topic": settings.config.offset_storage_topic,
+                "offsets_topics": [
+                    *self.journal.own_offsets_topics(task.connector),
+                    settings.config.offset_storage_topic,
+                ],
             }
         return message
 
@@ -319,10 +349,10 @@ class Worker:
         question = "read_offsets" if "read_offsets" in message else "write_offsets"
         try:
             if question == "read_offsets":
-                await self.journal.catch_up(past_transactions=True)
-                return {"answer": question, "offsets": self.journal.offsets.of(task.connector)}
+                found = await self.journal.offsets_of(task.connector, past_transactions=True)
+                return {"answer": question, "offsets": found}
             offsets = message[question]["offsets"]
-            await self.journal.write_offsets([offset_record(task.connector, p, o) for p, o in offsets])
+            await self.journal.write_offsets(task.connector, [offset_record(task.connector, p, o) for p, o in offsets])
             return {"answer": question}
         except (KafkaError, OSError) as error:
             return {"answer": question, "error": f"offsets cannot be {question[:-8]}: {error}"}

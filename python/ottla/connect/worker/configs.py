@@ -48,6 +48,8 @@ class Configs:
         self.tasks: dict[str, list[Config]] = {}
         self.fenced_tasks: dict[str, int] = {}
         """How many tasks a connector had when its transactional producers were fenced off last."""
+        self.unfenced: set[str] = set()
+        """Connectors that got new tasks after that: their earlier tasks may still be able to commit (KIP-618)."""
         self.loggers: dict[str, str] = {}
         self.session_key: Mapping[str, Any] | None = None
         self.restarts: list[Restart] = []
@@ -81,6 +83,7 @@ class Configs:
             self.loggers[name.removeprefix(LOGGER)] = str(content.get("level"))
         elif name.startswith(FENCING) and content:
             self.fenced_tasks[name.removeprefix(FENCING)] = int(content.get("task-count") or 0)
+            self.unfenced.discard(name.removeprefix(FENCING))
         elif name == SESSION_KEY:
             self.session_key = content
 
@@ -97,6 +100,7 @@ class Configs:
         written = self._uncommitted.pop(name, {})
         if not isinstance(count, int):
             return
+        self.unfenced.add(name)
         known = dict(enumerate(self.tasks.get(name, ()))) | written
         # Compaction may have taken some of them: then the connector makes its tasks anew.
         if all(number in known for number in range(count)):
@@ -144,3 +148,7 @@ def restart_record(name: str, *, include_tasks: bool, only_failed: bool) -> Jour
 
 def logger_record(logger: str, level: str) -> JournalRecord:
     return record(LOGGER + logger, {"level": level})
+
+
+def fencing_record(name: str, task_count: int) -> JournalRecord:
+    return record(FENCING + name, {"task-count": task_count})

@@ -1,0 +1,118 @@
+"""Leaving Apache Kafka: its topics and groups by `ottla migrate` and by mirror connectors, and its Connect workers."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from bench.servers import ApacheKafka
+from ottla.client import TopicPartition
+from ottla.client.sync import Admin, Consumer
+from ottla.testing.broker import BrokerProcess
+from tests.compat import test_kafka_connect as java
+from tests.integration.connect_worker import ConnectWorker, running
+from tests.integration.test_connect import OTTLA, lines_of
+from tests.integration.test_migrate import fill, migrate, unread, write
+from tests.systems.pipes import Pipe
+from tests.systems.servers import JAVA, classpath, free_port, install, wait_until
+
+pytestmark = pytest.mark.systems
+
+
+@pytest.fixture
+def kafka(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ApacheKafka]:
+    monkeypatch.setenv("JAVA_TOOL_OPTIONS", "-XX:TieredStopAtLevel=1")
+    with ApacheKafka(tmp_path / "kafka", install("kafka") / "lib") as server:
+        yield server
+
+
+def test_migrate_through_kills(kafka: ApacheKafka, tmp_path: Path) -> None:
+    fill(old := kafka.bootstrap)
+    with BrokerProcess(tmp_path / "broker", port=free_port()) as broker:
+        new = broker.bootstrap_servers
+        for turn, server in enumerate((None, broker, kafka), 1):
+            with subprocess.Popen([*OTTLA, "migrate", "--from", old, "--to", new, "--follow"]) as process:
+                try:
+                    wait_until(lambda: unread(new) == unread(old), process.poll)
+                    write(old, range(turn * 30_000, (turn + 1) * 30_000))
+                    if server is not None:
+                        server.kill()
+                        server.start()
+                        write(old, range(6))
+                        wait_until(lambda: unread(new) == unread(old), process.poll)
+                finally:
+                    process.kill()
+        assert migrate(old, new)["groups"] == ["billing"]
+        assert unread(new) == unread(old) != unread(old, "billing") == unread(new, "billing")
+
+
+def test_mirror_connectors_through_kills(kafka: ApacheKafka, tmp_path: Path) -> None:
+    fill(old := kafka.bootstrap)
+    common = {"source.cluster.alias": "old", "source.cluster.bootstrap.servers": old, "tasks.max": 2}
+    common |= {"sync.group.offsets.enabled": True, "emit.checkpoints.interval.seconds": 1}
+    kinds = "Source", "Checkpoint", "Heartbeat"
+    named = {k: common | {"connector.class": f"org.apache.kafka.connect.mirror.Mirror{k}Connector"} for k in kinds}
+    with Pipe(tmp_path, "unused", **named) as pipe, Admin(new := pipe.broker.bootstrap_servers) as admin:
+        for kill, start in (
+            (pipe.kill_worker, pipe.start_worker),
+            (pipe.broker.kill, pipe.broker.start),
+            (kafka.kill, kafka.start),
+        ):
+            pipe.until(lambda: unread(new, "billing", "old.orders") == unread(old, "billing"))
+            write(old, range(3_000))
+            kill()
+            start()
+        write(old, range(6))
+        pipe.until(lambda: unread(new, None, "old.orders") == unread(old))
+        ((_, at),) = admin.offsets.committed("billing", None).items()
+        said = subprocess.check_output(
+            [*JAVA, "-cp", classpath("kafka"), "Translate", new, "old", "billing"], text=True
+        )
+        assert said.splitlines()[-1] == f"old.orders-1 {at.offset}"
+
+
+@pytest.mark.parametrize("exactly_once", ["disabled", "enabled"])
+def test_java_workers_are_taken_over_and_take_back(tmp_path: Path, exactly_once: str) -> None:
+    """Both read one properties file. Connectors, their states and their offsets move, and each line arrives once."""
+    source, target, port, lines = tmp_path / "in.txt", tmp_path / "out.txt", free_port(), list[str]()
+
+    def flows() -> None:
+        lines.extend(new := [f"línea {len(lines) + n}" for n in range(100)])
+        with source.open("a") as file:
+            file.write("\r\n".join(new[:50]) + "\r" + "\n".join(new[50:]) + "\n")
+        wait_until(lambda: len(lines_of(target)) >= len(lines), lambda: len(lines_of(target)))
+        wait_until(
+            lambda: f"'position': {source.stat().st_size}" in str(worker.ask("GET", "/connectors/in/offsets")), str
+        )
+        wait_until(lambda: worker.ask("GET", "/connectors/idle/status")["connector"]["state"] == "PAUSED", str)
+
+    with BrokerProcess(tmp_path / "broker") as broker:
+        settings = java.COMMON | {"bootstrap.servers": broker.bootstrap_servers, "group.id": "connect"}
+        settings |= {"listeners": f"http://127.0.0.1:{port}", "exactly.once.source.support": exactly_once}
+        settings |= {f"{part}.converter": "org.apache.kafka.connect.json.JsonConverter" for part in ("key", "value")}
+        settings["plugin.discovery"] = "service_load"
+        for kind in ("config", "offset", "status"):
+            settings |= {f"{kind}.storage.topic": kind, f"{kind}.storage.replication.factor": "1"}
+        file = java.write_properties(tmp_path / "worker.properties", settings)
+        worker = java.Worker(tmp_path, "ConnectDistributed", file, port=port)
+        worker.command = [*JAVA, "-cp", classpath("kafka"), *worker.command[-2:]]
+        with java.running(worker):
+            worker.put("idle", java.sink(tmp_path / "idle.txt", "nothing"))
+            worker.ask("PUT", "/connectors/idle/pause")
+            worker.put("in", java.source(source, "lines"))
+            worker.put("out", java.sink(target, "lines"))
+            flows()
+            worker.stop()
+        with running(ConnectWorker(["worker", str(file)], tmp_path)):
+            flows()
+        with java.running(worker):
+            flows()
+        assert lines_of(target) == lines
+        with Consumer(broker.bootstrap_servers, auto_offset_reset="earliest") as consumer:
+            consumer.assign([TopicPartition("lines", 0)])
+            for line, record in zip(lines, consumer, strict=False):  # the same bytes, whichever worker wrote them
+                value = b'{"schema":{"type":"string","optional":false},"payload":"%b"}' % line.encode()
+                assert (record.key, record.value, list(record.headers)) == (None, value, [])

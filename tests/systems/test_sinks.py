@@ -1,0 +1,195 @@
+"""Each sink with its real server, through `kill -9` of the worker, the broker and the server."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+from ottla.client import NewTopic
+from ottla.client.sync import Admin, Producer
+from tests.systems.pipes import Pipe, texts
+from tests.systems.servers import OpenSearch, Server
+from tests.systems.targets import Collector, Elasticsearch, Hdfs, MailServer, Minio, Prometheus
+from tests.unit.connect.test_file_sinks import rows_of
+
+pytestmark = pytest.mark.systems
+
+COMMON = {
+    "topics": "events",
+    "key.converter": "StringConverter",
+    "value.converter": "JsonConverter",
+    "value.converter.schemas.enable": "false",
+    "errors.retry.delay.max.ms": 1000,
+}
+
+
+class Feed:
+    """Writes numbered records into two partitions of `events`."""
+
+    def __init__(self, pipe: Pipe) -> None:
+        self.pipe, self.count, self.first_ms = pipe, 0, int(time.time() * 1000) - 600_000
+
+    def add(self, name: str, settings: dict[str, Any], **more: Any) -> None:
+        answer = self.pipe.worker.rest.ask("PUT", f"/connectors/{name}/config", texts(COMMON | settings | more))
+        assert answer[0] in (200, 201), answer
+
+    def write(self, count: int = 200, **changes: Any) -> None:
+        with Producer(self.pipe.broker.bootstrap_servers) as producer:
+            for n in range(self.count, self.count + count):
+                value = {"n": n, "shop": ["Köln/Süd", "a b"][n % 2], "at": self.first_ms + n} | changes
+                producer.send("events", json.dumps(value).encode(), key=b"%d" % n, partition=n % 2)
+        self.count += count
+
+    def arrives(self, read: Callable[[], Iterable[float]]) -> None:
+        self.pipe.until(lambda: len(set(read())) >= self.count)
+        assert sorted(read()) == list(range(self.count))
+
+    def through_kills(self, server: Server, *readers: Callable[[], Iterable[float]]) -> None:
+        """Each kill comes right behind a write. Then each reader must find each number once."""
+        pipe = self.pipe
+        self.write()
+        for kill, start in (
+            (pipe.kill_worker, pipe.start_worker),
+            (pipe.broker.kill, pipe.broker.start),
+            (server.kill, server.start),
+        ):
+            for read in readers:
+                self.arrives(read)
+            self.write()
+            time.sleep(0.03)
+            kill()
+            if pipe.broker.is_running:
+                self.write()
+            start()
+        for read in readers:
+            self.arrives(read)
+
+    def fails(self, name: str, words: str) -> None:
+        def reasons() -> str:
+            tasks = self.pipe.worker.rest.ask("GET", f"/connectors/{name}/status")[2].get("tasks", ())
+            return " ".join(task.get("trace", "").partition("\n")[0] for task in tasks)
+
+        self.pipe.until(lambda: words in reasons())
+
+    def refuses(self, settings: dict[str, Any], words: str) -> None:
+        self.add("wrong", settings)
+        self.fails("wrong", words)
+        self.pipe.worker.rest.ask("DELETE", "/connectors/wrong")
+
+
+@pytest.fixture
+def feed(tmp_path: Path) -> Iterator[Feed]:
+    with Pipe(tmp_path, "unused") as pipe:
+        with Admin(pipe.broker.bootstrap_servers) as admin:
+            admin.topics.create([NewTopic(name="events", partitions=2)])
+        yield Feed(pipe)
+
+
+def lake(feed: Feed, server: Hdfs | Minio) -> list[Callable[[], list[int]]]:
+    """Three formats, in partitions by a field, by Kafka's partition and by time. Returns their readers."""
+    common = server.settings | {"flush.size": 60, "max.age.ms": 500}
+    feed.add("parquet", common, format="parquet", topics_dir="parquet", path="{topic}/in={value.shop}", tasks_max=2)
+    feed.add("avro", common, format_class="io.confluent.connect.hdfs.avro.AvroFormat", topics_dir="avro")
+    daily = "io.confluent.connect.storage.partitioner.DailyPartitioner"
+    feed.add("json", common, format="json", topics_dir="json", partitioner_class=daily)
+    return [lambda name=name: [row["n"] for row in rows_of(server.files(name))] for name in ("parquet", "avro", "json")]
+
+
+def test_hdfs(feed: Feed, tmp_path: Path) -> None:
+    with Hdfs(tmp_path / "hdfs") as server:
+        feed.through_kills(server, *(readers := lake(feed, server)))
+        assert {path.split("/")[3] for path in server.files("parquet")} == {"in=K%C3%B6ln%2FS%C3%BCd", "in=a%20b"}
+        feed.refuses(server.settings | {"hdfs.user": "guest", "flush.size": 100}, "let hdfs.user write to topics.dir")
+        quota = "/webhdfs/v1/json?op=SETQUOTA&user.name=hdfs&storagespacequota="
+        server.ask("PUT", quota + "1").raise_for_status()
+        feed.write()
+        feed.fails("json", "raise the quota of topics.dir")
+        server.ask("PUT", quota + "-1").raise_for_status()
+        feed.arrives(readers[2])
+
+
+def test_s3(feed: Feed, tmp_path: Path) -> None:
+    with Minio(tmp_path / "minio") as server:
+        feed.through_kills(server, *lake(feed, server))
+        assert {path.split("/")[2] for path in server.files("parquet")} == {"in=K%C3%B6ln%2FS%C3%BCd", "in=a%20b"}
+        feed.refuses(server.settings | {"aws.secret.access.key": "wrong"}, "check aws.secret.access.key")
+        feed.refuses(server.settings | {"s3.bucket.name": "missing"}, "check s3.bucket.name")
+
+
+def test_prometheus(feed: Feed, tmp_path: Path) -> None:
+    with Prometheus(tmp_path / "prometheus") as server:
+        settings = server.settings | {"label.fields": "shop", "timestamp.field": "at", "batch.size": 7}
+        feed.add("metrics", settings)
+        feed.through_kills(server, lambda: server.values("events_n"))
+        assert server.values('events_n{shop="Köln/Süd"}') == list(range(0, feed.count, 2))
+        # Another connector sends all old samples again. Only a sample that is late and missing is an error.
+        feed.pipe.worker.rest.ask("DELETE", "/connectors/metrics")
+        feed.add("again", settings, batch_size=500)
+        feed.write()
+        feed.arrives(lambda: server.values("events_n"))
+        feed.write(1, at=feed.first_ms - 1)
+        feed.fails("again", f"events-0@{feed.count // 2}: 127.0.0.1:{server.port} answers 400 out of order sample")
+
+
+def test_opentelemetry(feed: Feed, tmp_path: Path) -> None:
+    with Collector(tmp_path / "collector") as server:
+
+        def logs() -> set[int]:
+            bodies = (record["body"] for scope in server.scopes("Logs") for record in scope["logRecords"])
+            return {int(body["kvlistValue"]["values"][0]["value"]["intValue"]) for body in bodies}
+
+        def gauges() -> set[float]:
+            metrics = (metric for scope in server.scopes("Metrics") for metric in scope["metrics"])
+            return {point["asDouble"] for metric in metrics for point in metric["gauge"]["dataPoints"]}
+
+        feed.add("logs", server.settings, batch_size=7)
+        feed.add("gauges", server.settings, signal="metrics", value_fields="n", label_fields="shop")
+        feed.through_kills(server, logs, gauges)
+        feed.refuses(server.settings | {"url": f"http://127.0.0.1:{server.port}/wrong"}, "check url")
+
+
+def test_email_and_files(feed: Feed, tmp_path: Path) -> None:
+    with MailServer(tmp_path / "mail") as server:
+
+        def mailed() -> set[int]:
+            by_id = {mail["Message-ID"]: mail for mail in server.mails()}  # as a mailbox that drops repeats
+            return {int(line) for mail in by_id.values() for line in mail.get_payload(decode=True).split()}
+
+        def filed() -> list[int]:
+            return [row["n"] for row in rows_of({str(f): f.read_bytes() for f in tmp_path.glob("files/*.jsonl")})]
+
+        feed.add("mails", server.settings, body="{value.n}", digest_interval_ms=100)
+        feed.add("files", {"connector.class": "FilesSink"}, directory="files", flush_size=7, max_age_ms=300)
+        feed.through_kills(server, mailed, filed)
+
+
+@pytest.mark.parametrize("kind", [OpenSearch, Elasticsearch])
+def test_search_engine_and_http(feed: Feed, tmp_path: Path, kind: type[OpenSearch]) -> None:
+    """The search engine is also the HTTP sink's server: it keeps each POST as a document."""
+    with kind(tmp_path / "search") as server:
+
+        def numbers(index: str = "events") -> list[int]:
+            return [document["n"] for document in server.documents(index).values()]
+
+        def block(is_full: bool) -> None:
+            httpx.put(
+                f"{server.url}/events/_settings", json={"index.blocks.write": is_full}, timeout=60
+            ).raise_for_status()
+
+        feed.add("search", {"connector.class": f"{kind.__name__}Sink"}, connection_url=server.url, batch_size=20)
+        feed.add("hook", {"connector.class": "HttpSink"}, url=f"{server.url}/posts/_doc")
+        feed.through_kills(server, numbers, lambda: set(numbers("posts")))
+        assert server.get("/events/_doc/20")["_version"] == 10
+        block(True)
+        feed.write(10)
+        feed.fails("search", "lift the block")
+        block(False)
+        feed.arrives(numbers)
+        feed.write(1, n="no number")
+        feed.fails("search", "failed to parse field [n]")

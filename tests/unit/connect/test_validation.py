@@ -1,0 +1,49 @@
+"""Typos are named, secrets stay hidden, and settings that cannot be kept are refused."""
+
+from __future__ import annotations
+
+import pytest
+
+from ottla.connect.api import DataError
+from ottla.connect.convert.json import JsonConfig, JsonConverter
+from ottla.connect.plugins import find
+from ottla.connect.secrets import masked, scrubbed
+from ottla.connect.settings import InvalidConfig
+from ottla.connect.validation import errors_of, typos, validate
+from ottla.connect.worker_config import Worker
+
+SINK = {"name": "n", "connector.class": "HttpSink", "topics": "t", "url": "http://h"}
+
+
+@pytest.mark.parametrize("written", ["flush.sise", "flsuh.size", "flush_size", "flushSize", "flush.sizes", "lush.size"])
+def test_a_typo_is_named_and_another_setting_is_not(written: str) -> None:
+    found = typos({written: "", "table.exclude.list": ""}, ["flush.size", "table.include.list"])
+    assert found == [(written, f"there is no setting {written}: did you mean flush.size?")]
+
+
+def test_secrets_stay_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("WORD", "swordfish")
+    config = SINK | {"batch.size": "${env:WORD}", "user": "${env:WORD}", "url": "ftp://ann:swordfish@h"}
+    answer = validate(find("HttpSink"), config, {"config.providers": "env"})
+    assert answer["error_count"] == 2
+    assert "swordfish" not in f"{answer} {masked(config)} {scrubbed('it was swordfish.', ['swordfish'])}"
+
+
+def test_the_override_policy_holds() -> None:
+    config = SINK | {"consumer.override.sasl.mechanism": "PLAIN", "consumer.override.group.id": "other"}
+    answer = validate(find("HttpSink"), config, {"connector.client.config.override.policy": "Principal"})
+    assert [name for name, _ in errors_of(answer)] == ["consumer.override.group.id"]
+
+
+@pytest.mark.parametrize("name", ["rest.extension.classes", "exactly.once.source.support"])
+def test_a_worker_refuses_a_promise_that_it_cannot_keep(name: str) -> None:
+    with pytest.raises(InvalidConfig, match=name):
+        Worker({name: "enabled"})
+
+
+def test_an_envelope_with_a_known_schema_is_still_checked() -> None:
+    converter, start = JsonConverter(JsonConfig()), b'{"schema":{"type":"int32"},"payload":'
+    assert [converter.from_bytes("t", start + rest)[1] for rest in (b"1}", b"2}", b" 3 }")] == [1, 2, 3]
+    for rest in (b'1,"more":2}', b"1", b'"text"}', b"\xff}"):
+        with pytest.raises(DataError):
+            converter.from_bytes("t", start + rest)
