@@ -2,9 +2,14 @@
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import final
+from typing import Any, Generic, final
+
+from typing_extensions import TypeVar
 
 from ottla._native_types import NewRecord, Record
+
+_K_co = TypeVar("_K_co", covariant=True, default=bytes)
+_V_co = TypeVar("_V_co", covariant=True, default=bytes)
 
 def build_batch(
     records: Sequence[NewRecord],
@@ -86,7 +91,7 @@ def find_batch(path: Path, start: int, base_offset: int) -> int | None:
     """
 
 @final
-class ConsumerRecord:
+class ConsumerRecord(Generic[_K_co, _V_co]):
     """One record as it was read: its batch and an index. The fields are made anew each time they are read.
 
     A record keeps its whole batch in memory: keep fields, not records, of what shall stay for long.
@@ -103,7 +108,13 @@ class ConsumerRecord:
         value: bytes | None,
         headers: Sequence[tuple[str, bytes | None]] = ...,
         leader_epoch: int = -1,
-    ) -> ConsumerRecord: ...
+        decoded: tuple[_K_co | None, _V_co | None] | None = None,
+    ) -> ConsumerRecord[_K_co, _V_co]: ...
+    @classmethod
+    def __class_getitem__(cls, key: Any) -> Any: ...
+    def decoded(self, key: object, value: object) -> ConsumerRecord[Any, Any]:
+        """The same record with the key and the value that deserializers returned."""
+
     @property
     def topic(self) -> str: ...
     @property
@@ -115,9 +126,15 @@ class ConsumerRecord:
         """Unix milliseconds."""
 
     @property
-    def key(self) -> bytes | None: ...
+    def key(self) -> _K_co | None: ...
     @property
-    def value(self) -> bytes | None: ...
+    def value(self) -> _V_co | None: ...
+    @property
+    def raw_key(self) -> bytes | None:
+        """The key before any deserializer."""
+
+    @property
+    def raw_value(self) -> bytes | None: ...
     @property
     def headers(self) -> tuple[tuple[str, bytes | None], ...]: ...
     @property
@@ -126,6 +143,31 @@ class ConsumerRecord:
 
     def __hash__(self) -> int: ...
     def __getnewargs_ex__(self) -> tuple[tuple[()], dict[str, object]]: ...
+
+@final
+class RecordSlice:
+    """Records of one topic without a Python object each. Arrow libraries take it as a record batch."""
+
+    def __new__(cls, parts: Sequence[RecordSlice | ConsumerRecord[Any, Any]]) -> RecordSlice:
+        """Join slices and single records without copying their bytes."""
+
+    def __len__(self) -> int: ...
+    @property
+    def topic(self) -> str:
+        """Empty if there are no records."""
+
+    def records(self) -> list[ConsumerRecord]: ...
+    def split(self, *, offset: int | None = None, timestamp_ms: int | None = None) -> tuple[RecordSlice, RecordSlice]:
+        """Cut in front of the first record that reaches the offset or the time."""
+
+    def json_lines(self) -> bytes:
+        """The values, one a line; `{}` stands for null."""
+
+    def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
+        """Capsules of schema and columns: key, value, offset, timestamp, partition, headers.
+
+        Raises: ValueError (a column has more than 2 GiB).
+        """
 
 @final
 class FetchedRecords:
@@ -149,6 +191,9 @@ class FetchedRecords:
 
     def take(self, records_max: int) -> list[ConsumerRecord]:
         """The next records. QUICK for some thousand."""
+
+    def take_slice(self, records_max: int) -> RecordSlice:
+        """The next records, without an object each."""
 
     @property
     def is_empty(self) -> bool:

@@ -235,7 +235,7 @@ async def test_transactions_go_without_a_block_and_with_a_groups_offsets(servers
         await producer.begin_transaction()
         await producer.send(topic, b"kept", partition=0)
         await producer.commit_transaction("somebody", {partition: OffsetAndMetadata(7)})
-        assert await consumer._offsets.committed("somebody", [partition]) == {partition: OffsetAndMetadata(7)}
+        assert await consumer._reader.offsets.committed("somebody", [partition]) == {partition: OffsetAndMetadata(7)}
         await producer.begin_transaction()
         with pytest.raises(KafkaError) as refused:
             await producer.commit_transaction("somebody", {partition: OffsetAndMetadata(8)}, (3, "unknown", None))

@@ -7,11 +7,14 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from ottla._native import ConsumerRecord, Delivery
+    from ottla._native import ConsumerRecord, Delivery, RecordSlice
     from ottla.client.admin import Admin
     from ottla.client.configs import AlterOperation, ConfigEntry, ResourceType
     from ottla.client.consumer import Consumer
     from ottla.client.core.records import OffsetAndMetadata, ProducerRecord, RecordMetadata
+    from ottla.client.decoding import DecodeError
+    from ottla.client.forks import ForkedClient
+    from ottla.client.network import ClosedClient
     from ottla.client.producer import Deliveries, Producer
     from ottla.client.running import Retry
     from ottla.client.share_consumer import ShareConsumer
@@ -34,6 +37,10 @@ _MODULES = {
     "ResourceType": "ottla.client.configs",
     "Retry": "ottla.client.running",
     "ShareConsumer": "ottla.client.share_consumer",
+    "DecodeError": "ottla.client.decoding",
+    "ClosedClient": "ottla.client.network",
+    "ForkedClient": "ottla.client.forks",
+    "RecordSlice": "ottla._native",
     "TopicPartition": "ottla.common.topic_partition",
 }
 
@@ -53,6 +60,10 @@ __all__ = [
     "ResourceType",
     "Retry",
     "ShareConsumer",
+    "DecodeError",
+    "ClosedClient",
+    "ForkedClient",
+    "RecordSlice",
     "TopicPartition",
 ]
 

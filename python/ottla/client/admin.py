@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import cached_property
-from types import TracebackType
-from typing import TYPE_CHECKING, Unpack, cast
+from typing import TYPE_CHECKING, Unpack
 
-import anyio
-
+from ottla.client.base import Client
 from ottla.client.core.cluster import Broker
 from ottla.client.core.configuration import ADMIN, accepts_config
 from ottla.client.core.security_settings import SecuritySettings
-from ottla.client.network import ClientStatistics, Network, parse_servers, read_security
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
 from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest, DescribeLogDirsResponse
@@ -51,7 +47,7 @@ class LogDirDescription:
     partitions_bytes: int
 
 
-class Admin:
+class Admin(Client):
     """`async with Admin("localhost:9092") as admin: await admin.topics.list_topics()`.
 
     Each noun is imported when it is used: a command needs one, and importing all takes longer than it does.
@@ -66,21 +62,7 @@ class Admin:
         request_timeout_ms: int = 30_000,
         **security: Unpack[SecuritySettings],
     ) -> None:
-        self._security = read_security(security)
-        self._servers = parse_servers(cast(str, bootstrap_servers))
-        self._client_id, self._request_timeout_ms = client_id, request_timeout_ms
-        self._stack = AsyncExitStack()
-
-    async def __aenter__(self) -> Admin:
-        self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
-        self.network = Network(
-            self._tasks,
-            self._servers,
-            client_id=self._client_id,
-            request_timeout_ms=self._request_timeout_ms,
-            security=self._security,
-        )
-        return self
+        super().__init__(bootstrap_servers, client_id, request_timeout_ms, security)
 
     @cached_property
     def topics(self) -> TopicsClient:
@@ -129,17 +111,6 @@ class Admin:
         from ottla.client.replicas import ReplicasClient
 
         return ReplicasClient(self.network)
-
-    def statistics(self) -> ClientStatistics:
-        """Connections and requests of this client so far."""
-        return self.network.statistics()
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> bool | None:
-        self._tasks.cancel_scope.cancel()
-        await self._stack.aclose()
-        return None
 
     async def describe_cluster(self) -> ClusterDescription:
         request = DescribeClusterRequest(endpoint_type=1)

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import os
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import anyio
-import anyio.abc
 
 from ottla.client.core.wire import Wire, WireError
+from ottla.client.thread import log, resolve
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.codec import MalformedMessage
 from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
@@ -20,7 +22,8 @@ from ottla.protocol.versions import API_VERSIONS, ApiKey
 if TYPE_CHECKING:
     from ottla.client.security import Security
 
-RECV_BYTES_MAX = 256 * 1024
+NEXT_CANDIDATE_S = 1.0
+"""So long a silent address keeps the client from trying the next one."""
 SESSION_SHARE = 0.85
 """Of a session's lifetime; then the client proves again who it is, as Java's do."""
 SOFTWARE_NAME, SOFTWARE_VERSION = "ottla", "0.1.0"
@@ -42,28 +45,46 @@ class NotKafka(ConnectionLost):
     retriable = False
 
 
-class _Answer:
-    __slots__ = ("error", "event", "value")
-
-    def __init__(self) -> None:
-        self.event = anyio.Event()
-        self.value: Any = None
-        self.error: Exception | None = None
+OnAnswer = Callable[[Any], None]
+"""Gets the response, or a ConnectionLost."""
 
 
-class Connection:
-    """Use `connect`. `request` may be called by many tasks at once: answers come in the order of sending."""
+class _Pending(NamedTuple):
+    api: ApiKey
+    timeout_ms: float
+    on_answer: OnAnswer
 
-    def __init__(self, stream: anyio.abc.ByteStream, wire: Wire, address: tuple[str, int]) -> None:
-        self._stream, self._wire, self.address = stream, wire, address
+
+async def answer_of(submit: Callable[[OnAnswer], None]) -> Any:
+    """Submit a request and await its response. A cancellation leaves the connection intact. Raises ConnectionLost."""
+    future = asyncio.get_running_loop().create_future()
+    submit(lambda answer: None if future.done() else future.set_result(answer))
+    answer = await future
+    if isinstance(answer, ConnectionLost):
+        raise answer
+    return answer
+
+
+class Connection(asyncio.BufferedProtocol):
+    """Use `open_connection`, on the client thread. Responses come in the order of the requests."""
+
+    def __init__(self, wire: Wire, address: tuple[str, int]) -> None:
+        self._wire = wire
+        self.address: tuple[str, int] = address
         self._name = "{}:{}".format(*address)
-        self._answers: dict[int, _Answer] = {}
-        self._send_lock = anyio.Lock()
+        self._loop = asyncio.get_running_loop()
+        self._pending: deque[_Pending] = deque()
+        self._deadline_s = math.inf
+        """Of the oldest request. Its time counts from the response before it."""
+        self._timer: asyncio.TimerHandle | None = None
         self.versions: dict[int, tuple[int, int]] = {}
-        self.is_closed = False
+        self.is_closed: bool = False
+        self._reason = ""
         self._answered = 0
         """Requests, since the versions are known."""
+        self._must_flush = False
         self._security: Security | None = None
+        self._authenticating = asyncio.Lock()
         self._authenticate_again_s = math.inf
         """On the event loop's clock: the broker ends a session that is not renewed (KIP-368)."""
 
@@ -73,166 +94,199 @@ class Connection:
         peer_low, peer_high = self.versions.get(api, (0, -1))
         best = min(high, peer_high) if at_most is None else min(high, peer_high, at_most)
         if best < max(low, peer_low):
-            raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"{self._name} does not serve {api.name}")
+            text = f"{self._name} does not serve {api.name}"
+            if 0 <= peer_high < low:
+                text += f" in version {low} or later, only up to {peer_high}: the broker is too old"
+            raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, text)
         return best
 
-    async def request(
-        self, api: ApiKey, message: Any, *, version: int | None = None, expect_response: bool = True
-    ) -> Any:
-        """Send one request and return its response. Raises ConnectionLost, KafkaError."""
-        async with self._send_lock:
-            if self._security is not None and anyio.current_time() >= self._authenticate_again_s:
-                await self._authenticate(self._security)
-            answer = await self._send(api, message, version=version, expect_response=expect_response)
-        return await self._wait(answer) if expect_response else None
+    @property
+    def is_ready(self) -> bool:
+        """Whether `submit` may be called without `renew_session`."""
+        return not self.is_closed and self._loop.time() < self._authenticate_again_s
 
-    async def _send(
-        self, api: ApiKey, message: Any, *, version: int | None = None, expect_response: bool = True
-    ) -> _Answer:
+    def submit(self, api: ApiKey, version: int, message: Any, timeout_ms: float, on_answer: OnAnswer) -> None:
+        """Send a request. A response that is late ends the connection. Raises ConnectionLost."""
         if self.is_closed:
-            raise ConnectionLost(f"the connection to {self._name} is closed")
-        answer = _Answer()
+            raise ConnectionLost(self._reason)
+        frame = self._wire.request(api, version, message)[1]
+        self._pending.append(_Pending(api, timeout_ms, on_answer))
+        if len(self._pending) == 1:
+            self._watch_oldest()
+        self._transport.write(frame)
+
+    async def send_unanswered(self, api: ApiKey, version: int, message: Any, timeout_ms: float) -> None:
+        """Send a request that has no response, and wait until the socket has taken it. Raises ConnectionLost."""
+        deadline_s, self._must_flush = self._loop.time() + timeout_ms / 1000, True
+        if not self.is_closed:
+            self._transport.write(self._wire.request(api, version, message, expect_response=False)[1])
+        while not self.is_closed and self._transport.get_write_buffer_size():
+            if self._loop.time() > deadline_s:
+                self._fail(f"{self._name} took no bytes within {timeout_ms} ms")
+            await asyncio.sleep(0.001)
+        if self.is_closed:
+            raise ConnectionLost(self._reason)
+
+    async def _ask(self, api: ApiKey, message: Any, *, timeout_ms: float, version: int | None = None) -> Any:
         chosen = self.version(api) if version is None else version
-        correlation_id, frame = self._wire.request(api, chosen, message, expect_response=expect_response)
-        if expect_response:
-            self._answers[correlation_id] = answer
+        return await answer_of(partial(self.submit, api, chosen, message, timeout_ms))
+
+    async def authenticate(self, security: Security, timeout_ms: float) -> None:
+        """Log in by SASL. Raises: KafkaError (AuthenticationError), ConnectionLost; the connection is closed then."""
         try:
-            # Half a frame on the wire would shift all that follows: cancelled here, the connection is spent.
-            await self._stream.send(frame)
-        except BaseException as error:
-            self._fail(ConnectionLost(f"sending to {self._name} failed"))
-            with anyio.CancelScope(shield=True):
-                await anyio.aclose_forcefully(self._stream)
-            if isinstance(error, (OSError, anyio.BrokenResourceError, anyio.ClosedResourceError)):
-                raise ConnectionLost(f"{self._name}: {error}") from error
+            lifetime_ms = await security.authenticate(self._name, partial(self._ask, timeout_ms=timeout_ms))
+        except BaseException:
+            self.close()  # the broker takes nothing else in the middle of an exchange
             raise
-        return answer
-
-    @staticmethod
-    async def _wait(answer: _Answer) -> Any:
-        await answer.event.wait()
-        if answer.error is not None:
-            raise answer.error
-        return answer.value
-
-    async def authenticate(self, security: Security) -> None:
-        """Prove to the broker who this is (SASL), and again when the session is about to end.
-
-        Raises: KafkaError (SASL_AUTHENTICATION_FAILED, UNSUPPORTED_SASL_MECHANISM), ConnectionLost.
-        """
-        async with self._send_lock:
-            await self._authenticate(security)
         self._security = security
+        self._authenticate_again_s = self._loop.time() + SESSION_SHARE * (lifetime_ms or math.inf) / 1000
 
-    async def _authenticate(self, security: Security) -> None:
-        """While this goes on, nothing else may be sent."""
+    async def renew_session(self, timeout_ms: float) -> None:
+        """Log in again if the session is about to end. Raises: as `authenticate`."""
+        if self._security is not None and not self.is_ready:
+            async with self._authenticating:
+                if not self.is_ready:
+                    await self.authenticate(self._security, timeout_ms)
 
-        async def ask(api: ApiKey, message: Any) -> Any:
-            return await self._wait(await self._send(api, message))
-
-        lifetime_ms = await security.authenticate(self._name, ask)
-        if lifetime_ms > 0:
-            self._authenticate_again_s = anyio.current_time() + SESSION_SHARE * lifetime_ms / 1000
-
-    async def run(self) -> None:
-        """Read answers until the peer closes. Never raises for a lost peer: the callers are told."""
-        reason = "was given up"
-        try:
-            while True:
-                for correlation_id, response in self._wire.receive(await self._stream.receive(RECV_BYTES_MAX)):
-                    answer = self._answers.pop(correlation_id, None)
-                    if answer is None:  # the connection was given up while this was on its way
-                        return
-                    self._answered += 1
-                    answer.value = response
-                    answer.event.set()
-        except (anyio.EndOfStream, anyio.ClosedResourceError):
-            reason = "closed the connection"
-            if self.versions and self._answers and not self._answered and self._security is None:
-                reason += " at the first request: does it want SASL (security_protocol, sasl_mechanism)?"
-        except (OSError, anyio.BrokenResourceError, WireError, MalformedMessage) as error:
-            reason = str(error)
-        finally:
-            self._fail(ConnectionLost(f"{self._name} {reason}"))
-            with anyio.CancelScope(shield=True), anyio.move_on_after(1):
-                await anyio.aclose_forcefully(self._stream)
-
-    def _fail(self, error: ConnectionLost) -> None:
-        self.is_closed = True
-        for answer in self._answers.values():
-            answer.error = error
-            answer.event.set()
-        self._answers.clear()
-
-    async def negotiate(self) -> None:
+    async def negotiate(self, timeout_ms: float) -> None:
         """Learn the versions that the broker speaks (ApiVersions, down to version 0 for an old one)."""
         message = ApiVersionsRequest(client_software_name=SOFTWARE_NAME, client_software_version=SOFTWARE_VERSION)
-        response: ApiVersionsResponse = await self.request(ApiKey.API_VERSIONS, message, version=4)
+        ask = partial(self._ask, ApiKey.API_VERSIONS, message, timeout_ms=timeout_ms)
+        response: ApiVersionsResponse = await ask(version=4)
         if response.error_code is ErrorCode.UNSUPPORTED_VERSION:
-            response = await self.request(ApiKey.API_VERSIONS, message, version=0)
+            response = await ask(version=0)
         if response.error_code is not ErrorCode.NONE:
             raise KafkaError(response.error_code, f"{self._name}: ApiVersions")
         self._answered = 0
         self.versions = {k.api_key: (k.min_version, k.max_version) for k in response.api_keys}
 
-    async def aclose(self) -> None:
-        self._fail(ConnectionLost(f"the connection to {self._name} was closed here"))
-        await anyio.aclose_forcefully(self._stream)
+    def close(self) -> None:
+        self._fail(f"the connection to {self._name} was closed here", flush=self._must_flush)
+
+    def _fail(self, reason: str, *, flush: bool = False) -> None:
+        if self.is_closed:
+            return
+        log.debug("%s", reason)
+        self.is_closed, self._reason = True, reason
+        if self._timer is not None:
+            self._timer.cancel()
+        (self._transport.close if flush else self._transport.abort)()
+        while self._pending:
+            self._pending.popleft().on_answer(ConnectionLost(reason))
+
+    def _watch_oldest(self) -> None:
+        """One timer serves many requests: it is replaced only by an earlier one."""
+        self._deadline_s = self._loop.time() + self._pending[0].timeout_ms / 1000
+        if self._timer is None or self._deadline_s < self._timer.when():
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = self._loop.call_at(self._deadline_s, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        if self._pending and self._loop.time() < self._deadline_s:
+            self._timer = self._loop.call_at(self._deadline_s, self._on_timer)
+        elif self._pending:
+            api, timeout_ms, _ = self._pending[0]
+            self._fail(f"{self._name}: {api.name} was not answered within {timeout_ms} ms")
+
+    # asyncio's calls
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._wire.room()
+
+    def buffer_updated(self, nbytes: int) -> None:
+        try:
+            responses = self._wire.on_received(nbytes)
+        except (WireError, MalformedMessage) as error:
+            self._fail(f"{self._name} {error}")
+            return
+        for _, response in responses:
+            if self.is_closed:
+                return
+            self._answered += 1
+            on_answer = self._pending.popleft().on_answer
+            if self._pending:
+                self._watch_oldest()
+            on_answer(response)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        reason = "closed the connection" if exc is None else f"broke the connection: {exc}"
+        if self.versions and self._pending and not self._answered and self._security is None:
+            reason += " at the first request: does it want SASL (security_protocol, sasl_mechanism)?"
+        self._fail(f"{self._name} {reason}")
 
 
-@asynccontextmanager
-async def connect(host: str, port: int, *, client_id: str, timeout_ms: int) -> AsyncIterator[Connection]:
-    """Open a connection for the length of a block. Raises ConnectionLost."""
-    async with anyio.create_task_group() as tasks:
-        connection = await open_connection(host, port, client_id=client_id, timeout_ms=timeout_ms, tasks=tasks)
-        yield connection
-        tasks.cancel_scope.cancel()
+async def first_connection(candidates: Sequence[Callable[[], Awaitable[Connection]]]) -> Connection:
+    """Try the candidates in turn; a silent one stays in the race while the next starts. Raises the last error."""
+    if len(candidates) == 1:
+        return await candidates[0]()
+    waiting, running = deque(candidates), set[asyncio.Future[Connection]]()
+    errors: list[Exception] = []
+
+    def discard(loser: asyncio.Future[Connection]) -> None:
+        if not loser.cancelled() and loser.exception() is None:
+            loser.result().close()
+
+    try:
+        while waiting or running:
+            if waiting:
+                running.add(asyncio.ensure_future(waiting.popleft()()))
+            done, _ = await asyncio.wait(running, timeout=NEXT_CANDIDATE_S, return_when=asyncio.FIRST_COMPLETED)
+            for attempt in done:
+                running.remove(attempt)
+                try:
+                    return attempt.result()
+                except (ConnectionLost, OSError) as error:
+                    errors.append(error)
+        # An address at which something answered says more than one that refused.
+        raise max(reversed(errors), key=lambda error: not isinstance(error, OSError))
+    finally:
+        for attempt in running:
+            attempt.cancel()
+            attempt.add_done_callback(discard)
 
 
 async def open_connection(
-    host: str,
-    port: int,
-    *,
-    client_id: str,
-    timeout_ms: int,
-    tasks: anyio.abc.TaskGroup,
-    security: Security | None = None,
+    host: str, port: int, *, client_id: str, timeout_ms: int, security: Security | None = None
 ) -> Connection:
-    """Connect, start the reader in `tasks`, negotiate, authenticate.
+    """Connect, negotiate, authenticate.
 
     Raises: ConnectionLost (NotKafka: it is of no use to try again), KafkaError (one side does not trust the other).
     """
-    name = f"{host}:{port}"
+
+    def make() -> Connection:
+        return Connection(Wire(client_id=client_id), (host, port))
+
+    async def connect(address: str) -> Connection:
+        if security is None or security.context is None:
+            return (await asyncio.get_running_loop().create_connection(make, address, port))[1]
+        from ottla.client.tls import connect_tls
+
+        return await connect_tls(make, address, host, port, security.context)
+
     connection: Connection | None = None
     try:
         with anyio.fail_after(timeout_ms / 1000):
-            stream = await _connect(host, port, security)
-            connection = Connection(stream, Wire(client_id=client_id), (host, port))
-            tasks.start_soon(connection.run)
+            connection = await first_connection([partial(connect, address) for address in await resolve(host, port)])
             try:
-                await connection.negotiate()
+                await connection.negotiate(timeout_ms)
             except ConnectionLost as lost:
                 await _explain(host, port, lost, security)
                 raise
             if security is not None and security.mechanism is not None:
-                await connection.authenticate(security)
+                await connection.authenticate(security, timeout_ms)
     except BaseException as error:
         if connection is not None:
-            with anyio.CancelScope(shield=True):
-                await connection.aclose()
-        if not isinstance(error, (OSError, TimeoutError)):
+            connection.close()
+        if not isinstance(error, OSError):
             raise
-        reason = error.__cause__ if isinstance(error.__cause__, (OSError, BaseExceptionGroup)) else error
-        raise ConnectionLost(f"{name} cannot be reached: {_text(reason)}") from error
+        raise ConnectionLost(f"{host}:{port} cannot be reached: {_text(error)}") from error
+    log.debug("%s is connected to %s:%d", client_id, host, port)
     return connection
-
-
-async def _connect(host: str, port: int, security: Security | None) -> anyio.abc.ByteStream:
-    if security is None or security.context is None:
-        return await anyio.connect_tcp(host, port)
-    from ottla.client.tls import connect_tls
-
-    return await connect_tls(host, port, security.context)
 
 
 async def _explain(host: str, port: int, lost: ConnectionLost, security: Security | None) -> None:
@@ -250,8 +304,6 @@ async def _explain(host: str, port: int, lost: ConnectionLost, security: Securit
 
 def _text(error: BaseException) -> str:
     """What the system says, without what event loops put in its place."""
-    if isinstance(error, BaseExceptionGroup):  # one for each address of a name
-        return _text(error.exceptions[0])
     if isinstance(error, OSError) and error.strerror:
         return os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror
     return str(error) or "timed out"

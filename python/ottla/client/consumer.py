@@ -1,50 +1,42 @@
-"""SHELL. A consumer: `poll` joins the group, finds positions, fetches and hands records out, as Kafka's does.
-
-A rebalance starts inside `poll`, so that what an application got before has been dealt with by then. It goes on
-beside the application when `poll`'s time is up, as metadata, commits and positions do: a broker that is away delays
-records, never `poll`. Until a rebalance is over nothing is handed out.
-"""
+"""SHELL. A consumer as the application calls it. `Reader` does the work, on the client thread."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
-from contextlib import AbstractContextManager, AsyncExitStack, suppress
-from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Unpack, cast
+import time
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence, Sized
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import Any, Generic, Literal, Self, TypeVar, Unpack
 
 import anyio
-import anyio.lowlevel
 
-from ottla._native import ConsumerRecord
+from ottla._native import ConsumerRecord, RecordSlice
+from ottla.client.base import Client
 from ottla.client.core.assignors import Assignor
 from ottla.client.core.configuration import CONSUMER, accepts_config
 from ottla.client.core.names import topic_names
-from ottla.client.core.records import OffsetAndMetadata
+from ottla.client.core.records import K, OffsetAndMetadata, V
 from ottla.client.core.security_settings import SecuritySettings
 from ottla.client.core.subscription import OffsetReset, Subscription
-from ottla.client.entering import GroupOptions, chosen_assignors, enter_group
-from ottla.client.fetcher import Fetcher, FetchOptions
-from ottla.client.member import Member, now_ms
-from ottla.client.network import RETRY_BACKOFF_MS, ClientStatistics, Network, parse_servers, read_security
-from ottla.client.offsets import EARLIEST, LATEST, OffsetsClient
+from ottla.client.decoding import Decoder, OnDecodeError
+from ottla.client.entering import GroupOptions, chosen_assignors
+from ottla.client.fetcher import FetchOptions
+from ottla.client.offsets import EARLIEST, LATEST
 from ottla.client.partition_scopes import PartitionScopes
-from ottla.client.running import Handler, Order, Retry, run
-from ottla.client.signal import Signal
+from ottla.client.reader import Reader, ReaderOptions
+from ottla.client.running import Order, Retry, run
+from ottla.client.signal import checkpoint
+from ottla.client.thread import client_thread, locked, on_client_thread
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 
-if TYPE_CHECKING:
-    from ottla.client.arrow import ArrowIterator
-
-METADATA_MAX_AGE_MS = 30_000
-CHECKPOINT_AFTER_MS = 1
+CHECKPOINT_AFTER_S = 0.001
 """So long `poll` goes on without letting other tasks run."""
-CLOSE_TIMEOUT_MS = 5_000
-CLOSE_TIMEOUT_IN_TROUBLE_MS = 1_000
-"""How long leaving may take, and how long if the brokers did not answer lately."""
+
+Batch = TypeVar("Batch", bound=Sized)
 
 
-class Consumer:
+class Consumer(Client, Generic[K, V]):
     """`async with Consumer("localhost:9092", group_id="g") as consumer: await consumer.subscribe("clicks")`.
 
     Then `async for record in consumer`, `async for records in consumer.batches()`, or `await consumer.poll()`. Without
@@ -75,6 +67,12 @@ class Consumer:
         allow_auto_create_topics: bool = True,
         client_rack: str | None = None,
         request_timeout_ms: int = 30_000,
+        metadata_max_age_ms: int = 30_000,
+        max_poll_records: int = 500,
+        key_deserializer: Callable[[bytes], K] | None = None,
+        value_deserializer: Callable[[bytes], V] | None = None,
+        on_decode_error: OnDecodeError = "raise",
+        dead_letter_topic: str | None = None,
         **security: Unpack[SecuritySettings],
     ) -> None:
         """Args:
@@ -83,11 +81,14 @@ class Consumer:
             are given, else "classic".
         assignors: For a classic group: "range", "roundrobin", "sticky", "cooperative-sticky", or some of your own.
         client_rack: Where this client is: brokers may send it to a replica in the same `broker.rack` (KIP-392).
+        key_deserializer, value_deserializer: Turn bytes into objects; see `ottla.client.serializers`.
+        on_decode_error: If one of them raises: "raise" DecodeError until the application seeks past the record, "skip"
+            the record, or write it to `dead_letter_topic` ("dead_letter").
         """
-        self._security = read_security(security)
-        self._servers = parse_servers(cast(str, bootstrap_servers))
-        self._client_id, self._group_id = client_id, group_id
-        self._group_options = GroupOptions(
+        super().__init__(bootstrap_servers, client_id, request_timeout_ms, security)
+        if group_protocol == "consumer" and assignors is not None:
+            raise ValueError('assignors are for group_protocol="classic": with "consumer" the broker assigns')
+        group = GroupOptions(
             protocol="classic" if group_protocol == "auto" and assignors is not None else group_protocol,
             assignors=chosen_assignors(assignors),
             group_instance_id=group_instance_id,
@@ -96,9 +97,7 @@ class Consumer:
             max_poll_interval_ms=max_poll_interval_ms,
             rack=client_rack,
         )
-        self._auto_commit = enable_auto_commit and group_id is not None
-        self._auto_commit_interval_ms = auto_commit_interval_ms
-        self._fetch_options = FetchOptions(
+        fetch = FetchOptions(
             max_wait_ms=fetch_max_wait_ms,
             min_bytes=fetch_min_bytes,
             max_bytes=fetch_max_bytes,
@@ -107,212 +106,264 @@ class Consumer:
             reset=OffsetReset(auto_offset_reset),
             rack=client_rack,
         )
-        self._auto_create = allow_auto_create_topics
-        self._request_timeout_ms = request_timeout_ms
-        self._subscription = Subscription()
-        self._topics: list[str] | None = None
-        """What is subscribed to; None: partitions are assigned by hand."""
-        self._member: Member | None = None
-        self._counts: dict[str, int | None] = {}
-        self._error: KafkaError | None = None
-        self._preparing = False
-        self._processed: dict[TopicPartition, OffsetAndMetadata] = {}
-        self._unread: list[ConsumerRecord] = []
-        """What iteration has taken and not yet handed out, the next one last."""
-        self._news = Signal()
-        self._scopes = PartitionScopes()
-        self._metadata_due_ms = 0
-        self._commit_due_ms = 0
-        self._last_poll_ms = 0
-        self._checkpoint_ms = 0
-        self._stack = AsyncExitStack()
-        self._network: Network | None = None
-
-    async def __aenter__(self) -> Consumer:
-        self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
-        self._network = Network(
-            self._tasks,
-            self._servers,
-            client_id=self._client_id,
-            request_timeout_ms=self._request_timeout_ms,
-            security=self._security,
+        self._options = ReaderOptions(
+            group_id=group_id,
+            group=group,
+            fetch=fetch,
+            enable_auto_commit=enable_auto_commit,
+            auto_commit_interval_ms=auto_commit_interval_ms,
+            allow_auto_create_topics=allow_auto_create_topics,
+            metadata_max_age_ms=metadata_max_age_ms,
         )
-        self._offsets = OffsetsClient(self._network)
-        self._fetcher = Fetcher(
-            self._network,
-            self._tasks,
-            self._subscription,
-            self._fetch_options,
-            on_news=self._on_news,
-            on_stale_metadata=self._on_stale_metadata,
+        self._max_poll_records = max_poll_records
+        self._decoder = Decoder(
+            key_deserializer, value_deserializer, on_decode_error, dead_letter_topic, self._new_producer
         )
-        self._last_poll_ms = now_ms()
-        return self
+        self._subscription = subscription = Subscription()
+        self._scopes = PartitionScopes(lambda partition: partition in subscription.revoked)
+        self._checkpoint_s = 0.0
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> bool | None:
-        try:
-            if kind is None:
-                await self._goodbye()
-        finally:
-            self._tasks.cancel_scope.cancel()
-            await self._stack.aclose()
-            self._network = None
-        return None
+    def _on_opened(self) -> None:
+        self._lock = client_thread().lock
+        self._reader = Reader(self.network, self._tasks, self._subscription, self._scopes, self._options)
 
-    async def _goodbye(self) -> None:
-        """Commit and leave. A coordinator that is away cannot be told: the session timeout will."""
-        member = self._member
-        if member is None:
-            return
-        limit_ms = CLOSE_TIMEOUT_MS if self.network.trouble is None else CLOSE_TIMEOUT_IN_TROUBLE_MS
-        if self._auto_commit and member.is_settled:
-            with suppress(KafkaError), anyio.move_on_after(limit_ms / 1000):
-                await self.commit()
-        with suppress(KafkaError), anyio.move_on_after(limit_ms / 1000):
-            await member.leave()
+    async def _goodbye(self, *, has_failed: bool) -> None:
+        await self._reader.goodbye(has_failed=has_failed)
+        await self._decoder.aclose()
+
+    def _on_closed(self) -> None:
+        self._reader.on_news(None)
+
+    def _on_error(self, error: Exception) -> None:
+        self._reader.on_news(error)
 
     @property
-    def network(self) -> Network:
-        if self._network is None:
-            raise RuntimeError("the consumer is used outside its `async with` block")
-        return self._network
+    def _open_reader(self) -> Reader:
+        _ = self.network  # raises outside of the block
+        return self._reader
 
     @property
     def group_id(self) -> str:
         """Raises ValueError if there is none."""
-        if self._group_id is None:
+        if self._options.group_id is None:
             raise ValueError("this consumer has no group_id")
-        return self._group_id
+        return self._options.group_id
 
     # what to read
 
     async def subscribe(self, topics: str | Collection[str]) -> None:
         """Share a topic, or several, with the other members of the group. Takes effect in the next `poll`."""
-        if self._group_id is None:
+        if self._options.group_id is None:
             raise ValueError("subscribe needs a group_id; use assign to read without a group")
-        self._topics = sorted(set(topic_names(topics)))
-        self._metadata_due_ms = 0
-        if self._member is not None:
-            self._member.subscribe(self._topics)
+        reader, names = self._open_reader, sorted(set(topic_names(topics)))
+        with self._lock:
+            reader.subscribe(names)
 
     async def assign(self, partitions: Collection[TopicPartition]) -> None:
-        """Read these partitions, without sharing them with anyone."""
-        self._topics, self._unread = None, []
-        self._subscription.assign([TopicPartition(*partition) for partition in partitions])
-        topics = {p.topic for p in self._subscription.partitions}
-        await self.network.refresh_until_known(topics, auto_create=False, timeout_ms=self._request_timeout_ms)
+        """Read these partitions without a group's help; those that stay read on where they are.
 
+        Raises: NotFoundError if one does not appear within `request_timeout_ms`.
+        """
+        await self._open_reader.assign([TopicPartition(*partition) for partition in partitions])
+
+    @locked
     def assignment(self) -> list[TopicPartition]:
         return sorted(self._subscription.partitions)
 
     def generation_id(self) -> int:
         """The group's generation, or the member's epoch, in which this member got its partitions; -1: none."""
-        generation_id = self._member.identity[0] if self._member else 0
-        return generation_id if generation_id > 0 else -1
+        return self.identity()[0] or -1
 
+    @locked
     def position(self, partition: TopicPartition) -> int | None:
         """The next offset to be handed out; None until it is known. Raises KeyError if not assigned."""
-        self._subscription.partitions[partition]
-        offset = self.positions().get(partition)
-        return offset.offset if offset else None
+        unread = (r.offset for r in reversed(self._subscription.unread) if (r.topic, r.partition) == partition)
+        return next(unread, self._subscription.state(partition).position)
 
+    @locked
     def high_watermark(self, partition: TopicPartition) -> int:
         """As of the last fetch; -1 before it. Raises KeyError if not assigned."""
-        return self._subscription.partitions[partition].high_watermark
+        return self._subscription.state(partition).high_watermark
 
+    @locked
     def lag(self, partition: TopicPartition) -> int | None:
         """How many offsets are ahead of the position, as of the last fetch; None until that is known.
 
         With isolation_level="read_committed" those of open transactions do not count. Raises KeyError if not assigned.
         """
-        state = self._subscription.partitions[partition]
-        position = self.position(partition)
-        return None if position is None or state.end_offset < 0 else max(0, state.end_offset - position)
+        end_offset, position = self._subscription.state(partition).end_offset, self.position(partition)
+        return None if position is None or end_offset < 0 else max(0, end_offset - position)
 
+    @locked
     def seek(self, partition: TopicPartition, offset: int) -> None:
         """Read on from `offset`. Raises KeyError if not assigned, ValueError if no record can have that offset."""
+        if not isinstance(offset, int):
+            raise TypeError(f"an offset is an int, not {type(offset).__name__}")
         if offset < 0:
             raise ValueError(f"offset {offset}: the first one of a partition is 0")
         self._subscription.seek(partition, offset)
-        self._forget_unread({partition})
 
     async def seek_to_time(self, timestamp_ms: int, partitions: Collection[TopicPartition] | None = None) -> None:
         """Read on from the first records that are as young (Unix time), or from the end where none is."""
-        chosen = list(self._subscription.partitions if partitions is None else partitions)
-        found = await self._offsets.list_offsets(dict.fromkeys(chosen, timestamp_ms))
-        ends = await self._offsets.list_offsets({p: LATEST for p in chosen if found[p].offset < 0})
-        for partition in chosen:
-            self.seek(partition, (ends.get(partition) or found[partition]).offset)
+        found = await self._list_offsets(timestamp_ms, partitions)
+        found |= await self._list_offsets(LATEST, [at for at, offset in found.items() if offset < 0])
+        for partition, offset in found.items():
+            self.seek(partition, offset)
 
+    async def seek_to_beginning(self, partitions: Collection[TopicPartition] | None = None) -> None:
+        await self.seek_to_time(EARLIEST, partitions)
+
+    async def seek_to_end(self, partitions: Collection[TopicPartition] | None = None) -> None:
+        await self.seek_to_time(LATEST, partitions)
+
+    async def end_offsets(self, partitions: Collection[TopicPartition] | None = None) -> dict[TopicPartition, int]:
+        """The first offset that this consumer cannot read yet, of these partitions or of all that are assigned."""
+        return await self._list_offsets(LATEST, partitions)
+
+    @on_client_thread
+    async def _list_offsets(
+        self, timestamp_ms: int, partitions: Collection[TopicPartition] | None
+    ) -> dict[TopicPartition, int]:
+        asked = dict.fromkeys(self._subscription.partitions if partitions is None else partitions, timestamp_ms)
+        found = await self._open_reader.offsets.list_offsets(asked, read_committed=self._options.fetch.read_committed)
+        return {at: listed.offset for at, listed in found.items()}
+
+    @locked
     def pause(self, *partitions: TopicPartition) -> None:
-        """Hand out nothing of these partitions, or of all, until `resume`."""
-        for partition in partitions or tuple(self._subscription.partitions):
-            self._subscription.partitions[partition].paused = True
+        """Hand out nothing of these partitions, or of all that are assigned now, until `resume`."""
+        self._subscription.set_paused(partitions or self._subscription.partitions, True)
 
+    @locked
     def resume(self, *partitions: TopicPartition) -> None:
-        for partition in partitions or tuple(self._subscription.partitions):
-            self._subscription.partitions[partition].paused = False
+        self._subscription.set_paused(partitions or self._subscription.partitions, False)
 
     # reading
 
-    async def poll(self, timeout_ms: int = 1_000, *, max_records: int = 500) -> list[ConsumerRecord]:
-        """Return records as soon as there are some, or nothing when `timeout_ms` has passed. Raises KafkaError."""
-        network, entered_ms = self.network, now_ms()
-        self._last_poll_ms = entered_ms
-        if entered_ms - self._checkpoint_ms > CHECKPOINT_AFTER_MS:
-            await anyio.lowlevel.checkpoint()
-            self._checkpoint_ms = now_ms()
-        if self._unread:
-            # An iteration was left: what it had taken comes first.
-            some = self._unread[-max_records:][::-1]
-            del self._unread[-max_records:]
-            return some
+    async def poll(self, timeout_ms: int = 1_000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
+        """Return records as soon as there are some, or nothing when `timeout_ms` has passed.
+
+        A poll that is cancelled has taken no record. Raises: KafkaError, DecodeError among them.
+        """
+        deadline_s, subscription = time.monotonic() + timeout_ms / 1000, self._subscription
+        limit = self._max_poll_records if max_records is None else max_records
         while True:
-            if self._preparing or self._must_prepare():
-                # What earlier calls handed out has been dealt with, what this one hands out has not.
-                self._processed = self.positions()
-            if not self._preparing and self._must_prepare():
-                self._preparing = True
-                self._tasks.start_soon(self._prepare, network)
-            if self._error is not None:
-                error, self._error = self._error, None
-                raise error.with_traceback(None)
-            records: list[ConsumerRecord] = []
-            if not self._must_join():
-                records = self._subscription.take(records_max=max_records)
-                self._fetcher.start()
-            left_ms = entered_ms + timeout_ms - now_ms()
-            if records or left_ms <= 0:
+            records: list[Any] = await self._wait_for(subscription.take, limit, deadline_s) or []
+            if not self._decoder.is_needed:
                 return records
-            with anyio.move_on_after(left_ms / 1000):
-                await self._news.wait()
-            self._checkpoint_ms = now_ms()
+            decoded, error = self._decoder.decode(records)
+            if error is not None:
+                with self._lock:
+                    subscription.put_back(records[len(decoded) :])
+            if decoded or error is None:
+                return decoded
+            await self._pass_over(records[0], error)
+            if time.monotonic() >= deadline_s:
+                return []
 
-    def __aiter__(self) -> RecordIterator:
+    async def _pass_over(self, record: ConsumerRecord, error: Exception) -> None:
+        """The next unread record cannot be decoded. It stays the next one until it is disposed of."""
+        await self._decoder.dispose(record, error)
+        with self._lock:
+            if self._subscription.unread and self._subscription.unread[-1] is record:
+                self._subscription.unread.pop()
+
+    async def poll_raw(self, timeout_ms: int = 1_000, *, max_records: int = 10_000) -> RecordSlice:
+        """As `poll`, but of one topic, without deserializers, and without a Python object for each record."""
+        deadline_s = time.monotonic() + timeout_ms / 1000
+        return await self._wait_for(self._subscription.take_slice, max_records, deadline_s) or RecordSlice([])
+
+    async def _wait_for(self, take: Callable[..., Batch], records_max: int, deadline_s: float) -> Batch | None:
+        if records_max < 1:
+            raise ValueError(f"max_records={records_max}: it is 1 or more")
+        if time.monotonic() - self._checkpoint_s > CHECKPOINT_AFTER_S:
+            await checkpoint()
+            self._checkpoint_s = time.monotonic()
+        while True:
+            reader = self._open_reader
+            with self._lock:
+                taken = take(records_max=records_max) if reader.on_poll() else None
+                reader.after_poll()
+                left_s = deadline_s - time.monotonic()
+                if taken or left_s <= 0:
+                    return taken
+                news = reader.news.next()
+            await news.wait(min(left_s, 1.0, self._options.group.max_poll_interval_ms / 4000))
+            self._checkpoint_s = time.monotonic()
+
+    def __aiter__(self) -> Self:
         """Hand records out one by one, without end. `commit` commits those that were handed out."""
-        return RecordIterator(self)
+        return self
 
-    def batches(self, *, max_records: int = 500) -> BatchIterator:
+    async def __anext__(self) -> ConsumerRecord[K, V]:
+        if (record := self._next_unread()) is not None:
+            return record
+        while not (records := await self.poll(max_records=1 if self._decoder.is_needed else None)):
+            pass
+        rest: list[Any] = records[1:]
+        with self._lock:
+            self._subscription.put_back(rest)
+            if self._decoder.is_needed:
+                self._subscription.read_ahead(self._max_poll_records)
+        return records[0]
+
+    def _next_unread(self) -> ConsumerRecord[Any, Any] | None:
+        """The quick way of an iteration; None: it must poll."""
+        subscription = self._subscription
+        if not subscription.unread or self._is_inherited:
+            return None
+        with self._lock:
+            if not subscription.unread or self._reader.wants_poll:
+                return None
+            record = subscription.unread.pop()
+        if not self._decoder.is_needed:
+            return record
+        if decoded := self._decoder.decode([record])[0]:
+            return decoded[0]
+        with self._lock:
+            subscription.put_back([record])  # `poll` deals with its error
+        return None
+
+    def batches(self, *, max_records: int | None = None) -> Batches[list[ConsumerRecord[K, V]]]:
         """Hand out what is there, some records at a time, without end."""
-        return BatchIterator(self, max_records)
+        return Batches(partial(self.poll, max_records=max_records))
 
-    def arrow(self, schema: Any = None, *, max_records: int = 10_000) -> ArrowIterator:
-        """Hand out what is there as a `pyarrow.RecordBatch`, each of one topic, without end.
+    def read_to_end(self) -> Batches[list[ConsumerRecord[K, V]]]:
+        """As `batches`, until the assigned partitions are read at least to where they end at the first batch."""
+        ends: list[dict[TopicPartition, int]] = []
+
+        async def poll() -> list[ConsumerRecord[K, V]]:
+            if not ends:
+                if self._open_reader.is_subscribed:
+                    raise ValueError("read_to_end needs partitions from `assign`: those of a group come and go")
+                ends.append(await self.end_offsets())
+            if all((self.position(at) or 0) >= end for at, end in ends[0].items()):
+                raise StopAsyncIteration
+            return await self.poll(50)
+
+        return Batches(poll)
+
+    def arrow(self, schema: Any = None, *, max_records: int = 10_000) -> Batches[Any]:
+        """Hand out Arrow record batches, each of one topic, without end. Rust builds the columns.
+
+        A batch is a `pyarrow.RecordBatch`. Without pyarrow it is a `RecordSlice`, which Polars takes just as well.
 
         Args:
-            schema: A `pyarrow.Schema`: the values are JSON objects, whose fields become the columns.
+            schema: A `pyarrow.Schema`: the values are JSON objects, whose fields become the columns. `on_decode_error`
+                says what happens to a value that does not fit.
         """
-        from ottla.client.arrow import ArrowIterator
+        from ottla.client.arrow import longest_valid
 
-        return ArrowIterator(self, schema, max_records)
+        async def poll() -> Any:
+            if not (raw := await self.poll_raw(max_records=max_records)):
+                return None
+            batch, rest, error = longest_valid(raw, schema)
+            with self._lock:
+                self._subscription.put_back(rest)
+            if batch is None and error is not None:
+                await self._pass_over(rest[0], error)
+            return batch
 
-    def hand_out(self, records: list[ConsumerRecord]) -> list[ConsumerRecord]:
-        """Take back what `poll` returned, to be given out by `pop`; positions follow, and `poll` returns the rest."""
-        records.reverse()
-        self._unread = records
-        return records
+        return Batches(poll)
 
     def partition_scope(self, partition: TopicPartition) -> AbstractContextManager[anyio.CancelScope]:
         """`with consumer.partition_scope(partition): ...` around work on a partition's records beside `poll`.
@@ -323,7 +374,7 @@ class Consumer:
 
     async def run(
         self,
-        handler: Handler,
+        handler: Callable[[ConsumerRecord[K, V]], Awaitable[object]],
         *,
         concurrency: int = 16,
         order: Order = "partition",
@@ -340,7 +391,8 @@ class Consumer:
             dead_letter_topic: Where a record goes then. None: `run` raises the handler's error.
         Raises: KafkaError, and what a handler raises.
         """
-        was_automatic, self._auto_commit = self._auto_commit, False
+        reader = self._open_reader
+        was_automatic, reader.auto_commit = reader.auto_commit, False
         try:
             await run(
                 self,
@@ -349,240 +401,89 @@ class Consumer:
                 order=order,
                 retry=retry,
                 dead_letter_topic=dead_letter_topic,
-                commit_interval_ms=self._auto_commit_interval_ms,
+                commit_interval_ms=self._options.auto_commit_interval_ms,
             )
         finally:
             self.rewind()  # what was not done with is not committed at the end of the block
-            self._auto_commit = was_automatic
-
-    def statistics(self) -> ClientStatistics:
-        """Connections and requests of this client so far."""
-        return self.network.statistics()
+            reader.auto_commit = was_automatic
 
     @property
     def trouble(self) -> KafkaError | None:
         """What keeps the consumer from reading now: brokers that are away, a missing topic, a partition's error."""
-        missing = next((topic for topic, count in self._counts.items() if count is None), None)
-        if self.network.trouble is not None or missing is None:
-            return self.network.trouble or self._offsets.trouble or self._fetcher.trouble
-        code = self.network.view.errors.get(missing, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-        return KafkaError(code, f"topic {missing!r}: {code.name}")
-
-    def _on_news(self, error: KafkaError | None) -> None:
-        self._error = error or self._error
-        self._news.notify()
-
-    def _on_stale_metadata(self) -> None:
-        self._metadata_due_ms = min(self._metadata_due_ms, now_ms() + RETRY_BACKOFF_MS)
-
-    def _must_join(self) -> bool:
-        return self._topics is not None and (self._member is None or not self._member.is_settled)
-
-    def _must_prepare(self) -> bool:
-        due_ms = min(self._metadata_due_ms, self._commit_due_ms) if self._auto_commit else self._metadata_due_ms
-        return (
-            now_ms() >= due_ms
-            or self._must_join()
-            or bool(self._subscription.without_position())
-            or bool(self._subscription.to_reset())
-        )
-
-    async def _prepare(self, network: Network) -> None:
-        """What has to be done before records can be fetched and handed out; `poll` starts it, one at a time."""
-        try:
-            if now_ms() >= self._metadata_due_ms:
-                await self._refresh_metadata(network)
-            if self._topics is not None and self._must_join():
-                await self._join(network, self._topics)
-            if self._auto_commit and now_ms() >= self._commit_due_ms:
-                self._commit_due_ms = now_ms() + self._auto_commit_interval_ms
-                await self._commit_processed()
-            await self._find_positions()
-        except KafkaError as error:
-            if error.retriable:
-                self._metadata_due_ms = 0
-                await anyio.sleep(RETRY_BACKOFF_MS / 1000)
-            else:
-                self._error = error
-        finally:
-            self._preparing = False
-            self._news.notify()
-
-    async def _refresh_metadata(self, network: Network) -> None:
-        topics = {p.topic for p in self._subscription.partitions} | set(self._topics or ())
-        await network.refresh(topics, auto_create=self._auto_create)
-        self._metadata_due_ms = now_ms() + METADATA_MAX_AGE_MS
-        counts = {t: network.view.partition_count(t) for t in topics}
-        if self._member is not None and self._topics is not None and self._counts and counts != self._counts:
-            self._member.on_partitions_changed()
-        if any(count is None for count in counts.values()):
-            self._metadata_due_ms = now_ms() + RETRY_BACKOFF_MS
-        self._counts = counts
-
-    # the group
-
-    async def _join(self, network: Network, topics: list[str]) -> None:
-        if self._member is None:
-            self._member = await enter_group(
-                network,
-                self._tasks,
-                self.group_id,
-                topics,
-                self._group_options,
-                idle_ms=self._idle_ms,
-                on_news=self._on_news,
-                on_revoked=self._scopes.end,
-            )
-        member = self._member
-        if self._auto_commit:
-            await self._commit_processed()
-        losses = member.losses
-        if not member.keeps_partitions:
-            self._begin_anew()
-        await member.join()
-        if member.losses != losses:
-            self._begin_anew()
-        self._forget_unread(set(self._subscription.partitions) - set(member.assignment))
-        self._subscription.assign(member.assignment)
-        unknown = {p.topic for p in member.assignment} - set(network.view.topics)
-        if unknown:
-            await network.refresh(unknown)
-
-    def _begin_anew(self) -> None:
-        """Committed offsets rule, also for partitions that stay: another member may have read on in between."""
-        self._unread = []
-        self._subscription.assign([])
-
-    def _idle_ms(self) -> int:
-        return now_ms() - self._last_poll_ms
-
-    def _forget_unread(self, partitions: set[TopicPartition]) -> None:
-        if self._unread and partitions:
-            self._unread = [r for r in self._unread if TopicPartition(r.topic, r.partition) not in partitions]
-
-    async def _find_positions(self) -> None:
-        unknown = self._subscription.without_position()
-        committed: Mapping[TopicPartition, OffsetAndMetadata] = {}
-        if unknown and self._group_id is not None:
-            committed = await self._offsets.committed(self._group_id, unknown)
-        for partition in unknown:
-            state = self._subscription.partitions.get(partition)
-            if state is None or state.position is not None:
-                continue
-            found = committed.get(partition)
-            if found is not None:
-                self._subscription.seek(partition, found.offset, leader_epoch=found.leader_epoch)
-            else:
-                state.reset = self._fetch_options.reset
-        resets = self._subscription.to_reset()
-        for partition, reset in resets.items():
-            if reset is OffsetReset.NONE:
-                raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, f"{partition} has no committed offset")
-        asked = {p: EARLIEST if r is OffsetReset.EARLIEST else LATEST for p, r in resets.items()}
-        for partition, listed in (await self._offsets.list_offsets(asked)).items():
-            if partition in self._subscription.to_reset():
-                self._subscription.seek(partition, listed.offset)
+        return self._open_reader.trouble
 
     # offsets
 
+    @locked
     def positions(self) -> dict[TopicPartition, OffsetAndMetadata]:
         """What `commit` commits: behind the last record handed out, where a position is known."""
-        positions = {
-            p: OffsetAndMetadata(s.position, s.leader_epoch)
-            for p, s in self._subscription.partitions.items()
-            if s.position is not None
-        }
-        for record in self._unread:  # the next one comes last
-            positions[TopicPartition(record.topic, record.partition)] = OffsetAndMetadata(record.offset)
-        return positions
+        return self._subscription.positions()
 
-    def rewind(self) -> None:
-        """Read once more what was handed out and not committed."""
-        self._unread = []
-        self._subscription.rewind()
+    @locked
+    def rewind(self, *, in_doubt: Mapping[TopicPartition, OffsetAndMetadata] | None = None) -> None:
+        """Read once more what was handed out and not committed.
 
-    async def commit(self, offsets: Mapping[TopicPartition, OffsetAndMetadata] | None = None) -> None:
+        Args:
+            in_doubt: The offsets of a transaction that may have been committed; the consumer asks the coordinator.
+        """
+        self._subscription.rewind(in_doubt)
+
+    async def commit(self, offsets: Mapping[TopicPartition, OffsetAndMetadata | int] | None = None) -> None:
         """Commit these offsets, or all positions. Raises KafkaError (also when the member was fenced)."""
-        group_id = self.group_id
-        chosen = self.positions() if offsets is None else dict(offsets)
-        if not chosen:
-            return
+        await self._open_reader.commit(self._to_commit(offsets))
 
-        async def once() -> None:
-            generation_id, member_id, group_instance_id = self.identity()
-            try:
-                await commit_as(generation_id, member_id, group_instance_id)
-            except KafkaError as error:
-                # The group went on in this moment: a heartbeat says to where.
-                if error.code is not ErrorCode.STALE_MEMBER_EPOCH or self._member is None:
-                    raise
-                await self._member.catch_up(generation_id)
-                if self.identity()[0] in (0, generation_id):
-                    raise
-                await commit_as(*self.identity())
+    def commit_nowait(self, offsets: Mapping[TopicPartition, OffsetAndMetadata | int] | None = None) -> None:
+        """Commit in the background, in order with other commits. A failure is logged."""
+        self._open_reader.commit_soon(self._to_commit(offsets))
 
-        async def commit_as(generation_id: int, member_id: str, group_instance_id: str | None) -> None:
-            await self._offsets.commit(
-                group_id,
-                chosen,
-                generation_id=generation_id,
-                member_id=member_id,
-                group_instance_id=group_instance_id,
-            )
+    def _to_commit(
+        self, offsets: Mapping[TopicPartition, OffsetAndMetadata | int] | None
+    ) -> dict[TopicPartition, OffsetAndMetadata]:
+        _ = self.group_id  # raises without one
+        if offsets is None:
+            return self.positions()
+        return {at: OffsetAndMetadata(offset) if isinstance(offset, int) else offset for at, offset in offsets.items()}
 
-        await self.network.retrying(once)
-        self.on_committed(chosen)
-
-    def identity(self) -> tuple[int, str, str | None]:
-        """Generation or epoch, member id and instance id, as the coordinator knows this consumer."""
-        return self._member.identity if self._member is not None and self._topics is not None else (-1, "", None)
-
-    def on_committed(self, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
-        """These offsets were committed, here or in a producer's transaction."""
-        for partition, offset in offsets.items():
-            self._subscription.on_committed(partition, offset.offset)
-
-    async def _commit_processed(self) -> None:
-        """The automatic commit: what fails is committed by the next one, or read again by another member."""
-        try:
-            assigned = self._subscription.partitions
-            await self.commit({p: offset for p, offset in self._processed.items() if p in assigned})
-        except KafkaError as error:
-            if self._member is not None and error.code is not ErrorCode.REBALANCE_IN_PROGRESS:
-                self._member.on_commit_error(error.code)
-
+    @on_client_thread
     async def committed(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
         """The group's committed offsets; partitions without one are absent."""
-        return await self._offsets.committed(self.group_id, list(partitions))
+        return await self._open_reader.offsets.committed(self.group_id, list(partitions))
+
+    @locked
+    def identity(self) -> tuple[int, str, str | None]:
+        """Generation or epoch, member id and instance id, as the coordinator knows this consumer."""
+        return self._reader.identity() if self._was_opened else (-1, "", None)
+
+    @locked
+    def on_committed(self, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
+        """These offsets were committed in a producer's transaction."""
+        self._subscription.on_committed(offsets)
+
+    def _enter_transaction(self) -> None:
+        """From now on only transactions commit: an automatic commit would count records of an aborted one."""
+        _ = self.group_id  # raises without one
+        self._open_reader.auto_commit = False
+
+    @locked
+    def _offsets_for_transaction(self) -> tuple[dict[TopicPartition, OffsetAndMetadata], tuple[int, str, str | None]]:
+        """Raises KafkaError if another member may process the same records."""
+        self._open_reader.check_membership()
+        if self._subscription.has_lost_work:
+            text = f"group {self.group_id!r} took partitions whose records were not committed; poll and try again"
+            raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS, text)
+        return self.positions(), self.identity()
 
 
-class RecordIterator:
-    """`async for record in consumer`. No generator: those want to be closed when a loop is left."""
+class Batches(Generic[Batch]):
+    """`async for batch in ...`. It is no generator, so leaving the loop needs no cleanup."""
 
-    def __init__(self, consumer: Consumer) -> None:
-        self._consumer = consumer
-        self._records: list[ConsumerRecord] = []
+    def __init__(self, poll: Callable[[], Awaitable[Batch]]) -> None:
+        self._poll = poll
 
-    def __aiter__(self) -> RecordIterator:
+    def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> ConsumerRecord:
-        consumer = self._consumer
-        while not self._records or self._records is not consumer._unread:
-            self._records = consumer.hand_out(await consumer.poll())
-        return self._records.pop()
-
-
-class BatchIterator:
-    """`async for records in consumer.batches()`."""
-
-    def __init__(self, consumer: Consumer, max_records: int) -> None:
-        self._consumer, self._max_records = consumer, max_records
-
-    def __aiter__(self) -> BatchIterator:
-        return self
-
-    async def __anext__(self) -> list[ConsumerRecord]:
-        while not (records := await self._consumer.poll(max_records=self._max_records)):
+    async def __anext__(self) -> Batch:
+        while not (batch := await self._poll()):
             pass
-        return records
+        return batch

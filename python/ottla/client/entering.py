@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import uuid
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
-import anyio.abc
+import anyio
 
 from ottla.client.core.assignors import ASSIGNORS, COOPERATIVE_STICKY, RANGE, Assignor
 from ottla.client.core.consumer_membership import ConsumerMembership
 from ottla.client.core.membership import Membership
 from ottla.client.member import ClassicMember, ConsumerMember, Member
 from ottla.client.network import Network
+from ottla.client.thread import Tasks
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 
@@ -43,7 +46,7 @@ def chosen_assignors(assignors: Sequence[Assignor | str] | None) -> tuple[Assign
 
 async def enter_group(
     network: Network,
-    tasks: anyio.abc.TaskGroup,
+    tasks: Tasks,
     group_id: str,
     topics: list[str],
     options: GroupOptions,
@@ -72,6 +75,10 @@ async def enter_group(
         member.subscribe(topics)
         try:
             await member.join()
+        except asyncio.CancelledError:
+            with suppress(KafkaError), anyio.move_on_after(1):  # the consumer closes: its partitions must not wait
+                await member.leave()
+            raise
         except KafkaError as error:
             if options.protocol != "auto" or error.code is not ErrorCode.UNSUPPORTED_VERSION:
                 raise

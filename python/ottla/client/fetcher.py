@@ -6,17 +6,18 @@ the log has other records there, or none (KIP-320).
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
 import anyio
-import anyio.abc
 
 from ottla._native import FetchedRecords
 from ottla.client.connection import ConnectionLost
 from ottla.client.core.fetch_session import LOST, FetchSession, From
 from ottla.client.core.subscription import OffsetReset, Subscription
 from ottla.client.network import RETRY_BACKOFF_MS, Network
+from ottla.client.thread import Tasks
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.fetch import FetchResponse
@@ -51,7 +52,7 @@ class Fetcher:
     def __init__(
         self,
         network: Network,
-        tasks: anyio.abc.TaskGroup,
+        tasks: Tasks,
         subscription: Subscription,
         options: FetchOptions,
         *,
@@ -68,8 +69,20 @@ class Fetcher:
         self.trouble: KafkaError | None = None
         """What a leader said last instead of records."""
 
-    def start(self) -> None:
-        """Fetch for all partitions that need it, beside the caller."""
+    def start(self, *, beside_buffered: bool = True) -> None:
+        """Fetch for all partitions that need it, beside the caller.
+
+        A fetch does not wait at a broker whose other partitions have records in the buffer: they need it again soon.
+
+        Args:
+            beside_buffered: Whether such brokers are asked at all.
+        """
+        view = self._network.view
+        buffered = {
+            self._nearest[at][0] if at in self._nearest else view.leader(at)
+            for at, state in self._subscription.partitions.items()
+            if state.buffered is not None and not state.paused
+        }
         by_node: dict[int, list[TopicPartition]] = {}
         unsure: dict[int, list[TopicPartition]] = {}
         for partition in self._subscription.fetchable():
@@ -88,19 +101,19 @@ class Fetcher:
             self._fetching.add(leader)
             self._tasks.start_soon(self._validate, leader, partitions)
         for node_id, partitions in by_node.items():
-            if node_id not in self._fetching:
+            if node_id not in self._fetching and (beside_buffered or node_id not in buffered):
                 self._fetching.add(node_id)
-                self._tasks.start_soon(self._fetch, node_id, partitions)
+                self._tasks.start_soon(self._fetch, node_id, partitions, node_id not in buffered)
 
     def _node(self, partition: TopicPartition, leader: int) -> int:
         """Whom to read from."""
         node_id, until_s = self._nearest.get(partition, (leader, 0.0))
-        if until_s > anyio.current_time() and node_id in self._network.view.brokers:
+        if until_s > time.monotonic() and node_id in self._network.view.brokers:
             return node_id
         self._nearest.pop(partition, None)
         return leader
 
-    async def _fetch(self, node_id: int, partitions: list[TopicPartition]) -> None:
+    async def _fetch(self, node_id: int, partitions: list[TopicPartition], may_wait: bool) -> None:
         options = self._options
         session = self._sessions.setdefault(node_id, FetchSession())
         wanted = {
@@ -108,9 +121,11 @@ class Fetcher:
             for at in partitions
             if at in self._subscription.partitions
         }
+        if any(at in session.known and self._subscription.partitions[at].high_watermark < 0 for at in wanted):
+            session.on_lost()  # assigned anew: the session would not repeat its high watermark
         request = session.request(
             wanted,
-            max_wait_ms=options.max_wait_ms,
+            max_wait_ms=options.max_wait_ms if may_wait else 0,
             min_bytes=options.min_bytes,
             max_bytes=options.max_bytes,
             partition_bytes_max=options.partition_bytes_max,
@@ -126,8 +141,8 @@ class Fetcher:
             )
             session.on_response(response)
             is_answered = True
-            if response.error_code not in LOST:
-                self._on_fetched(response, wanted)
+            if response.error_code not in LOST and not self._on_fetched(response, wanted):
+                await anyio.sleep(RETRY_BACKOFF_MS / 1000)
         except ConnectionLost:
             await self._after_loss(partitions)
         except KafkaError as raised:
@@ -144,22 +159,28 @@ class Fetcher:
         self._on_stale_metadata()
         await anyio.sleep(RETRY_BACKOFF_MS / 1000)
 
-    def _on_fetched(self, response: FetchResponse, wanted: dict[TopicPartition, From]) -> None:
+    def _on_fetched(self, response: FetchResponse, wanted: dict[TopicPartition, From]) -> bool:
+        """Returns False if the response has errors and no records. Raises: KafkaError, if an error will not pass."""
+        self.trouble, has_records = None, False
         if response.error_code is not ErrorCode.NONE:
-            raise KafkaError(response.error_code, f"Fetch: {response.error_code.name}")
-        self.trouble = None
+            self.trouble = KafkaError(response.error_code, f"Fetch: {response.error_code.name}")
+            if not self.trouble.retriable:
+                raise self.trouble
         for topic in response.responses:
             for data in topic.partitions:
                 partition = TopicPartition(topic.topic, data.partition_index)
+                if partition not in wanted or not self._subscription.awaits(partition, wanted[partition].offset):
+                    continue
+                has_records |= bool(data.records)
                 if data.error_code is not ErrorCode.NONE:
                     self._on_refused(partition, data.error_code)
                     continue
                 if data.preferred_read_replica >= 0:
-                    until_s = anyio.current_time() + NEAREST_MS / 1000
+                    until_s = time.monotonic() + NEAREST_MS / 1000
                     self._nearest[partition] = data.preferred_read_replica, until_s
                     continue
                 aborted = data.aborted_transactions or () if self._options.read_committed else ()
-                transactions = [(t.producer_id, t.first_offset) for t in aborted]
+                transactions = sorted(((t.producer_id, t.first_offset) for t in aborted), key=lambda row: row[1])
                 offset = wanted[partition].offset
                 records = FetchedRecords(*partition, data.records or b"", offset, transactions)
                 self._subscription.on_fetched(
@@ -169,6 +190,7 @@ class Fetcher:
                     high_watermark=data.high_watermark,
                     end_offset=data.last_stable_offset if self._options.read_committed else None,
                 )
+        return has_records or self.trouble is None
 
     def _on_refused(self, partition: TopicPartition, code: ErrorCode) -> None:
         """Raises: KafkaError, if that will not pass."""
@@ -183,7 +205,9 @@ class Fetcher:
         """Ask a new leader whether its log has what was read of the old one's."""
         topics: dict[str, list[OffsetForLeaderPartition]] = {}
         epochs = {at: self._network.view.leader_epoch(at) for at in partitions}
-        for at in partitions:
+        states = self._subscription.partitions
+        asked = {at: states[at].position for at in partitions if at in states}
+        for at in asked:
             row = OffsetForLeaderPartition(
                 partition=at.partition,
                 current_leader_epoch=epochs[at],
@@ -201,10 +225,14 @@ class Fetcher:
             for topic in response.topics:
                 for data in topic.partitions:
                     at = TopicPartition(topic.topic, data.partition)
+                    if not self._subscription.awaits(at, asked.get(at) or 0):
+                        continue
                     if data.error_code is ErrorCode.NONE:
                         self._subscription.on_validated(at, epochs[at], data.end_offset, self._options.reset)
                     else:
                         self._on_refused(at, data.error_code)
+            if any(data.error_code for topic in response.topics for data in topic.partitions):
+                await anyio.sleep(RETRY_BACKOFF_MS / 1000)
         except ConnectionLost:
             await self._after_loss(partitions)
         except KafkaError as raised:

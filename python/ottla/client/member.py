@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import time
 import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import suppress
 from typing import Any
 
 import anyio
@@ -13,6 +15,8 @@ from ottla.client.connection import ConnectionLost
 from ottla.client.core.consumer_membership import ConsumerMembership
 from ottla.client.core.membership import Membership, MemberState, Outcome
 from ottla.client.network import RETRY_BACKOFF_MS, Network
+from ottla.client.signal import Signal
+from ottla.client.thread import log
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatResponse
@@ -20,7 +24,7 @@ from ottla.protocol.versions import ApiKey
 
 
 def now_ms() -> int:
-    return int(anyio.current_time() * 1000)
+    return int(time.monotonic() * 1000)
 
 
 async def _nothing_to_end(_: Collection[TopicPartition]) -> None:
@@ -42,7 +46,7 @@ class Member(ABC):
     ) -> None:
         """Args:
         idle_ms: How long ago the application polled last.
-        on_news: Called when `join` has something to do, or with the error that ends the membership.
+        on_news: Called when `join` has something to do, or with an error that no retry mends.
         on_revoked: Awaited by `join` before others get these partitions (or after that, if this member was late).
         """
         self._network = network
@@ -51,10 +55,10 @@ class Member(ABC):
         self._on_news, self._on_revoked = on_news, on_revoked
         self._held: set[TopicPartition] = set()
         """What the application may be working on."""
+        self._sooner = Signal()
+        """A heartbeat may be due earlier than `run` thought."""
 
     group_id: str
-    keeps_partitions: bool
-    """Whether positions stay where partitions stay. Otherwise committed offsets rule after a rebalance."""
 
     @property
     @abstractmethod
@@ -107,18 +111,19 @@ class Member(ABC):
             due_ms = self._heartbeat_due_ms()
             pause_ms = RETRY_BACKOFF_MS if due_ms is None else due_ms - now_ms()
             if pause_ms > 0:
-                await anyio.sleep(min(pause_ms, 1_000) / 1000)
+                await self._sooner.wait(min(pause_ms, 1_000) / 1000)
                 continue
             try:
                 if self._idle_ms() > self._max_poll_interval_ms:
+                    text = "leaving group %s: the application has not polled for %d ms (max_poll_interval_ms)"
+                    log.warning(text, self.group_id, self._idle_ms())
                     await self.leave()
                 else:
                     await self._heartbeat()
             except KafkaError as error:
                 if not error.retriable:
                     self._on_news(error)
-                    return
-                await anyio.sleep(RETRY_BACKOFF_MS / 1000)
+                await anyio.sleep(RETRY_BACKOFF_MS / 1000 if error.retriable else 1)
 
     async def _send(self, api: ApiKey, message: Any, *, timeout_ms: int | None = None) -> Any:
         limit_ms = self._heartbeat_timeout_ms if timeout_ms is None else timeout_ms
@@ -129,10 +134,11 @@ class ClassicMember(Member):
     """The members assign (KIP-62, KIP-429)."""
 
     def __init__(self, network: Network, membership: Membership, **how: Any) -> None:
-        super().__init__(network, heartbeat_timeout_ms=membership.session_timeout_ms, **how)
+        super().__init__(
+            network, heartbeat_timeout_ms=min(network.request_timeout_ms, membership.session_timeout_ms), **how
+        )
         self._membership = membership
         self.group_id = membership.group_id
-        self.keeps_partitions = membership.is_cooperative
 
     @property
     def user_data(self) -> bytes | None:
@@ -189,17 +195,46 @@ class ClassicMember(Member):
         if membership.state is MemberState.SYNCING:
             # Answered when the leader has assigned, at the latest at the rebalance timeout.
             limit_ms = membership.rebalance_timeout_ms + 5_000
-            response = await self._send(ApiKey.SYNC_GROUP, membership.sync_request(), timeout_ms=limit_ms)
+            response = await self._send_parked(ApiKey.SYNC_GROUP, membership.sync_request(), limit_ms)
             if membership.state is not MemberState.SYNCING:
                 return Outcome.CONTINUE
             return membership.on_sync(response)
         await self._keep_only(membership.assignment if membership.is_cooperative else ())
         limit_ms = max(membership.rebalance_timeout_ms, membership.session_timeout_ms) + 5_000
-        response = await self._send(ApiKey.JOIN_GROUP, membership.join_request(), timeout_ms=limit_ms)
-        topics = {t for t in membership.topics if t not in self._network.view.topics}
-        if topics:
+        subscribed = membership.topics
+        response = await self._send_parked(ApiKey.JOIN_GROUP, membership.join_request(), limit_ms)
+        if topics := membership.topics_to_assign(response):
             await self._network.refresh(topics)
-        return membership.on_join(response, self._partition_counts, now_ms=now_ms())
+        outcome = membership.on_join(response, self._partition_counts, now_ms=now_ms())
+        if membership.topics != subscribed:
+            membership.request_rejoin()
+        return outcome
+
+    async def _send_parked(self, api: ApiKey, message: Any, limit_ms: int) -> Any:
+        """Wait for minutes if need be, but not for a coordinator that hangs and has been replaced."""
+        network = self._network
+        node_id = await network.coordinator(self.group_id)
+        outcome: Any = ConnectionLost(f"broker {node_id} no longer coordinates group {self.group_id!r}")
+
+        async def watch() -> None:
+            found = node_id
+            while found == node_id:
+                await anyio.sleep(self._heartbeat_timeout_ms / 3000)
+                network.forget_coordinator(self.group_id)
+                with suppress(KafkaError):
+                    found = await network.coordinator(self.group_id)
+            tasks.cancel_scope.cancel()
+
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(watch)
+            try:
+                outcome = await network.send(node_id, api, message, timeout_ms=limit_ms)
+            except KafkaError as error:
+                outcome = error
+            tasks.cancel_scope.cancel()
+        if isinstance(outcome, KafkaError):
+            raise outcome
+        return outcome
 
     def _partition_counts(self, topics: set[str]) -> Mapping[str, int]:
         return {t: self._network.view.partition_count(t) or 0 for t in topics}
@@ -226,8 +261,6 @@ class ClassicMember(Member):
 class ConsumerMember(Member):
     """The broker assigns (KIP-848)."""
 
-    keeps_partitions = True
-
     def __init__(self, network: Network, membership: ConsumerMembership, **how: Any) -> None:
         super().__init__(network, heartbeat_timeout_ms=network.request_timeout_ms, **how)
         self._membership = membership
@@ -253,6 +286,7 @@ class ConsumerMember(Member):
 
     def subscribe(self, topics: list[str]) -> None:
         self._membership.subscribe(topics)
+        self._sooner.notify()
 
     def on_partitions_changed(self) -> None:
         """The broker sees that by itself."""
@@ -281,12 +315,16 @@ class ConsumerMember(Member):
                 await self._network.refresh(membership.topics)
                 names = self._names()
             if all(topic_id in names for topic_id, _ in membership.target or ()):
-                target = [TopicPartition(names[topic_id], index) for topic_id, index in membership.target or ()]
-                await self._keep_only(target)
-                membership.on_reconciled(names)
+                if (target := membership.target) is not None:
+                    await self._keep_only([TopicPartition(names[topic_id], index) for topic_id, index in target])
+                if membership.target == target:
+                    membership.on_reconciled(names)
+                    self._sooner.notify()
             else:
                 # A topic that was deleted and made again: the broker will name the new one.
                 await anyio.sleep(RETRY_BACKOFF_MS / 1000)
+                if membership.heartbeat_due_ms() <= now_ms():
+                    await self._heartbeat()
         self._held = set(membership.assignment)
 
     def _names(self) -> dict[uuid.UUID, str]:

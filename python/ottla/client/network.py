@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import anyio
-import anyio.abc
 
-from ottla.client.connection import Connection, ConnectionLost, open_connection
+from ottla.client.connection import Connection, ConnectionLost, OnAnswer, answer_of, first_connection, open_connection
 from ottla.client.core.cluster import ClusterView
 from ottla.client.core.security_settings import SECURITY, SecuritySettings
 from ottla.client.forks import refuse, watch
+from ottla.client.thread import log, on_client_thread
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
@@ -28,10 +31,18 @@ CONFIG_VARIABLE: Final = "OTTLA_CLIENT_CONFIG"
 """Names a file with settings of Kafka's clients, such as `ottla serve --secure` writes."""
 BOOTSTRAP_NODE = -1
 RETRY_BACKOFF_MS = 100
+RETRY_BACKOFF_MIN_MS = 10
+"""The first pause of `retrying`: a new topic or the end of a transaction is there within milliseconds."""
 RETRY_BACKOFF_MAX_MS = 1_000
 PARKED: Final = frozenset({ApiKey.FETCH, ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP, ApiKey.SHARE_FETCH})
 """Requests that a broker answers when something happens. It answers a connection in order: each of these kinds has one
 of its own, so that nothing else waits behind it."""
+LOOKUPS: Final = frozenset({ApiKey.METADATA, ApiKey.FIND_COORDINATOR})
+"""Any broker answers these at once. A silent broker gets a third of the time limit, which leaves time for another."""
+
+
+class ClosedClient(RuntimeError):
+    """A client was used before or after its block."""
 
 
 class InvalidServers(ValueError):
@@ -103,97 +114,136 @@ def _settings_in(path: str) -> SecuritySettings:
 
 
 class Network:
-    """Connections by node, the metadata view, and retries. Lives in a task group that its owner closes."""
+    """Connections by node, the metadata view, and retries. Its coroutines may be awaited on any event loop."""
 
     def __init__(
         self,
-        tasks: anyio.abc.TaskGroup,
         servers: Sequence[tuple[str, int]],
         *,
         client_id: str,
         request_timeout_ms: int,
         security: Security | None = None,
     ) -> None:
-        self._tasks = tasks
         self._security = security
         self._servers = list(servers)
-        self.client_id = client_id
-        self.request_timeout_ms = request_timeout_ms
-        self.view = ClusterView()
+        self.client_id: str = client_id
+        self.request_timeout_ms: int = request_timeout_ms
+        self.view: ClusterView = ClusterView()
         self._connections: dict[tuple[int, ApiKey | None], Connection] = {}
-        self._opening: dict[tuple[int, ApiKey | None], anyio.Lock] = {}
+        self._opening: dict[tuple[int, ApiKey | None], asyncio.Lock] = {}
         self._coordinators: dict[tuple[int, str], int] = {}
+        self._lost_nodes: set[int] = set()
+        """Brokers that failed a request: they may have lost their partitions, or have a new address."""
         self.trouble: ConnectionLost | None = None
         """Why the last request was not answered; None when it was."""
         self._calls: dict[ApiKey, list[float]] = {}
         """Requests, failures, seconds in all and at most."""
-        self._is_inherited = False
+        self._is_inherited = self._is_closed = False
         watch(self)
 
     def on_forked(self) -> None:
         self._is_inherited = True
 
-    async def connection(self, node_id: int, api: ApiKey | None = None) -> Connection:
-        """The connection to a node for requests of this kind, opened on first use. Raises ConnectionLost."""
+    def _check_open(self) -> None:
         if self._is_inherited:
             refuse()
+        if self._is_closed:
+            raise ClosedClient(f"{self.client_id} is used outside its `async with` block (or `with` block)")
+
+    def ready(self, node_id: int, api: ApiKey | None) -> Connection | None:
+        """The connection for `submit`, if it is open and logged in."""
+        connection = self._connections.get((node_id, api if api in PARKED else None))
+        return connection if connection is not None and connection.is_ready else None
+
+    @on_client_thread
+    async def connection(self, node_id: int, api: ApiKey | None = None) -> Connection:
+        """The connection to a node for requests of this kind, opened on first use. Raises ConnectionLost."""
+        self._check_open()
         key = (node_id, api if api in PARKED else None)
-        async with self._opening.setdefault(key, anyio.Lock()):
-            existing = self._connections.get(key)
-            if existing is not None and not existing.is_closed:
-                return existing
-            if node_id == BOOTSTRAP_NODE:
-                connection = await self._bootstrap()
-            else:
-                broker = self.view.brokers.get(node_id)
-                if broker is None:
-                    raise ConnectionLost(f"broker {node_id} is not known")
-                first = self._connections.get((BOOTSTRAP_NODE, None))
-                if api not in PARKED and first and not first.is_closed and first.address == (broker.host, broker.port):
-                    connection = first
-                else:
-                    connection = await self._open(broker.host, broker.port)
-            self._connections[key] = connection
-            return connection
+        try:
+            async with self._opening.setdefault(key, asyncio.Lock()):
+                connection = self._connections.get(key)
+                if connection is None or connection.is_closed:
+                    connection = self._connections[key] = await self._connect(node_id, api)
+            if self._is_closed:
+                connection.close()
+            await connection.renew_session(self.request_timeout_ms)
+        except ConnectionLost as error:
+            self._on_lost(node_id, error)
+            raise
+        return connection
+
+    async def _connect(self, node_id: int, api: ApiKey | None) -> Connection:
+        first = self._connections.get((BOOTSTRAP_NODE, None))
+        if node_id == BOOTSTRAP_NODE:
+            addresses = dict.fromkeys([(b.host, b.port) for b in self.view.brokers.values()] + self._servers)
+            failed_last = sorted(addresses, key=lambda address: first is not None and address == first.address)
+            return await first_connection([partial(self._open, *address) for address in failed_last])
+        broker = self.view.brokers.get(node_id)
+        if broker is None:
+            raise ConnectionLost(f"broker {node_id} is not known")
+        is_alone = len(self.view.brokers) == 1  # in a cluster, metadata must not wait behind a stuck request
+        if is_alone and api not in PARKED and first and first.is_ready and first.address == (broker.host, broker.port):
+            return first
+        return await self._open(broker.host, broker.port)
 
     async def _open(self, host: str, port: int) -> Connection:
+        timeout_ms = self._lookup_timeout_ms()
         return await open_connection(
-            host,
-            port,
-            client_id=self.client_id,
-            timeout_ms=self.request_timeout_ms,
-            tasks=self._tasks,
-            security=self._security,
+            host, port, client_id=self.client_id, timeout_ms=timeout_ms, security=self._security
         )
 
-    async def _bootstrap(self) -> Connection:
-        candidates = [(b.host, b.port) for b in self.view.brokers.values()] + self._servers
-        error: ConnectionLost | None = None
-        for host, port in dict.fromkeys(candidates):
-            try:
-                return await self._open(host, port)
-            except ConnectionLost as lost:
-                error = lost
-        assert error is not None
-        raise error
+    def _lookup_timeout_ms(self) -> int:
+        return self.request_timeout_ms // (3 if len(self.view.brokers) > 1 else 1)
 
+    def _on_lost(self, node_id: int, error: ConnectionLost) -> None:
+        if self.trouble is None and not self._is_closed:
+            log.info("%s: %s", self.client_id, error)
+        self.trouble = error
+        if node_id != BOOTSTRAP_NODE:
+            self._lost_nodes.add(node_id)
+            for key, coordinator_id in self._coordinators.copy().items():
+                if coordinator_id == node_id:
+                    self._coordinators.pop(key, None)
+
+    def submit(
+        self,
+        connection: Connection,
+        node_id: int,
+        api: ApiKey,
+        message: Any,
+        on_answer: OnAnswer,
+        *,
+        version_max: int | None = None,
+        timeout_ms: int | None = None,
+    ) -> None:
+        """`send` without a task, on the client thread. Raises KafkaError; `on_answer` is not called then."""
+        began_s = time.monotonic()
+
+        def count(answer: Any) -> None:
+            if has_failed := isinstance(answer, ConnectionLost):
+                self._on_lost(node_id, answer)
+            else:
+                self.trouble = None
+            took_s = time.monotonic() - began_s
+            calls = self._calls.setdefault(api, [0, 0, 0.0, 0.0])
+            calls[:] = calls[0] + 1, calls[1] + has_failed, calls[2] + took_s, max(calls[3], took_s)
+            on_answer(answer)
+
+        if timeout_ms is None:
+            timeout_ms = self._lookup_timeout_ms() if api in LOOKUPS else self.request_timeout_ms
+        connection.submit(api, connection.version(api, at_most=version_max), message, timeout_ms, count)
+
+    @on_client_thread
     async def send(
         self, node_id: int, api: ApiKey, message: Any, *, version_max: int | None = None, timeout_ms: int | None = None
     ) -> Any:
         """One request to one node, once. Raises ConnectionLost (also when it times out), KafkaError."""
-        began_s, has_failed = anyio.current_time(), True
-        try:
-            answer = await self._send(node_id, api, message, version_max=version_max, timeout_ms=timeout_ms)
-            has_failed = False
-        except ConnectionLost as error:
-            self.trouble = error
-            raise
-        finally:
-            took_s = anyio.current_time() - began_s
-            calls = self._calls.setdefault(api, [0, 0, 0.0, 0.0])
-            calls[:] = calls[0] + 1, calls[1] + has_failed, calls[2] + took_s, max(calls[3], took_s)
-        self.trouble = None
-        return answer
+        self._check_open()
+        connection = self.ready(node_id, api) or await self.connection(node_id, api)
+        return await answer_of(
+            partial(self.submit, connection, node_id, api, message, version_max=version_max, timeout_ms=timeout_ms)
+        )
 
     def statistics(self) -> ClientStatistics:
         return ClientStatistics(
@@ -203,24 +253,6 @@ class Network:
                 for api, (count, failed, total_s, max_s) in self._calls.items()
             },
         )
-
-    async def _send(
-        self, node_id: int, api: ApiKey, message: Any, *, version_max: int | None, timeout_ms: int | None
-    ) -> Any:
-        limit_ms = self.request_timeout_ms if timeout_ms is None else timeout_ms
-        connection = await self.connection(node_id, api)
-        version = connection.version(api, at_most=version_max)
-        try:
-            with anyio.fail_after(limit_ms / 1000):
-                return await connection.request(api, message, version=version)
-        except TimeoutError as error:
-            # Answers come in order: a connection with one missing is of no use for the next.
-            await connection.aclose()
-            raise ConnectionLost(f"{api.name} was not answered within {limit_ms} ms") from error
-
-    async def send_unanswered(self, node_id: int, api: ApiKey, message: Any) -> None:
-        """One request that has no response (Produce with acks=0)."""
-        await (await self.connection(node_id)).request(api, message, expect_response=False)
 
     async def send_any(self, api: ApiKey, message: Any, *, version_max: int | None = None) -> Any:
         """One request to whichever broker answers, tried again while connections fail."""
@@ -236,9 +268,11 @@ class Network:
         limit_ms = self.request_timeout_ms if timeout_ms is None else timeout_ms
         last: KafkaError | None = None
         with anyio.move_on_after(limit_ms / 1000):
-            backoff_ms = RETRY_BACKOFF_MS
+            backoff_ms = RETRY_BACKOFF_MIN_MS
             while True:
                 try:
+                    if isinstance(last, ConnectionLost) and self._lost_nodes:
+                        await self._refresh_after_loss()
                     return await call()
                 except KafkaError as error:
                     if not error.retriable:
@@ -248,12 +282,19 @@ class Network:
                 backoff_ms = min(backoff_ms * 2, RETRY_BACKOFF_MAX_MS)
         raise last or self.trouble or ConnectionLost(f"{silent}no answer came within {limit_ms} ms")
 
+    @on_client_thread
+    async def _refresh_after_loss(self) -> None:
+        lost, self._lost_nodes = self._lost_nodes, set()
+        topics = self.view.topics.values()
+        await self.refresh([t.name for t in topics if any(p.leader_id in lost for p in t.partitions.values())])
+
     async def reach(self, *, timeout_ms: int) -> None:
         """Connect to one of the bootstrap servers. Raises ConnectionLost."""
         servers = ", ".join(f"{host}:{port}" for host, port in self._servers)
         silent = f"{servers} cannot be reached: "
         await self.retrying(lambda: self.connection(BOOTSTRAP_NODE), timeout_ms=timeout_ms, silent=silent)
 
+    @on_client_thread
     async def refresh(self, topics: Collection[str] | None, *, auto_create: bool = False) -> None:
         """Ask for metadata: of all topics (None), or of these."""
         asked = None if topics is None else tuple(MetadataRequestTopic(name=t) for t in sorted(topics))
@@ -261,6 +302,7 @@ class Network:
         response: MetadataResponse = await self.send_any(ApiKey.METADATA, message)
         self.view.update(response, all_topics=topics is None)
 
+    @on_client_thread
     async def refresh_until_known(self, topics: Collection[str], *, auto_create: bool, timeout_ms: int) -> None:
         """Ask until each topic is there with leaders. Raises KafkaError of the first that stays away."""
 
@@ -268,8 +310,7 @@ class Network:
             await self.refresh(topics, auto_create=auto_create)
             for topic in topics:
                 if topic not in self.view.topics:
-                    code = self.view.errors.get(topic, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-                    raise KafkaError(code, f"topic {topic!r}: {code.name}")
+                    raise self.view.error_of(topic)
                 if any(p.leader_id not in self.view.brokers for p in self.view.topics[topic].partitions.values()):
                     raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE, f"topic {topic!r} has partitions without leader")
 
@@ -280,7 +321,10 @@ class Network:
         known = self._coordinators.get((key_type, key))
         if known is not None:
             return known
+        return await self._find_coordinator(key, key_type)
 
+    @on_client_thread
+    async def _find_coordinator(self, key: str, key_type: int) -> int:
         async def once() -> int:
             message = FindCoordinatorRequest(key=key, key_type=key_type, coordinator_keys=(key,))
             response: FindCoordinatorResponse = await self.send(BOOTSTRAP_NODE, ApiKey.FIND_COORDINATOR, message)
@@ -295,8 +339,10 @@ class Network:
                     error_message=response.error_message,
                 )
             if found.error_code is not ErrorCode.NONE:
-                raise KafkaError(found.error_code, found.error_message)
-            if found.node_id not in self.view.brokers:
+                kind = "transactional id" if key_type else "group"
+                raise KafkaError(found.error_code, f"{kind} {key!r}: {found.error_message or found.error_code.name}")
+            known = self.view.brokers.get(found.node_id)
+            if known is None or (known.host, known.port) != (found.host, found.port):
                 await self.refresh(())
             return found.node_id
 
@@ -311,13 +357,10 @@ class Network:
         self, group_id: str, api: ApiKey, message: Any, *, timeout_ms: int | None = None
     ) -> Any:
         """One request to a group's coordinator, once. A lost connection forgets the coordinator."""
-        node_id = await self.coordinator(group_id)
-        try:
-            return await self.send(node_id, api, message, timeout_ms=timeout_ms)
-        except ConnectionLost:
-            self.forget_coordinator(group_id)
-            raise
+        return await self.send(await self.coordinator(group_id), api, message, timeout_ms=timeout_ms)
 
-    async def aclose(self) -> None:
-        for connection in self._connections.values():
-            await connection.aclose()
+    def close(self) -> None:
+        """End all connections, on the client thread."""
+        self._is_closed = True
+        for connection in list(self._connections.values()):
+            connection.close()

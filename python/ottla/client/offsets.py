@@ -62,7 +62,7 @@ class OffsetsClient:
         """Ask each leader; the values are timestamps in Unix milliseconds, or LATEST, EARLIEST, MAX_TIMESTAMP."""
 
         async def once() -> dict[TopicPartition, ListedOffset]:
-            found, failed = await self._list_once(asked, read_committed=read_committed)
+            found, failed = await self.list_offsets_once(asked, read_committed=read_committed)
             self.trouble = next(iter(failed.values()), None)
             if self.trouble is not None:
                 raise self.trouble
@@ -82,15 +82,16 @@ class OffsetsClient:
         deadline = anyio.current_time() + patience_ms / 1000
         while True:
             missing = {partition: timestamp for partition, timestamp in asked.items() if partition not in found}
-            listed, failed = await self._list_once(missing, read_committed=False)
+            listed, failed = await self.list_offsets_once(missing, read_committed=False)
             found |= listed
             if not any(error.retriable for error in failed.values()) or anyio.current_time() >= deadline:
                 return found, failed
             await anyio.sleep(RETRY_BACKOFF_MS / 1000)
 
-    async def _list_once(
+    async def list_offsets_once(
         self, asked: Mapping[TopicPartition, int], *, read_committed: bool
     ) -> tuple[dict[TopicPartition, ListedOffset], dict[TopicPartition, KafkaError]]:
+        """One attempt; returns what was found and what failed. Raises ConnectionLost."""
         missing = {p.topic for p in asked if self._network.view.leader(p) is None}
         if missing:
             await self._network.refresh(missing)
@@ -99,6 +100,9 @@ class OffsetsClient:
         by_leader: dict[int, dict[str, list[ListOffsetsPartition]]] = {}
         for partition, timestamp in asked.items():
             leader = self._network.view.leader(partition)
+            if leader is None and partition.topic in self._network.view.errors:
+                failed[partition] = self._network.view.error_of(partition.topic)
+                continue
             if leader is None:
                 failed[partition] = KafkaError(ErrorCode.LEADER_NOT_AVAILABLE, f"{partition} has no leader")
                 continue
@@ -195,4 +199,4 @@ class OffsetsClient:
         if code in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE):
             self._network.forget_coordinator(group_id)
         if code is not ErrorCode.NONE:
-            raise KafkaError(code, f"{doing}: {code.name}")
+            raise KafkaError(code, f"{doing} of group {group_id!r}: {code.name}")

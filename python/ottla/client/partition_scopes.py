@@ -2,35 +2,45 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
+from functools import partial
 
 import anyio
 
-from ottla.client.signal import Signal
+from ottla.client.signal import Signal, scheduler
+from ottla.client.thread import client_thread
 from ottla.common.topic_partition import TopicPartition
 
 
 class PartitionScopes:
-    """The blocks that work on partitions now."""
+    """The blocks that work on partitions now. They run on the application's loop; the client thread ends them."""
 
-    def __init__(self) -> None:
-        self._open: dict[anyio.CancelScope, TopicPartition] = {}
-        self._left = Signal()
+    def __init__(self, is_revoked: Callable[[TopicPartition], bool]) -> None:
+        self._is_revoked = is_revoked
+        self._open: dict[Callable[[], None], TopicPartition] = {}
+        """How to cancel each block from any thread."""
+        self._changed = Signal()
 
     @contextmanager
     def enter(self, partition: TopicPartition) -> Iterator[anyio.CancelScope]:
         with anyio.CancelScope() as scope:
-            self._open[scope] = partition
+            cancel = partial(scheduler(), scope.cancel)
+            with client_thread().lock:
+                self._open[cancel] = partition
+                self._changed.notify()
+                if self._is_revoked(partition):
+                    scope.cancel()
             try:
                 yield scope
             finally:
-                del self._open[scope]
-                self._left.notify()
+                with client_thread().lock:
+                    del self._open[cancel]
+                    self._changed.notify()
 
     async def end(self, partitions: Collection[TopicPartition]) -> None:
         """Cancel the blocks of these partitions, and return when they are left."""
-        while found := [scope for scope, partition in self._open.items() if partition in partitions]:
-            for scope in found:
-                scope.cancel()
-            await self._left.wait()
+        while found := [cancel for cancel, partition in self._open.items() if partition in partitions]:
+            for cancel in found:
+                cancel()
+            await self._changed.wait()

@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
+import dataclasses
 import random
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Unpack, cast
+from typing import TYPE_CHECKING, Any, Generic, Literal, Unpack
 
 import anyio
-import anyio.lowlevel
 
 from ottla._native import Delivery, RecordAccumulator
+from ottla.client.base import Client
 from ottla.client.core.configuration import PRODUCER, accepts_config
-from ottla.client.core.records import Headers, OffsetAndMetadata, ProducerRecord, RecordMetadata
+from ottla.client.core.records import Headers, K, OffsetAndMetadata, ProducerRecord, RecordMetadata, V
 from ottla.client.core.security_settings import SecuritySettings
-from ottla.client.forks import refuse, watch
-from ottla.client.network import ClientStatistics, Network, parse_servers, read_security
+from ottla.client.network import ClosedClient
 from ottla.client.producer_transaction import ProducerTransactions
 from ottla.client.sender import Sender
+from ottla.client.signal import Event, checkpoint
+from ottla.client.thread import call, client_thread
 from ottla.client.tracing import traced
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
@@ -27,18 +30,20 @@ if TYPE_CHECKING:
     from ottla.client.consumer import Consumer
 
 Compression = Literal["none", "gzip", "snappy", "lz4", "zstd"]
-Plain = bytes | None | tuple[bytes | None, bytes | None]
-"""A value, or key and value."""
 Row = tuple[str, int | None, bytes | None, bytes | None, int, Headers]
 """A whole record as a plain tuple: topic, partition, key, value, timestamp_ms, headers."""
 
+ROOM_CHECK_S = 0.05
+"""Room may come between a refusal and the wait for it."""
+ABORT_TIMEOUT_MS = 5_000
+"""How long a caller waits for an abort. The abort goes on after that."""
 CLOSE_TIMEOUT_AFTER_ERROR_S = 1.0
 """How long what was sent may take to be written when the block ends by an exception."""
 
 
 async def wait_for(delivery: Delivery) -> RecordMetadata:
     """Wait until a record is acknowledged. Raises KafkaError."""
-    while (event := delivery.event(anyio.Event)) is not None:
+    while (event := delivery.event(Event)) is not None:
         await event.wait()
     if (error := delivery.error) is not None:
         raise error.with_traceback(None)
@@ -77,7 +82,7 @@ class Deliveries:
         waiting = list(reversed(self._by_batch))
         while waiting:
             delivery = waiting.pop()
-            while (event := delivery.event(anyio.Event)) is not None:
+            while (event := delivery.event(Event)) is not None:
                 await event.wait()
             if parts := delivery.parts():
                 waiting += parts
@@ -86,7 +91,7 @@ class Deliveries:
         return self._count
 
 
-class Producer:
+class Producer(Client, Generic[K, V]):
     """`async with Producer("localhost:9092") as producer: await producer.send("topic", b"value", key=b"key")`.
 
     `send` hands a record over and returns its delivery, which may be awaited. An error of a record whose delivery
@@ -113,6 +118,8 @@ class Producer:
         delivery_timeout_ms: int = 120_000,
         transactional_id: str | None = None,
         transaction_timeout_ms: int = 60_000,
+        key_serializer: Callable[[K], bytes | None] | None = None,
+        value_serializer: Callable[[V], bytes | None] | None = None,
         **security: Unpack[SecuritySettings],
     ) -> None:
         """Args:
@@ -121,19 +128,19 @@ class Producer:
         buffer_memory_bytes: `send` waits while so much is neither acknowledged nor given up.
         max_request_size: Larger records are refused at once. The topic's max.message.bytes decides after that.
         transactional_id: For `transaction`. A newer producer with the same one shuts this one out.
+        key_serializer, value_serializer: Turn objects into bytes; see `ottla.client.serializers`. None stays null.
         """
+        super().__init__(bootstrap_servers, client_id, request_timeout_ms, security)
         if enable_idempotence and acks != "all":
             raise ValueError('an idempotent producer needs acks="all"')
         if transactional_id is not None and not (acks == "all" and enable_idempotence is not False):
             raise ValueError("a transactional producer is idempotent")
         self._transactional_id, self._transaction_timeout_ms = transactional_id, transaction_timeout_ms
         self._transactions: ProducerTransactions | None = None
-        self._security = read_security(security)
-        self._servers = parse_servers(cast(str, bootstrap_servers))
-        self._client_id = client_id
+        self._key_serializer, self._value_serializer = key_serializer, value_serializer
+        self._serializes = key_serializer is not None or value_serializer is not None
         self._acks = -1 if acks == "all" else acks
         self._idempotent = acks == "all" if enable_idempotence is None else enable_idempotence
-        self._request_timeout_ms = request_timeout_ms
         self._delivery_timeout_ms = delivery_timeout_ms
         self._max_request_size = max_request_size
         self._accumulator = RecordAccumulator(
@@ -148,26 +155,15 @@ class Producer:
             on_earlier=self._on_earlier,
             wait=self._wait_for,
         )
-        self._append: Callable[..., Delivery | str] = _not_now if transactional_id else self._accumulator.append
-        self._sender: Sender | None = None
-        self._network: Network | None = None
-        self._stack = AsyncExitStack()
-        watch(self)
+        self._append: Callable[..., Delivery | str] = _not_now
 
     def on_forked(self) -> None:
-        self._append = refuse
+        super().on_forked()
+        self._append = _not_now
 
-    async def __aenter__(self) -> Producer:
-        self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
-        self._network = Network(
-            self._tasks,
-            self._servers,
-            client_id=self._client_id,
-            request_timeout_ms=self._request_timeout_ms,
-            security=self._security,
-        )
+    def _on_opened(self) -> None:
         self._sender = Sender(
-            self._network,
+            self.network,
             self._tasks,
             self._accumulator,
             acks=self._acks,
@@ -177,53 +173,47 @@ class Producer:
         )
         if self._transactional_id is not None:
             self._transactions = ProducerTransactions(
-                self._network,
+                self.network,
+                self._tasks,
                 self._sender,
                 self._accumulator,
                 transactional_id=self._transactional_id,
                 timeout_ms=self._transaction_timeout_ms,
             )
             self._sender.before_writing = self._transactions.add
-        self._tasks.start_soon(self._sender.run)
-        return self
+        else:
+            self._append = self._accumulator.append
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> bool | None:
-        sender = self.sender
+    ) -> None:
+        if self._network is None or self._is_inherited:
+            return
+        self._append = _not_now
         try:
             if kind is None:
-                await sender.flush()
-            else:
-                with anyio.move_on_after(CLOSE_TIMEOUT_AFTER_ERROR_S, shield=True):
-                    await sender.flush()
+                await self._sender.flush()
         finally:
-            self._sender, self._append = None, _not_now
-            self._tasks.cancel_scope.cancel()
-            await self._stack.aclose()
-            sender.abandon(KafkaError(ErrorCode.OPERATION_NOT_ATTEMPTED, "the producer was closed before"))
+            await super().__aexit__(kind, error, trace)
         if kind is None:
             self._raise_unheard()
-        return None
+
+    async def _goodbye(self, *, has_failed: bool) -> None:
+        with anyio.move_on_after(CLOSE_TIMEOUT_AFTER_ERROR_S):
+            await self._sender.flush()
+        self._sender.close(KafkaError(ErrorCode.OPERATION_NOT_ATTEMPTED, "the producer was closed before"))
 
     @property
-    def sender(self) -> Sender:
-        if self._sender is None:
-            raise RuntimeError("the producer is used outside its `async with` block")
+    def _open_sender(self) -> Sender:
+        _ = self.network  # raises outside of the block
         return self._sender
-
-    @property
-    def network(self) -> Network:
-        if self._network is None:
-            raise RuntimeError("the producer is used outside its `async with` block")
-        return self._network
 
     async def send(
         self,
         topic: str,
-        value: bytes | None,
+        value: V | None,
         *,
-        key: bytes | None = None,
+        key: K | None = None,
         partition: int | None = None,
         headers: Headers = (),
         timestamp_ms: int | None = None,
@@ -233,19 +223,42 @@ class Producer:
         Records with the same key go to the same partition, as those of Java's producer do. Without `timestamp_ms`
         (Unix time) it is now. Raises: KafkaError, also that of an earlier record whose delivery nobody awaited.
         """
-        headers = traced(topic, headers)
+        if self._serializes:
+            key, value = self._serialize(key, value)
+        if "opentelemetry.trace" in sys.modules:
+            headers = traced(topic, headers)
         taken = self._append(topic, value, key, partition, headers, timestamp_ms)
-        while isinstance(taken, str):
+        if type(taken) is Delivery:
+            return taken
+        return await self._append_waiting(topic, value, key, partition, headers, timestamp_ms)
+
+    async def _append_waiting(
+        self, topic: str, value: object, key: object, partition: int | None, *rest: object
+    ) -> Delivery:
+        while isinstance(taken := self._append(topic, value, key, partition, *rest), str):
             await self._prepare(taken, topic, partition)
-            taken = self._append(topic, value, key, partition, headers, timestamp_ms)
         return taken
+
+    def _serialize(self, key: Any, value: Any) -> tuple[Any, Any]:
+        return (
+            key if key is None or self._key_serializer is None else self._key_serializer(key),
+            value if value is None or self._value_serializer is None else self._value_serializer(value),
+        )
+
+    def _serialize_record(self, has_topic: bool, record: Any) -> object:
+        if isinstance(record, ProducerRecord):
+            key, value = self._serialize(record.key, record.value)
+            return dataclasses.replace(record, key=key, value=value)
+        if not has_topic:
+            return record  # a `Row` holds bytes
+        return self._serialize(*record) if type(record) is tuple and len(record) == 2 else self._serialize(None, record)
 
     async def send_and_wait(
         self,
         topic: str,
-        value: bytes | None,
+        value: V | None,
         *,
-        key: bytes | None = None,
+        key: K | None = None,
         partition: int | None = None,
         headers: Headers = (),
         timestamp_ms: int | None = None,
@@ -257,18 +270,26 @@ class Producer:
         return await wait_for(delivery)
 
     async def send_many(
-        self, records: Iterable[ProducerRecord] | Iterable[Plain] | Iterable[Row], *, topic: str | None = None
+        self,
+        records: Iterable[ProducerRecord[K, V] | tuple[K | None, V | None] | V | None] | Iterable[Row],
+        *,
+        topic: str | None = None,
     ) -> Deliveries:
         """Hand many records over, at less cost than one by one: `await producer.send_many(values, topic="clicks")`.
 
         With a `topic`, values or pairs of key and value do. Raises: KafkaError; what was taken before stays taken.
         """
+        return await self._send_all(
+            map(partial(self._serialize_record, topic is not None), records) if self._serializes else iter(records),
+            topic,
+        )
+
+    async def _send_all(self, iterator: Iterator[object], topic: str | None) -> Deliveries:
         deliveries = Deliveries()
-        if self._append is _not_now:
-            await self._prepare("closed", "", None)
-        iterator = iter(records)
         refused: list[object] = []
         while True:
+            if self._append is _not_now:
+                await self._prepare("closed", "", None)
             taken, refusal = self._accumulator.append_many(topic, iterator, refused)
             deliveries._by_batch += taken
             deliveries._count += sum(delivery.count for delivery in taken)
@@ -281,31 +302,17 @@ class Producer:
             own = record if isinstance(record, ProducerRecord) else ProducerRecord(None)
             await self._prepare(reason, own.topic or topic or "", own.partition)
 
-    @asynccontextmanager
-    async def transaction(self, consumer: Consumer | None = None) -> AsyncIterator[None]:
-        """What the block sends counts as a whole, or, if it raises, not at all; needs a `transactional_id`.
+    def transaction(self, consumer: Consumer[Any, Any] | None = None) -> Transaction:
+        """`async with producer.transaction():` commits what the block sends, or aborts it if the block raises.
 
-        With a `consumer` its positions are committed with it. After an exception the consumer reads once more what it
-        had not committed. Consumers with isolation_level="read_committed" see committed transactions only.
-        Raises: KafkaError, with the transaction aborted.
+        Needs a `transactional_id`. With a `consumer`, the transaction commits its positions too, and after an abort the
+        consumer reads the same records again. If the commit is cancelled or times out, the consumer asks the group
+        coordinator for the outcome before it reads on. Raises: KafkaError.
         """
-        await self.begin_transaction()
-        try:
-            yield
-            offsets = {} if consumer is None else consumer.positions()
-            if consumer is None:
-                await self.commit_transaction()
-            else:
-                await self.commit_transaction(consumer.group_id, offsets, consumer.identity())
-                consumer.on_committed(offsets)
-        except BaseException:
-            await self.abort_transaction()
-            if consumer is not None:
-                consumer.rewind()
-            raise
+        return Transaction(self, consumer)
 
     def _transactional(self) -> ProducerTransactions:
-        self.sender  # noqa: B018  # raises outside of the block
+        _ = self.network  # raises outside of the block
         if self._transactions is None:
             raise ValueError("transaction needs a producer with a transactional_id")
         return self._transactions
@@ -325,14 +332,17 @@ class Producer:
         """
         from ottla.client.arrow import producer_records
 
-        return await self.send_many(producer_records(data, topic))
+        return await self._send_all(producer_records(data, topic), topic)
 
     async def begin_transaction(self) -> None:
         """For code that `transaction` does not fit. What follows ends with `commit_transaction` or `abort_transaction`.
 
         Raises KafkaError.
         """
-        await self._transactional().begin()
+        transactions = self._transactional()
+        await transactions.prepare()
+        with client_thread().lock:
+            transactions.begin()
         self._append = self._accumulator.append
 
     async def commit_transaction(
@@ -346,7 +356,8 @@ class Producer:
         Args:
             identity: The generation, member id and instance id that the group's coordinator shall check: a member that
                 the group went on without is refused.
-        Raises: KafkaError. The transaction is open then, and has to be aborted.
+        Raises: KafkaError. Call `abort_transaction` then. After REQUEST_TIMED_OUT or a cancellation the commit may
+            still succeed; calling this again waits for its outcome.
         """
         transactions = self._transactional()
         self._append = _not_now
@@ -355,27 +366,31 @@ class Producer:
         await transactions.commit()
 
     async def abort_transaction(self) -> None:
-        """Never raises KafkaError: a coordinator that is away aborts it when the next one begins, or in time."""
+        """Never raises KafkaError: if the coordinator is away, the abort goes on and the next transaction waits."""
         transactions = self._transactional()
         self._append = _not_now
-        with anyio.CancelScope(shield=True), suppress(KafkaError):
-            with anyio.move_on_after(self._request_timeout_ms / 1000):
-                await transactions.abort()
+        timeout_ms = min(self._request_timeout_ms, ABORT_TIMEOUT_MS)
+        await call(partial(transactions.abort, timeout_ms=timeout_ms), shielded=True)
 
     async def _prepare(self, refusal: str, topic: str, partition: int | None) -> None:
         """Do what the accumulator needs before it takes a record. Raises KafkaError."""
-        sender = self.sender
+        sender = self._open_sender
+        if refusal == "closed" and self._transactions is None:
+            raise ClosedClient("the producer is being closed")
         if refusal == "closed":
             text = "a producer with a transactional_id sends inside of `async with producer.transaction()`"
             raise KafkaError(ErrorCode.INVALID_TXN_STATE, text)
         if refusal == "checkpoint":
-            await anyio.lowlevel.checkpoint()
+            await checkpoint()
             self._accumulator.on_checkpoint()
         elif refusal == "failure":
             self._raise_unheard()
         elif refusal == "memory":
-            sender.wake()  # lingering is over
-            await sender.settled.wait()
+            with client_thread().lock:
+                settled = sender.settled.next() if self._accumulator.buffered_bytes else None
+            if settled is not None:
+                sender.wake()  # lingering is over
+                await settled.wait(ROOM_CHECK_S)
         elif refusal == "topic":
             await sender.find_topic(topic, timeout_ms=self._request_timeout_ms)
         elif refusal == "partition":
@@ -395,22 +410,53 @@ class Producer:
             raise error.with_traceback(None)
 
     def _on_earlier(self) -> None:
-        """The accumulator has something to send. `ottla.client.sync` calls from another thread."""
-        if self._sender is not None:
-            self._sender.wake()
+        self._sender.wake()
 
     def _wait_for(self, delivery: Delivery) -> Any:
         """What `Delivery.wait` returns."""
         return wait_for(delivery)
-
-    def statistics(self) -> ClientStatistics:
-        """Connections and requests of this client so far."""
-        return self.network.statistics()
 
     async def flush(self) -> None:
         """Send all that was handed over without lingering, and wait until it is acknowledged or given up.
 
         Raises: KafkaError of a record whose delivery nobody awaited.
         """
-        await self.sender.flush()
+        await self._open_sender.flush()
         self._raise_unheard()
+
+
+class Transaction:
+    """The block of `Producer.transaction`."""
+
+    def __init__(self, producer: Producer[Any, Any], consumer: Consumer[Any, Any] | None) -> None:
+        self._producer, self._consumer = producer, consumer
+
+    async def __aenter__(self) -> None:
+        if self._consumer is not None:
+            self._consumer._enter_transaction()
+        try:
+            await self._producer.begin_transaction()
+        except BaseException:
+            if self._consumer is not None:
+                self._consumer.rewind()
+            raise
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        producer, consumer = self._producer, self._consumer
+        offsets: dict[TopicPartition, OffsetAndMetadata] = {}
+        is_committed = False
+        try:
+            if kind is None and consumer is None:
+                await producer.commit_transaction()
+            elif kind is None and consumer is not None:
+                offsets, identity = consumer._offsets_for_transaction()
+                await producer.commit_transaction(consumer.group_id, offsets, identity)
+                consumer.on_committed(offsets)
+            is_committed = kind is None
+        finally:
+            if not is_committed:
+                if consumer is not None:
+                    consumer.rewind(in_doubt=offsets)
+                await producer.abort_transaction()

@@ -7,13 +7,11 @@ committed, and only then the other member begins.
 
 from __future__ import annotations
 
-import logging
-import traceback
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Literal, get_args
+from typing import TYPE_CHECKING, Any, Final, Literal, get_args
 
 import anyio
 import anyio.abc
@@ -21,7 +19,9 @@ import anyio.abc
 from ottla._native import ConsumerRecord
 from ottla.client.core.progress import Progress
 from ottla.client.core.records import OffsetAndMetadata
+from ottla.client.decoding import send_dead_letter
 from ottla.client.signal import Signal
+from ottla.client.thread import log
 from ottla.client.tracing import handling
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import KafkaError
@@ -30,13 +30,11 @@ if TYPE_CHECKING:
     from ottla.client.consumer import Consumer
     from ottla.client.producer import Producer
 
-log = logging.getLogger("ottla.client")
-
-Handler = Callable[[ConsumerRecord], Awaitable[object]]
+Handler = Callable[[ConsumerRecord[Any, Any]], Awaitable[object]]
 Order = Literal["key", "partition"]
 
 WAITING_MAX: Final = 1_000
-"""Records that are taken and not done with; beyond that the partitions pause."""
+"""Records that are taken and not done with; at that number `run` takes no more."""
 POLL_MS: Final = 100
 COMMIT_TIMEOUT_S: Final = 5.0
 
@@ -64,7 +62,7 @@ class _Partition:
         self.news = Signal()
 
     def add(self, record: ConsumerRecord, order: Order) -> None:
-        lane = record.key if order == "key" else None
+        lane = record.raw_key if order == "key" else None
         self.progress.begin(record.offset)
         if lane in self.lanes:
             self.lanes[lane].append(record)
@@ -79,7 +77,7 @@ class Runner:
 
     def __init__(
         self,
-        consumer: Consumer,
+        consumer: Consumer[Any, Any],
         handler: Handler,
         *,
         concurrency: int,
@@ -94,6 +92,7 @@ class Runner:
         self._commit_interval_s = commit_interval_ms / 1000
         self._partitions: dict[TopicPartition, _Partition] = {}
         self._waiting = 0
+        self._room = Signal()
         self._error: Exception | None = None
         self._scope = anyio.CancelScope()
 
@@ -102,29 +101,32 @@ class Runner:
         with self._scope:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._commit_regularly)
-                await self._take_records(tasks)
+                try:
+                    await self._take_records(tasks)
+                except Exception as error:  # raised below as it is, not in an exception group
+                    self._error = self._error or error
+                    self._scope.cancel()
         if self._error is not None:
             raise self._error
 
     async def _take_records(self, tasks: anyio.abc.TaskGroup) -> None:
         consumer = self._consumer
         while True:
-            if self._waiting >= WAITING_MAX:
-                consumer.pause()
-                while self._waiting >= WAITING_MAX:
-                    await consumer.poll(POLL_MS)  # the group goes on
-                consumer.resume()
+            while self._waiting >= WAITING_MAX:
+                await consumer._wait_for(lambda records_max: (), 1, 0)  # the group goes on; no record is taken
+                await self._room.wait(POLL_MS / 1000)
             for record in await consumer.poll(max_records=WAITING_MAX - self._waiting):
                 at = TopicPartition(record.topic, record.partition)
                 if (partition := self._partitions.get(at)) is None:
                     partition = self._partitions[at] = _Partition(at)
-                    tasks.start_soon(self._serve, partition)
+                    await tasks.start(self._serve, partition)  # its scope exists before a poll can revoke it
                 self._waiting += 1
                 partition.add(record, self._order)
 
-    async def _serve(self, partition: _Partition) -> None:
+    async def _serve(self, partition: _Partition, *, task_status: anyio.abc.TaskStatus[None]) -> None:
         """Handle the records of a partition for as long as it is this member's."""
         with self._consumer.partition_scope(partition.partition):
+            task_status.started()
             try:
                 async with anyio.create_task_group() as tasks:
                     while True:
@@ -148,6 +150,8 @@ class Runner:
                 self._scope.cancel()
                 return
             self._waiting -= 1
+            if self._waiting == WAITING_MAX // 2:
+                self._room.notify()
             partition.progress.end(records.popleft().offset)
         del partition.lanes[lane]
 
@@ -165,28 +169,13 @@ class Runner:
                     if self._dead_letters is None:
                         error.add_note(f"while the record of {where} was handled")
                         raise
-                    await self._bury(record, error)
+                    await send_dead_letter(*self._dead_letters, record, error)
                     log.warning("the record of %s went to the dead letters: %r", where, error)
                     return
                 log.warning("the record of %s is handled again: %r", where, error)
             left -= 1
             await anyio.sleep(backoff_ms / 1000)
             backoff_ms = min(2 * backoff_ms, self._retry.backoff_max_ms)
-
-    async def _bury(self, record: ConsumerRecord, error: Exception) -> None:
-        """Write the record as it was, with headers that say what happened, by the names of Kafka Connect."""
-        assert self._dead_letters is not None
-        producer, topic = self._dead_letters
-        about = {
-            "topic": record.topic,
-            "partition": str(record.partition),
-            "offset": str(record.offset),
-            "exception.class.name": type(error).__qualname__,
-            "exception.message": str(error),
-            "exception.stacktrace": "".join(traceback.format_exception(error)),
-        }
-        headers = [*record.headers, *((f"__connect.errors.{name}", text.encode()) for name, text in about.items())]
-        await producer.send_and_wait(topic, record.value, key=record.key, headers=headers)
 
     async def _commit_regularly(self) -> None:
         while True:
@@ -199,24 +188,17 @@ class Runner:
         offsets = {at: OffsetAndMetadata(offset) for at, offset in done.items() if offset is not None}
         if not offsets:
             return
+        if self._consumer._options.group_id is None:
+            self._consumer.on_committed(offsets)  # a later `run` goes on from there
+            return
         with suppress(KafkaError):
             await self._consumer.commit(offsets)
             for partition in partitions:
                 partition.committed = done.get(partition.partition, partition.committed)
 
 
-def _producer_beside(consumer: Consumer) -> Producer:
-    """One for the same brokers, which knows how to get past their listeners."""
-    from ottla.client.producer import Producer
-
-    servers = [f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in consumer._servers]
-    producer = Producer(servers, client_id=consumer._client_id)
-    producer._security = consumer._security
-    return producer
-
-
 async def run(
-    consumer: Consumer,
+    consumer: Consumer[Any, Any],
     handler: Handler,
     *,
     concurrency: int,
@@ -233,7 +215,7 @@ async def run(
     async with AsyncExitStack() as stack:
         dead_letters = None
         if dead_letter_topic is not None:
-            dead_letters = (await stack.enter_async_context(_producer_beside(consumer)), dead_letter_topic)
+            dead_letters = (await stack.enter_async_context(consumer._new_producer()), dead_letter_topic)
         runner = Runner(
             consumer,
             handler,

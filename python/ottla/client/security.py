@@ -12,9 +12,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, cast, get_args
 
-import anyio.to_thread
-
 from ottla.client.core.security_settings import GetToken, Mechanism, Protocol, SecuritySettings
+from ottla.client.thread import in_daemon_thread
+from ottla.client.token_source import TokenSource
 from ottla.protocol.versions import ApiKey
 from ottla.transport import sasl
 
@@ -28,6 +28,7 @@ class Security:
     mechanism: str | None = None
     begin: Callable[[str], Awaitable[sasl.Exchange]] | None = field(default=None, repr=False)
     """Begins an exchange of that mechanism with a host."""
+    tokens: TokenSource | None = field(default=None, repr=False)
 
     async def authenticate(self, name: str, ask: Callable[[ApiKey, Any], Awaitable[Any]]) -> int:
         """Prove to a broker who this is.
@@ -61,11 +62,13 @@ def security_of(settings: SecuritySettings) -> Security:
     mechanism = settings.get("sasl_mechanism") if has_sasl else None
     if has_sasl and mechanism not in get_args(Mechanism):
         raise ValueError(f"sasl_mechanism={mechanism!r}: it is one of {', '.join(get_args(Mechanism))}")
+    tokens = TokenSource(_token_source(settings)) if mechanism == "OAUTHBEARER" else None
     return Security(
         context=context,
         checks_hostname=context is not None and context.check_hostname,
         mechanism=mechanism,
-        begin=_beginning(mechanism, settings) if mechanism else None,
+        begin=_beginning(mechanism, settings, tokens) if mechanism else None,
+        tokens=tokens,
     )
 
 
@@ -121,7 +124,9 @@ def _load_own_certificate(context: ssl.SSLContext, settings: SecuritySettings) -
             raise FileNotFoundError(error.errno, "the client's certificate or key does not exist", files) from None
 
 
-def _beginning(mechanism: str, settings: SecuritySettings) -> Callable[[str], Awaitable[sasl.Exchange]]:
+def _beginning(
+    mechanism: str, settings: SecuritySettings, tokens: TokenSource | None
+) -> Callable[[str], Awaitable[sasl.Exchange]]:
     if mechanism == "GSSAPI":
         from ottla.transport.kerberos import KerberosLogin
 
@@ -131,9 +136,9 @@ def _beginning(mechanism: str, settings: SecuritySettings) -> Callable[[str], Aw
             keytab=os.fspath(settings.get("sasl_kerberos_keytab", "")),
             ticket_cache=settings.get("sasl_kerberos_ticket_cache"),
         )
-        return lambda host: anyio.to_thread.run_sync(login.begin, host, abandon_on_cancel=True)
-    if mechanism == "OAUTHBEARER":
-        return partial(_begin_oauthbearer, _token_source(settings), dict(settings.get("sasl_extensions", {})))
+        return lambda host: in_daemon_thread(partial(login.begin, host))
+    if tokens is not None:
+        return partial(_begin_oauthbearer, tokens, dict(settings.get("sasl_extensions", {})))
     try:
         username, password = settings["sasl_username"], settings["sasl_password"]
     except KeyError as error:
@@ -169,6 +174,5 @@ def _token_source(settings: SecuritySettings) -> GetToken:
         raise ValueError(f"sasl_mechanism='OAUTHBEARER' needs {text}") from None
 
 
-async def _begin_oauthbearer(get_token: GetToken, extensions: Mapping[str, str], _host: str) -> sasl.Exchange:
-    token = await anyio.to_thread.run_sync(get_token)  # it may ask somebody
-    return sasl.oauthbearer(token if isinstance(token, str) else await token, extensions)
+async def _begin_oauthbearer(tokens: TokenSource, extensions: Mapping[str, str], _host: str) -> sasl.Exchange:
+    return sasl.oauthbearer(await tokens.get(), extensions)

@@ -7,16 +7,16 @@ id, which begins at 0 everywhere, leaves no gap.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import dataclass
-
-import anyio
-import anyio.abc
+from functools import partial
+from typing import NamedTuple
 
 from ottla._native import PendingBatch, RecordAccumulator
-from ottla.client.connection import ConnectionLost
+from ottla.client.connection import Connection, ConnectionLost
 from ottla.client.network import RETRY_BACKOFF_MS, Network
 from ottla.client.signal import Signal
+from ottla.client.thread import Tasks, client_thread, log, on_client_thread
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
@@ -41,8 +41,7 @@ _LOST_STATE = frozenset(
 """The partition does not know the producer as it knows itself, such as after `DeleteRecords`."""
 
 
-@dataclass(frozen=True, slots=True)
-class Numbering:
+class Numbering(NamedTuple):
     """Whose a batch is, and the number of its first record."""
 
     producer_id: int = -1
@@ -54,7 +53,7 @@ class Sender:
     def __init__(
         self,
         network: Network,
-        tasks: anyio.abc.TaskGroup,
+        tasks: Tasks,
         accumulator: RecordAccumulator,
         *,
         acks: int,
@@ -66,78 +65,109 @@ class Sender:
         self._acks, self._idempotent = acks, idempotent
         self._delivery_timeout_ms = delivery_timeout_ms
         self._transactional_id = transactional_id
-        self.producer_id, self.producer_epoch = -1, -1
-        self._identifying = anyio.Lock()
+        self.producer_id: int = -1
+        self.producer_epoch: int = -1
+        self._identifying = asyncio.Lock()
         self._sequences: dict[TopicPartition, int] = {}
         self._numberings: dict[TopicPartition, Numbering] = {}
         self._under_way: set[PendingBatch] = set()
         self._topics: set[str] = set()
         self._refreshing = False
         self._flushing = 0
-        self._work = Signal()
-        self.failure: KafkaError | None = None
+        self._thread = client_thread()
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_closed = False
+        self._metadata_due_s = self._thread.loop.time() + METADATA_MAX_AGE_MS / 1000
+        self._last_error: Exception | None = None
+        """Why a batch was last sent again."""
+        self.may_retry: bool = True
+        """False while a transaction is being aborted."""
+        self.failure: Exception | None = None
         """Why a record of the transaction was given up."""
         self.before_writing: Callable[[set[TopicPartition]], Awaitable[None]] | None = None
         """Adds partitions to the transaction."""
-        self.settled = Signal()
+        self.settled: Signal = Signal()
         """A batch was acknowledged or given up."""
 
     def wake(self) -> None:
-        """There is something to do earlier than `run` thought."""
-        self._work.notify()
+        """Look at the accumulator soon. From any thread."""
+        self._thread.call_soon(self._pump)
 
-    async def run(self) -> None:
-        metadata_due = anyio.current_time() + METADATA_MAX_AGE_MS / 1000
-        while True:
-            self._accumulator.on_checkpoint()
-            for batch in self._accumulator.expire():
-                text = f"{_name(batch)}: not written within {self._delivery_timeout_ms} ms (delivery.timeout.ms)"
-                reason = f"; {self._network.trouble}" if self._network.trouble else ""
-                self._give_up(batch, KafkaError(ErrorCode.REQUEST_TIMED_OUT, text + reason))
-            for batches in _requests(self._accumulator.drain(self._flushing > 0)):
-                self._under_way.update(batches)
-                self._tasks.start_soon(self._send, batches)
-            due_ms = self._accumulator.next_ready_in_ms(self._flushing > 0)
-            if anyio.current_time() >= metadata_due:
-                metadata_due = anyio.current_time() + METADATA_MAX_AGE_MS / 1000
+    def _pump(self) -> None:
+        """Send the batches that are ready, and set the timer for the next."""
+        if self._is_closed:
+            return
+        accumulator, loop = self._accumulator, self._thread.loop
+        for batch in accumulator.expire():
+            text = f"{_name(batch)}: not written within {self._delivery_timeout_ms} ms (delivery.timeout.ms)"
+            reason = self._network.trouble or self._last_error
+            self._give_up(batch, KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{text}; {reason}" if reason else text))
+        if drained := accumulator.drain(self._flushing > 0):
+            self._under_way.update(drained)
+            for batches in _requests(drained):
+                connection = self._network.ready(batches[0].leader_id, ApiKey.PRODUCE)
+                has_identity = self.producer_id >= 0 or not self._idempotent
+                if connection is not None and has_identity and self.before_writing is None and self._acks:
+                    self._submit(connection, batches)
+                else:
+                    self._tasks.start_soon(self._prepare_and_submit, batches)
+            if loop.time() >= self._metadata_due_s:
+                self._metadata_due_s = loop.time() + METADATA_MAX_AGE_MS / 1000
                 self._refresh_soon(self._topics)
-            self._refresh_soon(self._accumulator.without_leader())
-            pause = metadata_due - anyio.current_time()
-            with anyio.move_on_after(pause if due_ms is None else min(pause, due_ms / 1000)):
-                await self._work.wait()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if (due_ms := accumulator.next_ready_in_ms(self._flushing > 0)) is not None:
+            self._timer = loop.call_later(due_ms / 1000, self._pump)
+            self._refresh_soon(accumulator.without_leader())
 
+    @on_client_thread
     async def flush(self) -> None:
         """Wait until all that was taken before is acknowledged or given up, without lingering."""
         mark = self._accumulator.mark()
         self._flushing += 1
-        self.wake()
         try:
+            self._pump()
             while not self._accumulator.is_settled(mark):
                 await self.settled.wait()
         finally:
             self._flushing -= 1
 
-    def abandon(self, error: KafkaError) -> None:
-        """Give up whatever waits and whatever is under way."""
+    def close(self, error: KafkaError) -> None:
+        """Give up all batches, also those under way, and send no more."""
+        self._is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
         for batch in [*self._under_way, *self._accumulator.clear()]:
             self._accumulator.fail(batch, error)
         self._under_way.clear()
         self.settled.notify()
 
     def abandon_waiting(self, error: KafkaError) -> None:
-        """Give up whatever was not sent yet."""
+        """Give up the batches that are not under way."""
         for batch in self._accumulator.clear():
-            self._accumulator.fail(batch, error)
+            if batch.attempts:  # it has sequence numbers, and the broker may have it
+                self._give_up(batch, error)
+            else:
+                self._accumulator.fail(batch, error)
         self.settled.notify()
 
     # metadata
 
+    @on_client_thread
     async def find_topic(self, topic: str, *, timeout_ms: int) -> None:
         """Learn of a topic, which is created where the broker allows it. Raises KafkaError."""
-        if self._network.view.partition_count(topic) is None:
-            await self._network.refresh_until_known([topic], auto_create=True, timeout_ms=timeout_ms)
+
+        async def once() -> None:
+            await self._network.refresh([topic], auto_create=True)
+            if not self._network.view.partition_count(topic):
+                raise self._network.view.error_of(topic)
+
+        if not self._network.view.partition_count(topic):
+            await self._network.retrying(once, timeout_ms=timeout_ms)
         self._learn([topic])
 
+    @on_client_thread
     async def refresh(self, topics: Iterable[str]) -> None:
         """Raises KafkaError."""
         asked = set(topics)
@@ -161,40 +191,58 @@ class Sender:
     async def _refresh_quietly(self, topics: set[str]) -> None:
         try:
             await self.refresh(topics)
-        except KafkaError:
-            # The brokers are away: what waits stays until its delivery timeout says otherwise.
-            self._accumulator.on_checkpoint()
-        finally:
-            await anyio.sleep(RETRY_BACKOFF_MS / 1000)
-            self._refreshing = False
-            self.wake()
+        except KafkaError as error:
+            self._last_error = error  # the batches wait until their delivery timeout
+        await asyncio.sleep(RETRY_BACKOFF_MS / 1000)
+        self._refreshing = False
+        self.wake()
 
     # requests
 
-    async def _send(self, batches: list[PendingBatch]) -> None:
-        leader_id = batches[0].leader_id
+    async def _prepare_and_submit(self, batches: list[PendingBatch]) -> None:
+        network = self._network
         try:
-            await self._identify()
             if self.before_writing is not None:
                 await self.before_writing({TopicPartition(batch.topic, batch.partition) for batch in batches})
-            message = self._request(batches)
-            if self._acks == 0:
-                await self._network.send_unanswered(leader_id, ApiKey.PRODUCE, message)
-                for batch in batches:
-                    self._acknowledge(batch, PartitionProduceResponse(base_offset=-1))
+            connection = await network.connection(batches[0].leader_id)
+            while self._idempotent and self.producer_id < 0:
+                await self._identify()
+                connection = await network.connection(batches[0].leader_id)
+            if self._acks:
+                self._submit(connection, batches)
                 return
-            response: ProduceResponse = await self._network.send(
-                leader_id, ApiKey.PRODUCE, message, version_max=PRODUCE_VERSION_MAX
+            version = connection.version(ApiKey.PRODUCE, at_most=PRODUCE_VERSION_MAX)
+            await connection.send_unanswered(
+                ApiKey.PRODUCE, version, self._request(batches), network.request_timeout_ms
             )
-        except KafkaError as error:
-            if error.retriable:
-                self._refresh_soon({batch.topic for batch in batches})
+        except Exception as error:
+            self._on_response(batches, error)
+        else:
             for batch in batches:
-                self._retry_or_give_up(batch, error)
+                self._acknowledge(batch, PartitionProduceResponse(base_offset=-1))
+            self.wake()
+
+    def _submit(self, connection: Connection, batches: list[PendingBatch]) -> None:
+        on_response = partial(self._on_response, batches)
+        try:
+            request, node_id = self._request(batches), batches[0].leader_id
+            self._network.submit(
+                connection, node_id, ApiKey.PRODUCE, request, on_response, version_max=PRODUCE_VERSION_MAX
+            )
+        except Exception as error:
+            on_response(error)
+
+    def _on_response(self, batches: list[PendingBatch], response: ProduceResponse | Exception) -> None:
+        if self._is_closed:
+            return
+        if isinstance(response, Exception):
+            for batch in batches:
+                self._retry_or_give_up(batch, response)
             return
         answers = {(t.name, p.index): p for t in response.responses for p in t.partition_responses}
         for batch in batches:
             self._on_answer(batch, answers.get((batch.topic, batch.partition)))
+        self._pump()
 
     def _request(self, batches: list[PendingBatch]) -> ProduceRequest:
         topics: dict[str, list[PartitionProduceData]] = {}
@@ -226,8 +274,6 @@ class Sender:
         return numbering
 
     async def _identify(self) -> None:
-        if not self._idempotent or self.producer_id >= 0 or self._transactional_id is not None:
-            return
         async with self._identifying:
             if self.producer_id >= 0:
                 return
@@ -263,8 +309,6 @@ class Sender:
             self._retry_or_give_up(batch, KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, text))
         else:
             self._retry_or_give_up(batch, KafkaError(code, text))
-            if code.retriable:
-                self._refresh_soon({batch.topic})
 
     def _on_too_large(self, batch: PendingBatch, text: str) -> None:
         partition = TopicPartition(batch.topic, batch.partition)
@@ -279,19 +323,23 @@ class Sender:
         text += f". The record has {batch.size_bytes} bytes; the topic's max.message.bytes allows less."
         self._fail(batch, KafkaError(ErrorCode.MESSAGE_TOO_LARGE, text))
 
-    def _retry_or_give_up(self, batch: PendingBatch, error: KafkaError) -> None:
-        if error.retriable and self._accumulator.retry(batch, RETRY_BACKOFF_MS):
+    def _retry_or_give_up(self, batch: PendingBatch, error: Exception) -> None:
+        may_pass = isinstance(error, KafkaError) and error.retriable and self.may_retry
+        if may_pass and self._accumulator.retry(batch, RETRY_BACKOFF_MS):
+            log.info("a batch for %s is sent again: %s", _name(batch), error)
+            self._last_error = error
+            self._refresh_soon(self._topics)
             self._under_way.discard(batch)
             self.wake()
             return
         self._give_up(batch, error)
 
-    def _give_up(self, batch: PendingBatch, error: KafkaError) -> None:
+    def _give_up(self, batch: PendingBatch, error: Exception) -> None:
         if self._forget_number(batch) and self._transactional_id is None:
             self.become(-1, -1)
         self._fail(batch, error)
 
-    def _fail(self, batch: PendingBatch, error: KafkaError) -> None:
+    def _fail(self, batch: PendingBatch, error: Exception) -> None:
         self._under_way.discard(batch)
         if self._transactional_id is not None:
             self.failure = self.failure or error
@@ -304,7 +352,6 @@ class Sender:
         self._under_way.discard(batch)
         self._accumulator.acknowledge(batch, answer.base_offset, answer.log_append_time_ms)
         self.settled.notify()
-        self.wake()
 
     def _forget_number(self, batch: PendingBatch) -> bool:
         return self._numberings.pop(TopicPartition(batch.topic, batch.partition), None) is not None

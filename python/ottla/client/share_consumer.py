@@ -2,33 +2,36 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
-import logging
 import math
+import time
 import uuid
-from collections.abc import Collection, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
-from types import TracebackType
-from typing import Any, Final, Literal, NamedTuple, Unpack, cast
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, Generic, Literal, NamedTuple, Self, Unpack
 
 import anyio
 
 from ottla._native import ConsumerRecord, FetchedRecords
+from ottla.client.base import Client
 from ottla.client.connection import ConnectionLost
 from ottla.client.core.configuration import SHARE_CONSUMER, accepts_config
 from ottla.client.core.names import topic_names
+from ottla.client.core.records import K, V
 from ottla.client.core.security_settings import SecuritySettings
 from ottla.client.core.share_membership import ShareMembership
 from ottla.client.core.share_session import Acknowledgement, Place, ShareSession
-from ottla.client.network import RETRY_BACKOFF_MS, ClientStatistics, Network, parse_servers, read_security
-from ottla.client.signal import Signal
+from ottla.client.decoding import Decoder, OnDecodeError
+from ottla.client.network import RETRY_BACKOFF_MS, Network
+from ottla.client.signal import Signal, checkpoint
+from ottla.client.thread import client_thread, locked, log, on_client_thread
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.share_acknowledge import ShareAcknowledgeResponse
 from ottla.protocol.messages.share_fetch import PartitionData, ShareFetchResponse
 from ottla.protocol.versions import ApiKey
-
-log = logging.getLogger("ottla.client")
 
 CLOSE_TIMEOUT_S: Final = 5.0
 EAGER_MS: Final = 50
@@ -50,7 +53,7 @@ class _Leader:
     def __init__(self, node_id: int, group_id: str, member_id: str) -> None:
         self.node_id = node_id
         self.session = ShareSession(group_id=group_id, member_id=member_id)
-        self.turn = anyio.Lock()
+        self.turn = asyncio.Lock()
         self.is_fetching = False
         self.told_s = 0.0
         """When acknowledgements were sent last."""
@@ -66,7 +69,7 @@ class _Acquired(NamedTuple):
     lock_ends_s: float
 
 
-class ShareConsumer:
+class ShareConsumer(Client, Generic[K, V]):
     """`async with ShareConsumer("localhost:9092", group_id="workers") as consumer: await consumer.subscribe("jobs")`.
 
     Then `async for record in consumer`: a record counts as done when the loop asks for the next one, and is given to
@@ -88,15 +91,21 @@ class ShareConsumer:
         fetch_max_bytes: int = 50 * 1024 * 1024,
         client_rack: str | None = None,
         request_timeout_ms: int = 30_000,
+        key_deserializer: Callable[[bytes], K] | None = None,
+        value_deserializer: Callable[[bytes], V] | None = None,
+        on_decode_error: OnDecodeError = "raise",
+        dead_letter_topic: str | None = None,
         **security: Unpack[SecuritySettings],
     ) -> None:
         """Args:
         share_acknowledgement_mode: "implicit": what nothing is said about is accepted by the next `poll`. "explicit":
             something must be said about each record before.
+        on_decode_error: As a `Consumer`'s. "raise" releases the record; "skip" and "dead_letter" reject it.
         """
-        self._security = read_security(security)
-        self._servers = parse_servers(cast(str, bootstrap_servers))
-        self._client_id, self._request_timeout_ms = client_id, request_timeout_ms
+        super().__init__(bootstrap_servers, client_id, request_timeout_ms, security)
+        self._decoder = Decoder(
+            key_deserializer, value_deserializer, on_decode_error, dead_letter_topic, self._new_producer
+        )
         self._is_explicit = share_acknowledgement_mode == "explicit"
         self._max_records = max_poll_records
         self._limits = (fetch_max_wait_ms, fetch_min_bytes, fetch_max_bytes)
@@ -109,69 +118,51 @@ class ShareConsumer:
         """What is not handed out; the next one last."""
         self._open: dict[tuple[str, int, int], _Acquired] = {}
         """What was handed out and nothing was said about, by topic, partition and offset."""
-        self._error: KafkaError | None = None
+        self._error: Exception | None = None
         self._refused: KafkaError | None = None
         """The first acknowledgement since the last `commit` that the broker did not take."""
         self._news = Signal()
         self._subscribed = Signal()
-        self._stack = AsyncExitStack()
-        self._network: Network | None = None
 
-    async def __aenter__(self) -> ShareConsumer:
-        self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
-        self._network = Network(
-            self._tasks,
-            self._servers,
-            client_id=self._client_id,
-            request_timeout_ms=self._request_timeout_ms,
-            security=self._security,
-        )
-        self._tasks.start_soon(self._keep_membership, self._network)
-        return self
+    def _on_opened(self) -> None:
+        client_thread().call_soon(partial(self._tasks.start_soon, self._keep_membership, self.network))
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> bool | None:
-        try:
-            if kind is None and not self._is_explicit:
-                self.accept()
-            with anyio.CancelScope(shield=True), anyio.move_on_after(CLOSE_TIMEOUT_S), suppress(KafkaError):
-                await self._goodbye()
-        finally:
-            self._tasks.cancel_scope.cancel()
-            await self._stack.aclose()
-            self._network = None
-        return None
+    def _on_error(self, error: Exception) -> None:
+        self._error = error
+        self._news.notify()
 
-    async def _goodbye(self) -> None:
+    def _on_closed(self) -> None:
+        self._news.notify()
+
+    async def _goodbye(self, *, has_failed: bool) -> None:
+        if not has_failed and not self._is_explicit:
+            self.accept()
+        with anyio.move_on_after(CLOSE_TIMEOUT_S), suppress(KafkaError):
+            await self._leave()
+        await self._decoder.aclose()
+
+    async def _leave(self) -> None:
         """End the sessions, which gives back what nothing was said about, and leave the group."""
-        for leader in self._leaders.values():
+        for leader in list(self._leaders.values()):
             with suppress(KafkaError):
                 await self._acknowledge(leader, is_last=True)
+        await self._tasks.aclose()  # a heartbeat would join again
         if (request := self._membership.leave_request()) is not None:
             await self.network.send_to_coordinator(
                 self._membership.group_id, ApiKey.SHARE_GROUP_HEARTBEAT, request, timeout_ms=1_000
             )
 
-    @property
-    def network(self) -> Network:
-        if self._network is None:
-            raise RuntimeError("the consumer is used outside its `async with` block")
-        return self._network
-
-    def statistics(self) -> ClientStatistics:
-        """Connections and requests of this client so far."""
-        return self.network.statistics()
-
+    @on_client_thread
     async def subscribe(self, topics: str | Collection[str]) -> None:
         """Take part in a topic's queue, or in several."""
+        _ = self.network  # raises outside of the block
         self._membership.topics = tuple(sorted(set(topic_names(topics))))
         self._membership.interval_ms = 0
         self._subscribed.notify()
 
     # records
 
-    async def poll(self, timeout_ms: int = 1_000, *, max_records: int | None = None) -> list[ConsumerRecord]:
+    async def poll(self, timeout_ms: int = 1_000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
         """Return records that nobody else has meanwhile, or nothing when `timeout_ms` has passed.
 
         Raises: KafkaError; RuntimeError (explicit mode: nothing was said about some of the records before).
@@ -182,52 +173,76 @@ class ShareConsumer:
             )
         self.accept()
         limit = max_records or self._max_records
-        network, deadline = self.network, anyio.current_time() + timeout_ms / 1000
+        deadline_s, thread = time.monotonic() + timeout_ms / 1000, client_thread()
+        await checkpoint()
         while True:
-            if self._error is not None:
-                error, self._error = self._error, None
-                raise error.with_traceback(None)
-            now_s = anyio.current_time()
-            while self._buffer and self._buffer[-1].lock_ends_s <= now_s:
-                self._buffer.pop()  # somebody else gets it
-            if self._buffer:
+            network = self.network
+            with thread.lock:
+                if self._error is not None:
+                    error, self._error = self._error, None
+                    raise error
+                now_s = time.monotonic()
+                while self._buffer and self._buffer[-1].lock_ends_s <= now_s:
+                    self._buffer.pop()  # another member gets it
                 taken = self._buffer[-limit:][::-1]
                 del self._buffer[-limit:]
-                for one in taken:
-                    self._open[_at(one.record)] = one
-                self._tell(now_s)
-                return [one.record for one in taken]
-            self._start_fetching(network, limit)
-            if (left_s := deadline - now_s) <= 0:
+                self._open.update((_at(one.record), one) for one in taken)
+                if taken:
+                    self._tell(now_s)
+                else:
+                    thread.call_soon(partial(self._start_fetching, network, limit))
+                news = self._news.next()
+            if taken and (records := await self._decode(taken)):
+                return records
+            if now_s >= deadline_s:
                 return []
-            with anyio.move_on_after(left_s):
-                await self._news.wait()
+            if not taken:
+                await news.wait(deadline_s - now_s)
 
-    def __aiter__(self) -> ShareConsumer:
+    async def _decode(self, taken: list[_Acquired]) -> list[ConsumerRecord[Any, Any]]:
+        records = [one.record for one in taken]
+        if not self._decoder.is_needed:
+            return records
+        decoded, error = self._decoder.decode(records)
+        if error is not None:
+            with client_thread().lock:
+                later = reversed(taken[len(decoded) or 1 :])
+                self._buffer += [one for one in later if self._open.pop(_at(one.record), None)]
+        if error is not None and not decoded:
+            try:
+                await self._decoder.dispose(records[0], error)
+            except BaseException:
+                self._say(Acknowledgement.RELEASE, records[:1])
+                raise
+            self._say(Acknowledgement.REJECT, records[:1])
+        return decoded
+
+    def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> ConsumerRecord:
+    async def __anext__(self) -> ConsumerRecord[K, V]:
         """The next record; the one before it is accepted."""
         while not (records := await self.poll(max_records=1)):
             pass
         return records[0]
 
-    def delivery_count(self, record: ConsumerRecord) -> int:
+    def delivery_count(self, record: ConsumerRecord[Any, Any]) -> int:
         """How often a record was given to somebody, this time included. Raises: KeyError (it is done with)."""
         return self._open[_at(record)].delivery_count
 
-    def accept(self, *records: ConsumerRecord) -> None:
+    def accept(self, *records: ConsumerRecord[Any, Any]) -> None:
         """These records are done with, or all that nothing was said about. The next `poll` or `commit` says so."""
         self._say(Acknowledgement.ACCEPT, records)
 
-    def release(self, *records: ConsumerRecord) -> None:
+    def release(self, *records: ConsumerRecord[Any, Any]) -> None:
         """Somebody shall get these records once more, or all that nothing was said about."""
         self._say(Acknowledgement.RELEASE, records)
 
-    def reject(self, *records: ConsumerRecord) -> None:
+    def reject(self, *records: ConsumerRecord[Any, Any]) -> None:
         """Nobody shall get these records any more, or all that nothing was said about."""
         self._say(Acknowledgement.REJECT, records)
 
+    @locked
     def _say(self, what: Acknowledgement, records: Collection[ConsumerRecord]) -> None:
         for at in [_at(record) for record in records] or list(self._open):
             if (one := self._open.pop(at, None)) is None:
@@ -240,7 +255,7 @@ class ShareConsumer:
         for leader in self._leaders.values():
             if leader.session.has_acknowledgements and not leader.is_fetching and now_s >= leader.told_s + TOLD_S:
                 leader.told_s = now_s
-                self._tasks.start_soon(self._acknowledge_beside, leader)
+                client_thread().call_soon(partial(self._tasks.start_soon, self._acknowledge_beside, leader))
 
     async def _acknowledge_beside(self, leader: _Leader) -> None:
         try:
@@ -248,7 +263,8 @@ class ShareConsumer:
         except KafkaError as error:
             await self._after_failure(self.network, error)
 
-    async def renew(self, *records: ConsumerRecord) -> None:
+    @on_client_thread
+    async def renew(self, *records: ConsumerRecord[Any, Any]) -> None:
         """Have the locks of these records, or of all that nothing was said about, last longer from now on.
 
         Raises: KafkaError (a lock has ended: somebody else may have the record; the broker does not know this).
@@ -263,6 +279,7 @@ class ShareConsumer:
             await self._acknowledge(self._leaders[node_id], renewed=places)
         self._raise_refused()
 
+    @on_client_thread
     async def commit(self) -> None:
         """Say now what became of records; in implicit mode that accepts those that nothing was said about.
 
@@ -310,14 +327,19 @@ class ShareConsumer:
                     wanted, max_wait_ms=max_wait_ms, min_bytes=min_bytes, max_bytes=max_bytes, max_records=max_records
                 )
                 response: ShareFetchResponse = await self._ask(network, leader, ApiKey.SHARE_FETCH, request)
-            leader.told_s = now_s = anyio.current_time()
+            leader.told_s = now_s = time.monotonic()
             lock_ends_s = now_s + (response.acquisition_lock_timeout_ms or math.inf) / 1000
-            names = self._names(network)
+            names, errors = self._names(network), []
             for topic in response.responses:
                 for data in topic.partitions:
                     assert topic.topic_id is not None
                     place = (topic.topic_id, data.partition_index)
-                    self._take(leader, place, names.get(topic.topic_id, ""), data, lock_ends_s)
+                    try:
+                        self._take(leader, place, names.get(topic.topic_id, ""), data, lock_ends_s)
+                    except KafkaError as error:  # the other partitions' records are acquired all the same
+                        errors.append(error)
+            if errors:
+                raise errors[0]
         except KafkaError as error:
             await self._after_failure(network, error)
         finally:
@@ -441,7 +463,8 @@ class ShareConsumer:
 
     async def _learn_names(self, network: Network) -> None:
         names = self._names(network)
-        if any(topic_id not in names for topic_id, _ in self._membership.assignment):
+        assigned = [TopicPartition(names.get(topic_id, ""), index) for topic_id, index in self._membership.assignment]
+        if any(network.view.leader(at) is None for at in assigned):
             await network.refresh(self._membership.topics)
 
 

@@ -1,24 +1,170 @@
-"""SHELL. Wakes all tasks that wait for news."""
+"""SHELL. Waiting across threads: under asyncio, under Trio, or in a thread without an event loop.
+
+A coroutine that suspends only through this module serves both faces of the client. `block` runs it without a loop.
+"""
 
 from __future__ import annotations
 
+import asyncio
+import sys
+import threading
+from collections.abc import Callable, Coroutine
+from contextlib import AbstractContextManager, nullcontext, suppress
+from typing import Any, TypeVar
+
 import anyio
+
+T = TypeVar("T")
+
+
+class _Mode(threading.local):
+    blocks = False
+
+
+_mode = _Mode()
+
+
+def block(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine to its end in this thread. Each `Event.wait` in it blocks the thread."""
+    before = _mode.blocks
+    try:
+        _mode.blocks = True
+        coroutine.send(None)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+    finally:
+        _mode.blocks = before
+    raise AssertionError("the coroutine needs an event loop")
+
+
+def is_blocking() -> bool:
+    """Whether the caller runs inside `block`."""
+    return _mode.blocks
+
+
+def _running_trio() -> Any:
+    """The module `trio` inside one of its tasks, else None. Another thread may be importing it."""
+    trio = sys.modules.get("trio")
+    lowlevel = getattr(trio, "lowlevel", None)
+    return trio if lowlevel is not None and lowlevel.in_trio_task() else None
+
+
+def scheduler() -> Callable[[Callable[[], object]], None]:
+    """Return a function by which any thread runs a callback on the caller's event loop."""
+    trio, thread_id = _running_trio(), threading.get_ident()
+    soon = trio.lowlevel.current_trio_token().run_sync_soon if trio else asyncio.get_running_loop().call_soon_threadsafe
+
+    def schedule(callback: Callable[[], object]) -> None:
+        if threading.get_ident() == thread_id:
+            callback()
+        else:
+            with suppress(RuntimeError):  # the loop has ended
+                soon(callback)
+
+    return schedule
+
+
+async def checkpoint() -> None:
+    """Let the caller's other tasks run, and let a cancellation in."""
+    if not _mode.blocks:
+        trio = _running_trio()
+        await (trio.lowlevel.checkpoint() if trio else asyncio.sleep(0))
+
+
+def shield() -> AbstractContextManager[object]:
+    """Protect a block from the cancel scopes around it."""
+    return nullcontext() if _mode.blocks else anyio.CancelScope(shield=True)
+
+
+class Event:
+    """Happens once. Any thread may set it or wait for it."""
+
+    __slots__ = ("_wakers", "is_set")
+
+    def __init__(self) -> None:
+        self.is_set: bool = False
+        self._wakers: dict[Callable[[], object], None] = {}
+
+    def set(self) -> None:
+        if not self.is_set:
+            self.is_set = True
+            for wake in self._wakers.copy():
+                wake()
+
+    async def wait(self, timeout_s: float | None = None) -> None:
+        """Return when the event is set or the time is over."""
+        wake, sleep = _thread_waiter() if _mode.blocks else _task_waiter()
+        self._wakers[wake] = None
+        try:
+            if not self.is_set:  # looked at after the waker is in place: `set` cannot slip in between
+                await sleep(timeout_s)
+        finally:
+            del self._wakers[wake]
+
+
+_Waiter = tuple[Callable[[], object], Callable[[float | None], Coroutine[Any, Any, None]]]
+
+
+def _thread_waiter() -> _Waiter:
+    lock = threading.Lock()
+    lock.acquire()
+
+    async def sleep(timeout_s: float | None) -> None:
+        lock.acquire(timeout=-1 if timeout_s is None else min(timeout_s, threading.TIMEOUT_MAX))
+
+    return lock.release, sleep
+
+
+def _task_waiter() -> _Waiter:
+    schedule = scheduler()
+    if trio := _running_trio():
+        event = trio.Event()
+
+        async def sleep_in_trio(timeout_s: float | None) -> None:
+            with nullcontext() if timeout_s is None else trio.move_on_after(timeout_s):
+                await event.wait()
+
+        return lambda: schedule(event.set), sleep_in_trio
+    loop = asyncio.get_running_loop()
+    future = loop.create_future()
+
+    def finish() -> None:
+        if not future.done():
+            future.set_result(None)
+
+    async def sleep(timeout_s: float | None) -> None:
+        timer = None if timeout_s is None else loop.call_later(timeout_s, finish)
+        try:
+            await future
+        finally:
+            if timer is not None:
+                timer.cancel()
+
+    return lambda: schedule(finish), sleep
 
 
 class Signal:
-    """An event exists only while a task waits. Look for the news first: `notify` wakes those that wait already."""
+    """Wakes all tasks that wait for news. Look for the news first: `notify` wakes only those that wait already.
+
+    Across threads, look for the news and call `next` under one lock, and wait for the event outside of it.
+    """
 
     __slots__ = ("_event",)
 
     def __init__(self) -> None:
-        self._event: anyio.Event | None = None
+        self._event: Event | None = None
 
     def notify(self) -> None:
-        if self._event is not None:
-            self._event.set()
-            self._event = None
+        event, self._event = self._event, None
+        if event is not None:
+            event.set()
 
-    async def wait(self) -> None:
+    def next(self) -> Event:
+        """The event that the next `notify` sets."""
         if self._event is None:
-            self._event = anyio.Event()
-        await self._event.wait()
+            self._event = Event()
+        return self._event
+
+    async def wait(self, timeout_s: float | None = None) -> None:
+        await self.next().wait(timeout_s)

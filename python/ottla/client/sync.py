@@ -5,39 +5,41 @@ with Producer("localhost:9092") as producer:
     producer.send("clicks", b"hello")
 ```
 
-One thread of the process runs the event loop of all these clients, so that heartbeats and batches never wait for the
-caller. Calls may come from any thread, and Ctrl-C ends the one that waits.
+The client thread runs the connections of all clients, so heartbeats and batches never wait for the caller.
+Calls may come from any thread, and Ctrl-C ends the one that waits.
 """
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import os
-import threading
-import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import AbstractContextManager
+import sys
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
 from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 import anyio
 import anyio.to_thread
-from anyio.from_thread import BlockingPortal
+from anyio.from_thread import BlockingPortal, start_blocking_portal
 
-from ottla._native import ConsumerRecord, Delivery
+from ottla._native import ConsumerRecord, Delivery, RecordSlice
 from ottla.client import admin as _admin
 from ottla.client import consumer as _consumer
 from ottla.client import producer as _producer
 from ottla.client import share_consumer as _share_consumer
 from ottla.client.access import AccessClient
+from ottla.client.base import Client
 from ottla.client.configs import ConfigsClient
-from ottla.client.core.records import Headers, ProducerRecord, RecordMetadata
-from ottla.client.forks import refuse
+from ottla.client.core.records import Headers, K, ProducerRecord, RecordMetadata, V
 from ottla.client.groups import GroupsClient
+from ottla.client.network import ClientStatistics
 from ottla.client.offsets import OffsetsClient
 from ottla.client.replicas import ReplicasClient
 from ottla.client.running import Order, Retry
+from ottla.client.signal import block
+from ottla.client.thread import call, client_thread
 from ottla.client.topics import TopicsClient
 from ottla.client.tracing import traced
 from ottla.client.transactions import TransactionsClient
@@ -49,90 +51,71 @@ Core = TypeVar("Core")
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_starting = threading.Lock()
-_portals: dict[int, BlockingPortal] = {}
+Opened = TypeVar("Opened", bound=Client)
+
+_portals: dict[int, Future[BlockingPortal]] = {}
 """By process: a forked child has no thread of its parent's."""
 
 
 def event_loop() -> BlockingPortal:
-    """The event loop of this process, started on first use. It ends with the process."""
-    with _starting:
-        if os.getpid() not in _portals:
-            ready: list[BlockingPortal] = []
-            is_ready = threading.Event()
+    """A portal to the event loop of the client thread. Nothing that runs there may block."""
+    mine: Future[BlockingPortal] = Future()
 
-            async def main() -> None:
-                async with BlockingPortal() as portal:
-                    ready.append(portal)
-                    is_ready.set()
-                    await anyio.sleep_forever()
+    async def serve() -> None:
+        async with BlockingPortal() as portal:
+            mine.set_result(portal)
+            await anyio.sleep_forever()
 
-            threading.Thread(target=anyio.run, args=(main,), name="ottla-client", daemon=True).start()
-            is_ready.wait()
-            _portals[os.getpid()] = ready[0]
-        return _portals[os.getpid()]
+    if (found := _portals.setdefault(os.getpid(), mine)) is mine:
+        client_thread().spawn(serve)
+    return found.result()
+
+
+def _block(coroutine: Coroutine[Any, Any, R]) -> R:
+    if client_thread().is_current:
+        coroutine.close()
+        raise RuntimeError("a blocking client would stop the client thread: use ottla.client there")
+    return block(coroutine)
 
 
 class _Blocking(Generic[Core]):
-    """Runs the methods of `core` on the event loop."""
-
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._portal = event_loop()
-        self._process_id = os.getpid()
-
-    @overload
-    def _call(self, function: Callable[..., Awaitable[R]], *args: Any, **kwargs: Any) -> R: ...
-    @overload
-    def _call(self, function: Callable[..., R], *args: Any, **kwargs: Any) -> R: ...
-    def _call(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        if os.getpid() != self._process_id:
-            refuse()
-        future = self._portal.start_task_soon(functools.partial(function, *args, **kwargs))
-        try:
-            return future.result()
-        except BaseException:
-            future.cancel()
-            raise
 
 
-class _Client(_Blocking[Core]):
-    _context: AbstractContextManager[Any] | None = None
-
+class _Client(_Blocking[Opened]):
     def __enter__(self) -> Self:
-        self._context = self._portal.wrap_async_context_manager(self._core)  # type: ignore[arg-type]
-        self._context.__enter__()
+        _block(self._core.__aenter__())
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> bool | None:
-        if os.getpid() != self._process_id:
-            return None  # it is the parent's to close
-        assert self._context is not None
-        return self._context.__exit__(kind, error, trace)
+    ) -> None:
+        _block(self._core.__aexit__(kind, error, trace))
+
+    def statistics(self) -> ClientStatistics:
+        """Connections and requests of this client so far."""
+        return self._core.statistics()
 
 
 def _blocking(method: Callable[Concatenate[Any, P], Awaitable[R]]) -> Callable[Concatenate[Any, P], R]:
-    """The method of the same name that waits."""
+    """The method of the same name, run on the client thread while the caller waits."""
 
-    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        result: R = self._call(method, self._core, *args, **kwargs)
-        return result
+    def wait(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return _block(call(functools.partial(method, self._core, *args, **kwargs)))
 
-    functools.update_wrapper(call, method)
-    return call
+    functools.update_wrapper(wait, method)
+    return wait
 
 
-def _on_loop(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
-    """The method of the same name, run where the others run."""
+def _plain(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
+    """The method of the same name, which never waits."""
 
-    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        result: R = self._call(method, self._core, *args, **kwargs)
-        return result
+    def forward(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return method(self._core, *args, **kwargs)
 
-    functools.update_wrapper(call, method)
-    return call
+    functools.update_wrapper(forward, method)
+    return forward
 
 
 def _made_like(
@@ -146,89 +129,89 @@ def _made_like(
     return keep
 
 
-class _ThreadedProducer(_producer.Producer):
-    """Takes records in the caller's thread and sends them in the event loop's."""
+def _iterate(batches: _consumer.Batches[Any]) -> Iterator[Any]:
+    with suppress(StopAsyncIteration):
+        while True:
+            yield _block(batches.__anext__())
 
-    blocking_wait: Callable[[Delivery], RecordMetadata]
 
-    async def __aenter__(self) -> _ThreadedProducer:
-        self._loop = asyncio.get_running_loop()
-        await super().__aenter__()
-        return self
-
-    def _on_earlier(self) -> None:
-        self._loop.call_soon_threadsafe(super()._on_earlier)
-
+class _BlockingProducer(_producer.Producer[Any, Any]):
     def _wait_for(self, delivery: Delivery) -> RecordMetadata:
-        return self.blocking_wait(delivery)
-
-    def append(self, topic: str, value: bytes | None, *rest: Any) -> Delivery | str:
-        while (taken := self._append(topic, value, *rest)) == "checkpoint":
-            # The event loop has a thread of its own: all it needs is the interpreter's lock.
-            time.sleep(0)
-            self._accumulator.on_checkpoint()
-        return taken
+        return _block(_producer.wait_for(delivery))
 
 
-class Producer(_Client[_ThreadedProducer]):
+class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
     """`with Producer("localhost:9092") as producer: producer.send("topic", b"value")`; see `ottla.client.Producer`."""
-
-    statistics = _on_loop(_producer.Producer.statistics)
 
     @_made_like(_producer.Producer)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(_ThreadedProducer(*args, **kwargs))
-        self._core.blocking_wait = functools.partial(self._call, _producer.wait_for)
+        super().__init__(_BlockingProducer(*args, **kwargs))
 
     def send(
         self,
         topic: str,
-        value: bytes | None,
+        value: V | None,
         *,
-        key: bytes | None = None,
+        key: K | None = None,
         partition: int | None = None,
         headers: Headers = (),
         timestamp_ms: int | None = None,
     ) -> Delivery:
         """Hand a record over. `delivery.wait()` blocks until it is written."""
-        headers = traced(topic, headers)
-        taken = self._core.append(topic, value, key, partition, headers, timestamp_ms)
-        if isinstance(taken, str):
-            return self._call(
-                self._core.send,
-                topic,
-                value,
-                key=key,
-                partition=partition,
-                headers=headers,
-                timestamp_ms=timestamp_ms,
-            )
-        return taken
+        core = self._core
+        if core._serializes:
+            key, value = core._serialize(key, value)
+        if "opentelemetry.trace" in sys.modules:
+            headers = traced(topic, headers)
+        taken = core._append(topic, value, key, partition, headers, timestamp_ms)
+        if type(taken) is Delivery:
+            return taken
+        return _block(core._append_waiting(topic, value, key, partition, headers, timestamp_ms))
+
+    def send_and_wait(
+        self,
+        topic: str,
+        value: V | None,
+        *,
+        key: K | None = None,
+        partition: int | None = None,
+        headers: Headers = (),
+        timestamp_ms: int | None = None,
+    ) -> RecordMetadata:
+        """`send`, then wait until the record is acknowledged."""
+        delivery = self.send(topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms)
+        return _block(_producer.wait_for(delivery))
 
     def send_many(
         self,
-        records: Iterable[ProducerRecord] | Iterable[_producer.Plain] | Iterable[_producer.Row],
+        records: Iterable[ProducerRecord[K, V] | tuple[K | None, V | None] | V | None] | Iterable[_producer.Row],
         *,
         topic: str | None = None,
     ) -> Deliveries:
         """Hand many records over; `deliveries.wait()` blocks until they are written."""
-        return Deliveries(self._call(self._core.send_many, records, topic=topic))
+        return Deliveries(_block(self._core.send_many(records, topic=topic)))
 
     def send_arrow(self, data: Any, *, topic: str | None = None) -> Deliveries:
         """Hand the rows of an Arrow table, batch or stream over; see `ottla.client.Producer.send_arrow`."""
-        return Deliveries(self._call(self._core.send_arrow, data, topic=topic))
+        return Deliveries(_block(self._core.send_arrow(data, topic=topic)))
 
-    send_and_wait = _blocking(_producer.Producer.send_and_wait)
     flush = _blocking(_producer.Producer.flush)
     init_transactions = _blocking(_producer.Producer.init_transactions)
     begin_transaction = _blocking(_producer.Producer.begin_transaction)
     commit_transaction = _blocking(_producer.Producer.commit_transaction)
     abort_transaction = _blocking(_producer.Producer.abort_transaction)
 
-    def transaction(self, consumer: Consumer | None = None) -> AbstractContextManager[None]:
+    @contextmanager
+    def transaction(self, consumer: Consumer[Any, Any] | None = None) -> Iterator[None]:
         """`with producer.transaction(consumer): ...`: all or nothing."""
-        core = None if consumer is None else consumer._core
-        return self._portal.wrap_async_context_manager(self._core.transaction(core))
+        transaction = self._core.transaction(None if consumer is None else consumer._core)
+        _block(transaction.__aenter__())
+        try:
+            yield
+        except BaseException as error:
+            _block(transaction.__aexit__(type(error), error, None))
+            raise
+        _block(transaction.__aexit__(None, None, None))
 
 
 class Deliveries(_Blocking[_producer.Deliveries]):
@@ -243,10 +226,8 @@ class Deliveries(_Blocking[_producer.Deliveries]):
     wait = _blocking(_producer.Deliveries.wait)
 
 
-class Consumer(_Client[_consumer.Consumer]):
+class Consumer(_Client[_consumer.Consumer[Any, Any]], Generic[K, V]):
     """`with Consumer("localhost:9092", group_id="g") as consumer`; see `ottla.client.Consumer`."""
-
-    statistics = _on_loop(_consumer.Consumer.statistics)
 
     @_made_like(_consumer.Consumer)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -254,24 +235,36 @@ class Consumer(_Client[_consumer.Consumer]):
 
     subscribe = _blocking(_consumer.Consumer.subscribe)
     assign = _blocking(_consumer.Consumer.assign)
-    poll = _blocking(_consumer.Consumer.poll)
     seek_to_time = _blocking(_consumer.Consumer.seek_to_time)
+    seek_to_beginning = _blocking(_consumer.Consumer.seek_to_beginning)
+    seek_to_end = _blocking(_consumer.Consumer.seek_to_end)
+    end_offsets = _blocking(_consumer.Consumer.end_offsets)
     commit = _blocking(_consumer.Consumer.commit)
     committed = _blocking(_consumer.Consumer.committed)
-    assignment = _on_loop(_consumer.Consumer.assignment)
-    generation_id = _on_loop(_consumer.Consumer.generation_id)
-    position = _on_loop(_consumer.Consumer.position)
-    positions = _on_loop(_consumer.Consumer.positions)
-    high_watermark = _on_loop(_consumer.Consumer.high_watermark)
-    lag = _on_loop(_consumer.Consumer.lag)
-    seek = _on_loop(_consumer.Consumer.seek)
-    pause = _on_loop(_consumer.Consumer.pause)
-    resume = _on_loop(_consumer.Consumer.resume)
-    rewind = _on_loop(_consumer.Consumer.rewind)
+    assignment = _plain(_consumer.Consumer.assignment)
+    generation_id = _plain(_consumer.Consumer.generation_id)
+    identity = _plain(_consumer.Consumer.identity)
+    position = _plain(_consumer.Consumer.position)
+    positions = _plain(_consumer.Consumer.positions)
+    high_watermark = _plain(_consumer.Consumer.high_watermark)
+    lag = _plain(_consumer.Consumer.lag)
+    seek = _plain(_consumer.Consumer.seek)
+    pause = _plain(_consumer.Consumer.pause)
+    resume = _plain(_consumer.Consumer.resume)
+    rewind = _plain(_consumer.Consumer.rewind)
+    commit_nowait = _plain(_consumer.Consumer.commit_nowait)
+
+    def poll(self, timeout_ms: int = 1_000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
+        """Return records as soon as there are some, or nothing when `timeout_ms` has passed."""
+        return _block(self._core.poll(timeout_ms, max_records=max_records))
+
+    def poll_raw(self, timeout_ms: int = 1_000, *, max_records: int = 10_000) -> RecordSlice:
+        """As `poll`, but of one topic, without deserializers, and without a Python object for each record."""
+        return _block(self._core.poll_raw(timeout_ms, max_records=max_records))
 
     def run(
         self,
-        handler: Callable[[ConsumerRecord], object],
+        handler: Callable[[ConsumerRecord[K, V]], object],
         *,
         concurrency: int = 16,
         order: Order = "partition",
@@ -283,54 +276,54 @@ class Consumer(_Client[_consumer.Consumer]):
         async def run() -> None:
             threads = anyio.CapacityLimiter(concurrency)
 
-            async def handle(record: ConsumerRecord) -> None:
+            async def handle(record: ConsumerRecord[K, V]) -> None:
                 await anyio.to_thread.run_sync(handler, record, limiter=threads)
 
             await self._core.run(
                 handle, concurrency=concurrency, order=order, retry=retry, dead_letter_topic=dead_letter_topic
             )
 
-        self._call(run)
+        with start_blocking_portal() as portal:  # a loop of its own: deserializers stay off the client thread
+            portal.call(run)
 
-    def __iter__(self) -> Iterator[ConsumerRecord]:
+    def __iter__(self) -> Iterator[ConsumerRecord[K, V]]:
         """Hand records out one by one, without end."""
         while True:
-            records = self._core.hand_out(self.poll())
-            while records and records is self._core._unread:
-                yield records.pop()
+            yield self._core._next_unread() or _block(self._core.__anext__())
 
-    def batches(self, *, max_records: int = 500) -> Iterator[list[ConsumerRecord]]:
+    def batches(self, *, max_records: int | None = None) -> Iterator[list[ConsumerRecord[K, V]]]:
         """Hand out what is there, some records at a time, without end."""
-        while True:
-            if records := self.poll(max_records=max_records):
-                yield records
+        return _iterate(self._core.batches(max_records=max_records))
+
+    def read_to_end(self) -> Iterator[list[ConsumerRecord[K, V]]]:
+        """As `batches`, until the assigned partitions are read to their present end."""
+        return _iterate(self._core.read_to_end())
 
     def arrow(self, schema: Any = None, *, max_records: int = 10_000) -> Iterator[Any]:
-        """Hand out what is there as a `pyarrow.RecordBatch`, each of one topic, without end."""
-        batches = self._core.arrow(schema, max_records=max_records)
-        while True:
-            yield self._call(batches.__anext__)
+        """Hand out Arrow record batches, each of one topic, without end."""
+        return _iterate(self._core.arrow(schema, max_records=max_records))
 
 
-class ShareConsumer(_Client[_share_consumer.ShareConsumer]):
+class ShareConsumer(_Client[_share_consumer.ShareConsumer[Any, Any]], Generic[K, V]):
     """`with ShareConsumer("localhost:9092", group_id="workers") as consumer`; see `ottla.client.ShareConsumer`."""
-
-    statistics = _on_loop(_share_consumer.ShareConsumer.statistics)
 
     @_made_like(_share_consumer.ShareConsumer)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(_share_consumer.ShareConsumer(*args, **kwargs))
 
     subscribe = _blocking(_share_consumer.ShareConsumer.subscribe)
-    poll = _blocking(_share_consumer.ShareConsumer.poll)
     renew = _blocking(_share_consumer.ShareConsumer.renew)
     commit = _blocking(_share_consumer.ShareConsumer.commit)
-    delivery_count = _on_loop(_share_consumer.ShareConsumer.delivery_count)
-    accept = _on_loop(_share_consumer.ShareConsumer.accept)
-    release = _on_loop(_share_consumer.ShareConsumer.release)
-    reject = _on_loop(_share_consumer.ShareConsumer.reject)
+    delivery_count = _plain(_share_consumer.ShareConsumer.delivery_count)
+    accept = _plain(_share_consumer.ShareConsumer.accept)
+    release = _plain(_share_consumer.ShareConsumer.release)
+    reject = _plain(_share_consumer.ShareConsumer.reject)
 
-    def __iter__(self) -> Iterator[ConsumerRecord]:
+    def poll(self, timeout_ms: int = 1_000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
+        """Return records that no other member has meanwhile, or nothing when `timeout_ms` has passed."""
+        return _block(self._core.poll(timeout_ms, max_records=max_records))
+
+    def __iter__(self) -> Iterator[ConsumerRecord[K, V]]:
         """Hand records out one by one; each is accepted when the next one is asked for."""
         while True:
             yield from self.poll(max_records=1)
@@ -393,8 +386,6 @@ class Replicas(_Blocking[ReplicasClient]):
 
 class Admin(_Client[_admin.Admin]):
     """`with Admin("localhost:9092") as admin: admin.topics.list_topics()`; see `ottla.client.Admin`."""
-
-    statistics = _on_loop(_admin.Admin.statistics)
 
     @_made_like(_admin.Admin)
     def __init__(self, *args: Any, **kwargs: Any) -> None:

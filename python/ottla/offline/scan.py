@@ -9,10 +9,8 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
-import pyarrow as pa
-
-from ottla._native import ConsumerRecord, FetchedRecords
-from ottla.client.arrow import BATCH_RECORDS, SCHEMA, record_batch
+from ottla._native import FetchedRecords, RecordSlice
+from ottla.client.arrow import BATCH_RECORDS, load_pyarrow, record_batch
 from ottla.client.offsets import EARLIEST, LATEST
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
@@ -49,14 +47,16 @@ class Scan:
     @property
     def schema(self) -> Any:
         """The columns, as a `pyarrow.Schema`."""
-        return SCHEMA if self._value_schema is None else self._value_schema
+        return (
+            record_batch(RecordSlice([])).schema.remove_metadata() if self._value_schema is None else self._value_schema
+        )
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         return self.reader().__arrow_c_stream__(requested_schema)
 
     def reader(self) -> Any:
         """A `pyarrow.RecordBatchReader`, which reads as far as it is read."""
-        return pa.RecordBatchReader.from_batches(
+        return load_pyarrow().RecordBatchReader.from_batches(
             self.schema, (batch.replace_schema_metadata(None) for batch in self.batches())
         )
 
@@ -69,15 +69,15 @@ class Scan:
         directories = _partition_directories(Path(self._source))
         chunks = self._from_directories(directories) if directories else self._from_brokers(str(self._source))
         for records in chunks:
-            for start in range(0, len(records), BATCH_RECORDS):
-                yield record_batch(records[start : start + BATCH_RECORDS], self._value_schema)
+            if records:
+                yield record_batch(records, self._value_schema)
 
     def _chosen(self, partition: int) -> bool:
         return self._partitions is None or partition in self._partitions
 
     # live
 
-    def _from_brokers(self, topic: str) -> Iterator[list[ConsumerRecord]]:
+    def _from_brokers(self, topic: str) -> Iterator[RecordSlice]:
         from ottla.client.sync import Admin, Consumer
 
         servers = self._client.get("servers") or os.environ.get("OTTLA_BOOTSTRAP_SERVER", "localhost:9092")
@@ -100,26 +100,22 @@ class Scan:
         if not left:
             return
         isolation: Any = "read_committed" if self._read_committed else "read_uncommitted"
+        settings = {"fetch_max_wait_ms": 0, "max_partition_fetch_bytes": READ_BYTES, **settings}
         with Consumer(servers, isolation_level=isolation, auto_offset_reset="earliest", **settings) as consumer:
-            consumer.assign(sorted(left))
-            for at in left:
+            for at in sorted(left):
+                consumer.assign([at])
                 consumer.seek(at, first[at])
-            while left:
-                records = consumer.poll(max_records=BATCH_RECORDS)
-                if found_ := [r for r in records if r.offset < last[TopicPartition(r.topic, r.partition)]]:
-                    yield found_
-                for at in [at for at in left if (consumer.position(at) or 0) >= last[at]]:
-                    left.remove(at)
-                    consumer.pause(at)
+                while (consumer.position(at) or 0) < last[at]:
+                    yield consumer.poll_raw(50, max_records=BATCH_RECORDS).split(offset=last[at])[0]
 
     # without a server
 
-    def _from_directories(self, directories: Mapping[TopicPartition, Path]) -> Iterator[list[ConsumerRecord]]:
+    def _from_directories(self, directories: Mapping[TopicPartition, Path]) -> Iterator[RecordSlice]:
         for at, directory in sorted(directories.items()):
             if self._chosen(at.partition):
                 yield from self._from_directory(at, directory)
 
-    def _from_directory(self, at: TopicPartition, directory: Path) -> Iterator[list[ConsumerRecord]]:
+    def _from_directory(self, at: TopicPartition, directory: Path) -> Iterator[RecordSlice]:
         first, last = (
             bound.get(at.partition) if isinstance(bound, Mapping) else bound for bound in (self._from, self._to)
         )
@@ -132,30 +128,20 @@ class Scan:
             if to_offset is not None and offset >= to_offset:
                 return
             for records in self._from_segment(at, path, max(offset, from_offset)):
-                chosen: list[ConsumerRecord] = []
-                for record in records:
-                    has_begun = has_begun or from_ms is None or record.timestamp_ms >= from_ms
-                    if (to_offset is not None and record.offset >= to_offset) or (
-                        to_ms is not None and has_begun and record.timestamp_ms >= to_ms
-                    ):
-                        if chosen:
-                            yield chosen
-                        return
-                    if has_begun:
-                        chosen.append(record)
-                if chosen:
-                    yield chosen
+                if not has_begun:
+                    records = records.split(timestamp_ms=from_ms)[1]
+                    has_begun = bool(records)
+                chosen, behind = records.split(offset=to_offset, timestamp_ms=to_ms)
+                yield chosen
+                if behind:
+                    return
 
-    def _from_segment(self, at: TopicPartition, path: Path, offset: int) -> Iterator[list[ConsumerRecord]]:
+    def _from_segment(self, at: TopicPartition, path: Path, offset: int) -> Iterator[RecordSlice]:
         """Raises: KafkaError (a batch is damaged), OSError."""
-        aborted = []
+        indexed = []
         if self._read_committed:
             for index in sorted(path.parent.glob("*.txnindex")):
-                aborted += [
-                    (row.producer_id, row.first_offset)
-                    for row in read_transaction_index(index)
-                    if row.last_offset >= offset
-                ]
+                indexed += read_transaction_index(index)
         position = _position(path, offset)
         with path.open("rb") as file:
             while data := os.pread(file.fileno(), READ_BYTES, position):
@@ -164,8 +150,10 @@ class Scan:
                     data = os.pread(file.fileno(), size_bytes, position)
                 if len(data) < size_bytes or not size_bytes:
                     return  # a tail that is being written, or was torn
+                aborted = [(row.producer_id, row.first_offset) for row in indexed if row.last_offset >= offset]
                 fetched = FetchedRecords(*at, data[:size_bytes], offset, sorted(aborted, key=lambda row: row[1]))
-                yield fetched.take(2**31 - 1)
+                while not fetched.is_empty:
+                    yield fetched.take_slice(BATCH_RECORDS)
                 if fetched.error is not None:
                     text = f"{path.name}: the batch at offset {fetched.next_offset} is damaged: {fetched.error}"
                     raise KafkaError(ErrorCode.CORRUPT_MESSAGE, text)

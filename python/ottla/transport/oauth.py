@@ -55,7 +55,9 @@ class ClientCredentials:
         except urllib.error.HTTPError as error:
             said = error.read(500).decode(errors="replace")
             text = f"{self._url} gives no token: {error.code} {error.reason} {said}"
-            raise KafkaError(ErrorCode.SASL_AUTHENTICATION_FAILED, text.strip()) from None
+            may_pass = error.code >= 500 or error.code in (408, 429)
+            code = ErrorCode.NETWORK_EXCEPTION if may_pass else ErrorCode.SASL_AUTHENTICATION_FAILED
+            raise KafkaError(code, text.strip()) from None
         except OSError as error:
             text = f"{self._url} cannot be asked for a token: {getattr(error, 'reason', error)}"
             raise KafkaError(ErrorCode.NETWORK_EXCEPTION, text) from None

@@ -1,6 +1,7 @@
 //! The records that `ottla.client`'s consumer hands out: each is its batch and an index, fields are made when read.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use ottla_core::compression::EXPANSION_LIMIT_BYTES;
@@ -13,21 +14,37 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict, PyString, PyTuple};
 
+use crate::record_slice::RecordSlice;
 use crate::records::{header_key, header_key_bytes};
 
-pub(crate) struct Batch {
+pub struct Batch {
     pub topic: Py<PyString>,
     pub partition: i32,
     pub records: FetchedBatch,
 }
 
-#[pyclass(frozen, module = "ottla._native")]
+#[pyclass(frozen, generic, module = "ottla._native")]
 pub struct ConsumerRecord {
     pub(crate) batch: Arc<Batch>,
     index: u32,
+    /// Key and value as deserializers returned them.
+    decoded: Option<(Py<PyAny>, Py<PyAny>)>,
 }
 
 impl ConsumerRecord {
+    pub fn at(batch: &Arc<Batch>, index: usize) -> Self {
+        Self {
+            batch: Arc::clone(batch),
+            index: index as u32,
+            decoded: None,
+        }
+    }
+
+    pub fn run(&self) -> (Arc<Batch>, Range<usize>) {
+        let index = self.index as usize;
+        (Arc::clone(&self.batch), index..index + 1)
+    }
+
     pub(crate) fn record(&self) -> Record<'_> {
         self.batch.records.record(self.index as usize)
     }
@@ -36,7 +53,7 @@ impl ConsumerRecord {
 #[pymethods]
 impl ConsumerRecord {
     #[new]
-    #[pyo3(signature = (*, topic, partition, offset, timestamp_ms, key, value, headers=Vec::new(), leader_epoch=-1))]
+    #[pyo3(signature = (*, topic, partition, offset, timestamp_ms, key, value, headers=Vec::new(), leader_epoch=-1, decoded=None))]
     #[allow(clippy::needless_pass_by_value, clippy::too_many_arguments)] // taken over from Python; keyword-only there
     fn new(
         topic: Py<PyString>,
@@ -47,6 +64,7 @@ impl ConsumerRecord {
         value: Option<PyBackedBytes>,
         headers: Vec<(Bound<'_, PyString>, Option<PyBackedBytes>)>,
         leader_epoch: i32,
+        decoded: Option<(Py<PyAny>, Py<PyAny>)>,
     ) -> PyResult<Self> {
         let names = headers.iter().map(|(name, _)| header_key_bytes(name));
         let names = names.collect::<PyResult<Vec<_>>>()?;
@@ -76,7 +94,15 @@ impl ConsumerRecord {
                 records,
             }),
             index: 0,
+            decoded,
         })
+    }
+
+    fn decoded(&self, key: Py<PyAny>, value: Py<PyAny>) -> Self {
+        Self {
+            decoded: Some((key, value)),
+            ..Self::at(&self.batch, self.index as usize)
+        }
     }
 
     #[getter]
@@ -100,12 +126,28 @@ impl ConsumerRecord {
     }
 
     #[getter]
-    fn key<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
+    fn key<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyAny>> {
+        match &self.decoded {
+            Some((key, _)) => Some(key.bind(py).clone()),
+            None => self.raw_key(py).map(Bound::into_any),
+        }
+    }
+
+    #[getter]
+    fn value<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyAny>> {
+        match &self.decoded {
+            Some((_, value)) => Some(value.bind(py).clone()),
+            None => self.raw_value(py).map(Bound::into_any),
+        }
+    }
+
+    #[getter]
+    fn raw_key<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
         self.record().key.map(|key| PyBytes::new(py, key))
     }
 
     #[getter]
-    fn value<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
+    fn raw_value<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
         self.record().value.map(|value| PyBytes::new(py, value))
     }
 
@@ -144,10 +186,13 @@ impl ConsumerRecord {
         fields.set_item("partition", self.partition())?;
         fields.set_item("offset", self.offset())?;
         fields.set_item("timestamp_ms", self.timestamp_ms())?;
-        fields.set_item("key", self.key(py))?;
-        fields.set_item("value", self.value(py))?;
+        fields.set_item("key", self.raw_key(py))?;
+        fields.set_item("value", self.raw_value(py))?;
         fields.set_item("headers", self.headers(py)?)?;
         fields.set_item("leader_epoch", self.leader_epoch())?;
+        if let Some((key, value)) = &self.decoded {
+            fields.set_item("decoded", (key, value))?;
+        }
         Ok((PyTuple::empty(py), fields))
     }
 
@@ -199,8 +244,8 @@ impl FetchedRecords {
         aborted: Vec<(i64, i64)>,
     ) -> Self {
         let read = || read_fetched(&data, fetch_offset, &aborted, EXPANSION_LIMIT_BYTES);
-        // A few records are read sooner than the GIL comes back.
-        let fetched = if data.len() < 64 << 10 && !is_compressed(&data) {
+        // Plain records are read sooner than a busy application gives the GIL back.
+        let fetched = if data.len() < 2 << 20 && !is_compressed(&data) {
             read()
         } else {
             py.detach(read)
@@ -226,17 +271,18 @@ impl FetchedRecords {
     }
 
     fn take(&self, records_max: usize) -> Vec<ConsumerRecord> {
+        self.take_slice(records_max).records()
+    }
+
+    fn take_slice(&self, records_max: usize) -> RecordSlice {
         let mut waiting = self.waiting();
-        let mut taken = Vec::new();
+        let (mut runs, mut left) = (Vec::new(), records_max);
         while let Some(batch) = waiting.batches.front().cloned() {
-            let end = batch
-                .records
-                .len()
-                .min(waiting.index.saturating_add(records_max - taken.len()));
-            taken.extend((waiting.index..end).map(|index| ConsumerRecord {
-                batch: Arc::clone(&batch),
-                index: index as u32,
-            }));
+            let end = batch.records.len().min(waiting.index.saturating_add(left));
+            if end > waiting.index {
+                runs.push((Arc::clone(&batch), waiting.index..end));
+            }
+            left -= end - waiting.index;
             waiting.index = end;
             if end < batch.records.len() {
                 break;
@@ -244,14 +290,15 @@ impl FetchedRecords {
             waiting.batches.pop_front();
             waiting.index = 0;
         }
-        if let Some(last) = taken.last() {
+        if let Some((batch, range)) = runs.last() {
+            let last = ConsumerRecord::at(batch, range.end - 1);
             waiting.position = last.offset() + 1;
             waiting.leader_epoch = last.leader_epoch();
         }
         if waiting.batches.is_empty() {
             waiting.position = self.next_offset;
         }
-        taken
+        RecordSlice { runs }
     }
 
     #[getter]

@@ -19,6 +19,7 @@ mod permissions;
 mod placement;
 mod producing;
 mod quorum;
+mod record_slice;
 mod records;
 mod replicated;
 mod source_record;
@@ -56,6 +57,8 @@ mod _native {
         PyQuorum, QuorumDamagedError, QuorumFailedError, QuorumJob, QuorumJobDone, QuorumLog, QuorumNoSpaceError,
         QuorumNotLeaderError,
     };
+    #[pymodule_export]
+    use crate::record_slice::RecordSlice;
     #[pymodule_export]
     use crate::records::{RecordBatch, build_batch, decode_batches, find_batch, murmur2};
     #[pymodule_export]

@@ -2,7 +2,7 @@
 //!
 //! No Python code runs while the accumulator is locked: it could let another thread in, which would wait for the lock.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -63,7 +63,12 @@ impl PendingBatch {
             ..BatchOptions::default()
         };
         let mut batch = self.take()?;
-        let sealed = py.detach(|| batch.seal(&options).map(|_| ()));
+        // A checksum takes less time than a busy application needs to give the GIL back.
+        let sealed = if matches!(self.compression.codec, Codec::None) {
+            Ok(())
+        } else {
+            py.detach(|| batch.seal(&options).map(|_| ()))
+        };
         let bytes = sealed.and_then(|()| batch.seal(&options).map(|bytes| PyBytes::new(py, bytes)));
         *lock(&self.batch) = Some(batch);
         bytes.map_err(|error| PyValueError::new_err(error.to_string()))
@@ -265,7 +270,7 @@ impl RecordAccumulator {
     ) -> PyResult<(Vec<Delivery>, Option<(&'static str, Bound<'py, PyAny>)>)> {
         let py = records.py();
         let none = py.None().into_bound(py);
-        let mut batches: HashMap<*const Outcome, (Arc<Outcome>, i32, i32)> = HashMap::new();
+        let mut batches: BTreeMap<*const Outcome, (Arc<Outcome>, i32, i32)> = BTreeMap::new();
         let (mut count, mut refused) = (0, None);
         let mut now_us = self.now_us();
         let mut next = first.into_iter().next().map(Ok);

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ottla import _native
+from ottla.client.core.records import OffsetAndMetadata
 from ottla.client.core.subscription import OffsetReset, Subscription
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
@@ -97,7 +98,7 @@ def test_an_aborted_transaction_goes_back_to_what_was_committed() -> None:
     subscription = reading(3)
     fetched(subscription, 3, batch(3, 5))
     subscription.take(records_max=2)
-    subscription.on_committed(P, 5)
+    subscription.on_committed({P: OffsetAndMetadata(5)})
     subscription.take(records_max=2)
     subscription.rewind()
     assert subscription.partitions[P].position == 5

@@ -6,7 +6,7 @@ import uuid
 from dataclasses import dataclass, field
 
 from ottla.common.topic_partition import TopicPartition
-from ottla.errors import ErrorCode
+from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.metadata import MetadataResponse
 
 
@@ -50,18 +50,17 @@ class ClusterView:
         self.cluster_id = response.cluster_id
         self.controller_id = response.controller_id
         self.brokers = {b.node_id: Broker(b.node_id, b.host, b.port, b.rack) for b in response.brokers}
-        if all_topics:
-            self.topics.clear()
-            self.errors.clear()
+        # New dictionaries replace the old ones: other threads read the view without a lock.
+        topics, errors = ({}, {}) if all_topics else (dict(self.topics), dict(self.errors))
         for topic in response.topics:
             if topic.name is None:
                 continue
             if topic.error_code is not ErrorCode.NONE:
-                self.topics.pop(topic.name, None)
-                self.errors[topic.name] = topic.error_code
+                topics.pop(topic.name, None)
+                errors[topic.name] = topic.error_code
                 continue
-            self.errors.pop(topic.name, None)
-            self.topics[topic.name] = TopicView(
+            errors.pop(topic.name, None)
+            topics[topic.name] = TopicView(
                 topic.name,
                 topic.topic_id,
                 topic.is_internal,
@@ -72,6 +71,12 @@ class ClusterView:
                     for p in sorted(topic.partitions, key=lambda p: p.partition_index)
                 },
             )
+        self.topics, self.errors = topics, errors
+
+    def error_of(self, topic: str) -> KafkaError:
+        """Why a topic is not in the view."""
+        code = self.errors.get(topic, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+        return KafkaError(code, f"topic {topic!r}: {code.name}")
 
     def leader(self, partition: TopicPartition) -> int | None:
         """The leader's node id, or None while it is unknown or not alive."""

@@ -55,6 +55,10 @@ _COMMON: Final[Table] = {
 ADMIN: Final = _COMMON
 PRODUCER: Final[Table] = {
     **_COMMON,
+    "key.serializer": ("key_serializer", lambda value: value),
+    "value.serializer": ("value_serializer", lambda value: value),
+    "message.timeout.ms": ("delivery_timeout_ms", _whole),
+    "compression.codec": ("compression_type", str),
     "acks": ("acks", _acks),
     "enable.idempotence": ("enable_idempotence", _flag),
     "compression.type": ("compression_type", str),
@@ -67,9 +71,16 @@ PRODUCER: Final[Table] = {
     "transactional.id": ("transactional_id", str),
     "transaction.timeout.ms": ("transaction_timeout_ms", _whole),
 }
-CONSUMER: Final[Table] = {
+_READING: Final[Table] = {
     **_COMMON,
     "group.id": ("group_id", str),
+    "key.deserializer": ("key_deserializer", lambda value: value),
+    "value.deserializer": ("value_deserializer", lambda value: value),
+    "max.poll.records": ("max_poll_records", _whole),
+}
+CONSUMER: Final[Table] = {
+    **_READING,
+    "metadata.max.age.ms": ("metadata_max_age_ms", _whole),
     "group.instance.id": ("group_instance_id", str),
     "group.protocol": ("group_protocol", lambda value: str(value).lower()),
     "auto.offset.reset": (
@@ -92,17 +103,15 @@ CONSUMER: Final[Table] = {
     "client.rack": ("client_rack", str),
 }
 SHARE_CONSUMER: Final[Table] = {
-    **_COMMON,
-    "group.id": ("group_id", str),
+    **_READING,
     "share.acknowledgement.mode": ("share_acknowledgement_mode", str),
-    "max.poll.records": ("max_poll_records", _whole),
     "fetch.max.wait.ms": ("fetch_max_wait_ms", _whole),
     "fetch.min.bytes": ("fetch_min_bytes", _whole),
     "fetch.max.bytes": ("fetch_max_bytes", _whole),
     "client.rack": ("client_rack", str),
 }
 WITHOUT_EFFECT: Final = frozenset({"key.serializer", "value.serializer", "key.deserializer", "value.deserializer"})
-"""Keys and values are bytes here, whatever these say."""
+"""These count only as callables: the names of Java's classes mean bytes here."""
 
 
 def _shown(name: str, value: object) -> str:
@@ -114,7 +123,7 @@ def translate(config: Mapping[str, object], table: Table) -> dict[str, object]:
     """Keywords for settings by Kafka's names; texts will do. Raises ValueError that names the near miss."""
     keywords: dict[str, object] = {}
     for name, value in config.items():
-        if name in WITHOUT_EFFECT:
+        if name in WITHOUT_EFFECT and not callable(value):
             continue
         if name not in table:
             raise ValueError(f"this client has no setting {name!r}{_near(name, table)}")
@@ -142,6 +151,7 @@ def _fits(value: object, hint: Any) -> bool:
     return isinstance(value, kind or hint) and not isinstance(value, bytes)
 
 
+@functools.cache
 def _hints(init: Callable[..., None]) -> dict[str, Any]:
     """The types of the keywords, with those of a `**settings: Unpack[...]`."""
     hints = get_type_hints(init)
@@ -162,6 +172,8 @@ def _check(init: Callable[..., None], values: Mapping[str, object]) -> None:
                 )
             expected = getattr(hints[name], "__name__", str(hints[name]))
             raise TypeError(f"{name}={_shown(name, value)}: it is of type {expected}")
+        if isinstance(value, int) and value < 0 and name.endswith(("_ms", "_bytes", "_size", "_records")):
+            raise ValueError(f"{name}={value}: it cannot be negative")
 
 
 def accepts_config(table: Table) -> Callable[[Callable[Concatenate[S, P], None]], Callable[Concatenate[S, P], None]]:

@@ -47,6 +47,8 @@ class ConsumerMembership:
     _owned: Target = ()
     _says_topics: bool = True
     _says_owned: bool = True
+    _is_answered: bool = True
+    _said_owned: Target = ()
     _interval_ms: int = FIRST_INTERVAL_MS
     _due_ms: int = 0
 
@@ -65,7 +67,9 @@ class ConsumerMembership:
     def heartbeat_request(self, *, now_ms: int) -> ConsumerGroupHeartbeatRequest:
         """What has not changed since the last answer is left out."""
         self._due_ms = now_ms + self._interval_ms
-        joins = self.member_epoch == 0
+        # A lost answer may have carried an assignment: only a full request makes the coordinator repeat it.
+        joins = self.member_epoch == 0 or not self._is_answered
+        self._is_answered, self._said_owned = False, self._owned
         owned: dict[uuid.UUID, list[int]] = {}
         for topic_id, partition in self._owned:
             owned.setdefault(topic_id, []).append(partition)
@@ -99,13 +103,13 @@ class ConsumerMembership:
             raise KafkaError(code, f"group {self.group_id}: {response.error_message or code.name}")
         if request.member_epoch != self.member_epoch:
             return  # the member was lost, or has left, since
-        self.member_epoch = response.member_epoch
+        self.member_epoch, self._is_answered = response.member_epoch, True
         self.member_id = response.member_id or self.member_id
         self._interval_ms = response.heartbeat_interval_ms or self._interval_ms
         self._due_ms = min(self._due_ms, now_ms + self._interval_ms)
         if request.subscribed_topic_names == tuple(self.topics):
             self._says_topics = False
-        if request.topic_partitions is not None:
+        if request.topic_partitions is not None and self._said_owned == self._owned:
             self._says_owned = False
         if response.assignment is not None:
             target = tuple(sorted((t.topic_id or uuid.UUID(int=0), p) for t in response.assignment.topic_partitions
@@ -135,7 +139,7 @@ class ConsumerMembership:
 
     def leave_request(self) -> ConsumerGroupHeartbeatRequest | None:
         """What says goodbye; a static member may come back. None: it never joined."""
-        if self.member_epoch == 0:
+        if self.member_epoch == 0 and self._is_answered:
             return None
         static = self.group_instance_id is not None
         return ConsumerGroupHeartbeatRequest(

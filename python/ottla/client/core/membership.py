@@ -10,6 +10,7 @@ survive a rejoin; they are dropped when the coordinator no longer knows them. So
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
@@ -125,6 +126,14 @@ class Membership:
         self._heartbeat_due_ms = now_ms + self.heartbeat_interval_ms
         return Outcome.CONTINUE
 
+    def topics_to_assign(self, response: JoinGroupResponse) -> set[str]:
+        """The topics of all members, if this member leads a group of consumers."""
+        topics: set[str] = set()
+        for member in response.members if self.assignors else ():
+            with suppress(MalformedSubscription):  # `on_join` raises it
+                topics.update(decode_subscription(member.metadata).topics)
+        return topics
+
     def _assign(
         self, response: JoinGroupResponse, counts: Callable[[set[str]], Mapping[str, int]]
     ) -> tuple[SyncGroupRequestAssignment, ...]:
@@ -172,7 +181,8 @@ class Membership:
 
     def heartbeat_due_ms(self) -> int | None:
         """When `heartbeat_request` is to be sent next; None while the member has no generation to keep."""
-        return self._heartbeat_due_ms if self.state in (MemberState.SYNCING, MemberState.STABLE) else None
+        # A member that must join again keeps its session until the application polls (KIP-62).
+        return self._heartbeat_due_ms if self.state is not MemberState.JOINING and self.generation_id >= 0 else None
 
     def heartbeat_request(self, *, now_ms: int) -> HeartbeatRequest:
         self._heartbeat_due_ms = now_ms + self.heartbeat_interval_ms
@@ -187,8 +197,8 @@ class Membership:
         """`generation_id` is the one that the heartbeat was sent with: an answer to an older one says nothing."""
         if response.error_code is ErrorCode.NONE or generation_id != self.generation_id:
             return Outcome.CONTINUE
-        if self.state is MemberState.SYNCING and response.error_code in _REJOIN:
-            return Outcome.CONTINUE  # SyncGroup will say the same
+        if self.state is MemberState.JOINING or (self.state is MemberState.SYNCING and response.error_code in _REJOIN):
+            return Outcome.CONTINUE  # JoinGroup or SyncGroup will say the same
         return self._on_error(response.error_code)
 
     def on_commit_error(self, code: ErrorCode) -> Outcome:
@@ -229,7 +239,7 @@ class Membership:
             if self.is_cooperative:
                 self.assignment = []  # others may have them already
             return Outcome.CONTINUE
-        raise KafkaError(code)
+        raise KafkaError(code, f"group {self.group_id!r}: {code.name}")
 
     def on_disconnect(self) -> None:
         """The connection to the coordinator broke: what was under way is asked again elsewhere."""

@@ -4,6 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
+from typing import TYPE_CHECKING, Generic
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    K = TypeVar("K", default=bytes)
+    V = TypeVar("V", default=bytes)
+else:  # type variables have defaults from Python 3.13 on
+    from typing import TypeVar
+
+    K, V = TypeVar("K"), TypeVar("V")
 
 Header = tuple[str, bytes | None]
 Headers = Sequence[Header] | Mapping[str, bytes | None]
@@ -11,13 +22,13 @@ Headers = Sequence[Header] | Mapping[str, bytes | None]
 
 
 @dataclass(frozen=True, slots=True)
-class ProducerRecord:
+class ProducerRecord(Generic[K, V]):
     """A record for `Producer.send_many`. Without a `topic` it goes where the others go."""
 
-    value: bytes | None
+    value: V | None
     _: KW_ONLY
     topic: str | None = None
-    key: bytes | None = None
+    key: K | None = None
     partition: int | None = None
     headers: Headers = ()
     timestamp_ms: int | None = None

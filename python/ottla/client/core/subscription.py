@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
 
-from ottla._native import ConsumerRecord, FetchedRecords
+from ottla._native import ConsumerRecord, FetchedRecords, RecordSlice
+from ottla.client.core.records import OffsetAndMetadata
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 
@@ -35,6 +38,10 @@ class PartitionState:
     reset: OffsetReset | None = None
     safe_offset: int | None = None
     """What lies below was committed, or passed over by `seek`: where an aborted transaction goes back to."""
+    taken_offset: int = -1
+    """The position after the last record that was taken since a seek; -1: none was."""
+    in_doubt: int | None = None
+    """The offset of a transaction whose commit may or may not have succeeded."""
     paused: bool = False
 
     def must_validate(self, leader_epoch: int) -> bool:
@@ -47,29 +54,115 @@ class Subscription:
     """All partitions assigned now. A partition that is assigned anew starts without a position."""
 
     partitions: dict[TopicPartition, PartitionState] = field(default_factory=dict)
+    unread: list[ConsumerRecord] = field(default_factory=list)
+    """Records that were taken but not handed out, the next one last. An iteration pops them."""
+    revoked: set[TopicPartition] = field(default_factory=set)
+    """Partitions that the group has taken away."""
+    has_lost_work: bool = False
+    """The group took a partition whose records were handed out and not committed."""
+    is_changed: bool = False
+    """There may be something new to fetch."""
     _turn: int = 0
 
     def assign(self, partitions: list[TopicPartition]) -> None:
-        """Replace the assignment; partitions that stay keep position and buffer."""
+        """Replace the assignment; partitions that stay keep position and records."""
+        self._drop_unread(self.partitions.keys() - set(partitions))
         self.partitions = {p: self.partitions.get(p) or PartitionState() for p in partitions}
+        self.revoked -= set(partitions)
+
+    def revoke(self, partitions: Collection[TopicPartition]) -> None:
+        self.revoked.update(partitions)
+        for at, position in self.positions().items():
+            state = self.partitions[at]
+            if at in self.revoked and min(state.taken_offset, position.offset) > (state.safe_offset or 0):
+                self.has_lost_work = True
+        self.assign([at for at in self.partitions if at not in self.revoked])
+
+    def state(self, partition: TopicPartition) -> PartitionState:
+        """Raises KeyError if it is not assigned. A rebalance can come between any two calls of the application, so a
+        revoked partition has an empty state instead."""
+        if (state := self.partitions.get(partition)) is not None:
+            return state
+        if partition in self.revoked:
+            return PartitionState()
+        raise KeyError(f"{partition} is not assigned to this consumer")
+
+    def positions(self) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Behind the last record handed out, where a position is known."""
+        known = {
+            p: OffsetAndMetadata(s.position, s.leader_epoch)
+            for p, s in self.partitions.items()
+            if s.position is not None
+        }
+        following = {(record.topic, record.partition): record for record in self.unread}  # the next one comes last
+        return known | {TopicPartition(*at): OffsetAndMetadata(record.offset) for at, record in following.items()}
 
     def seek(self, partition: TopicPartition, offset: int, *, leader_epoch: int = -1) -> None:
         """Raises KeyError for a partition that is not assigned."""
-        state = self.partitions[partition]
-        state.leader_epoch = leader_epoch
+        state = self.state(partition)
+        state.leader_epoch, state.taken_offset = leader_epoch, -1
         state.position = state.fetch_offset = state.safe_offset = offset
-        state.reset = None
-        state.buffered = None
+        state.reset = state.buffered = state.in_doubt = None
+        self._drop_unread({partition})
+        self.is_changed = True
 
-    def on_committed(self, partition: TopicPartition, offset: int) -> None:
-        if (state := self.partitions.get(partition)) is not None:
-            state.safe_offset = offset
+    def set_paused(self, partitions: Collection[TopicPartition], paused: bool) -> None:
+        """Unread records of a paused partition are fetched again later."""
+        for state in [self.state(at) for at in partitions]:
+            self.is_changed |= state.paused != paused
+            state.paused = paused
+        if paused and self.unread:
+            for at, position in self.positions().items():
+                state = self.partitions[at]
+                if state.paused and state.position != position.offset:
+                    state.position = state.fetch_offset = position.offset
+                    state.buffered, state.leader_epoch = None, -1
+            self._drop_unread(set(partitions))
 
-    def rewind(self) -> None:
-        """Read what was not committed once more."""
-        for partition, state in self.partitions.items():
-            if state.safe_offset is not None and state.position != state.safe_offset:
-                self.seek(partition, state.safe_offset)
+    def _drop_unread(self, partitions: Collection[tuple[str, int]]) -> None:
+        if self.unread and partitions:
+            self.unread = [record for record in self.unread if (record.topic, record.partition) not in partitions]
+
+    def put_back(self, records: list[ConsumerRecord]) -> None:
+        """Records that were just taken shall be the next ones."""
+        self.unread.extend(reversed(records))
+
+    def read_ahead(self, records_max: int) -> None:
+        """Move buffered records to `unread`."""
+        with suppress(KafkaError):  # the next `take` raises it again
+            self.put_back(self.take(records_max=records_max))
+
+    def on_committed(self, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
+        for partition, offset in offsets.items():
+            if (state := self.partitions.get(partition)) is not None:
+                state.safe_offset = offset.offset
+
+    def rewind(self, in_doubt: Mapping[TopicPartition, OffsetAndMetadata] | None = None) -> None:
+        """Read what was not committed once more. Partitions `in_doubt` wait for `on_committed_found`."""
+        self.has_lost_work = False
+        for at, state in self.partitions.items():
+            if state.safe_offset is not None and state.position not in (None, state.safe_offset):
+                self.seek(at, state.safe_offset)
+                if in_doubt and at in in_doubt:
+                    state.position, state.in_doubt = None, in_doubt[at].offset
+
+    def on_committed_found(self, at: TopicPartition, found: OffsetAndMetadata | None, reset: OffsetReset) -> None:
+        """The coordinator has answered for a partition without a position."""
+        state = self.partitions[at]
+        if found is not None and state.in_doubt in (None, found.offset):
+            self.seek(at, found.offset, leader_epoch=found.leader_epoch)
+        elif state.in_doubt is not None and state.safe_offset is not None:
+            self.seek(at, state.safe_offset)
+        else:
+            state.reset = reset
+
+    def lacks_positions(self) -> bool:
+        return any(s.position is None or s.reset is not None for s in self.partitions.values())
+
+    def awaits(self, partition: TopicPartition, fetch_offset: int) -> bool:
+        """Whether the answer to a fetch from this offset still counts."""
+        state = self.partitions.get(partition)
+        return state is not None and state.position == state.fetch_offset == fetch_offset and state.reset is None
 
     def without_position(self) -> list[TopicPartition]:
         return [p for p, s in self.partitions.items() if s.position is None and s.reset is None]
@@ -99,9 +192,9 @@ class Subscription:
         end_offset: int | None = None,
     ) -> None:
         """Take records in that were fetched from `fetch_offset` on, unless the position was left since."""
-        state = self.partitions.get(partition)
-        if state is None or state.fetch_offset != fetch_offset or state.reset is not None:
+        if not self.awaits(partition, fetch_offset):
             return
+        state = self.partitions[partition]
         state.high_watermark = high_watermark
         state.end_offset = high_watermark if end_offset is None else end_offset
         state.fetch_offset = records.next_offset
@@ -118,8 +211,8 @@ class Subscription:
         state = self.partitions.get(partition)
         if state is None or state.position is None:
             return
-        state.validated_epoch = leader_epoch
         if end_offset >= state.position:
+            state.validated_epoch = leader_epoch
             return
         if reset is OffsetReset.NONE:
             text = f"{partition}: the log was cut at offset {end_offset}, and {state.position} was to be read next"
@@ -148,20 +241,35 @@ class Subscription:
 
         Raises: KafkaError CORRUPT_MESSAGE where the next batch of a partition is damaged, until its position is left.
         """
-        out: list[ConsumerRecord] = []
+        if not self.unread:
+            return RecordSlice(self._take_buffered(records_max, one_topic=False)).records()
+        some = self.unread[-records_max:][::-1]
+        del self.unread[-records_max:]
+        return some
+
+    def take_slice(self, *, records_max: int) -> RecordSlice:
+        """As `take`, but of one topic, and without an object for each record."""
+        some: list[ConsumerRecord] = []
+        while self.unread and len(some) < records_max and (not some or self.unread[-1].topic == some[0].topic):
+            some.append(self.unread.pop())
+        return RecordSlice(some or self._take_buffered(records_max, one_topic=True))
+
+    def _take_buffered(self, left: int, *, one_topic: bool) -> list[RecordSlice]:
+        out: list[RecordSlice] = []
         for partition, state in list(self.partitions.items()):
             records = state.buffered
-            if records is None or state.paused:
+            if records is None or state.paused or (one_topic and out and out[0].topic != partition.topic):
                 continue
             if records.is_empty and not out:
                 text = f"{partition}: the batch at offset {records.next_offset} is damaged: {records.error}"
                 raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{text}. Seek behind it to read on.")
-            out += records.take(records_max - len(out))
-            state.position, state.leader_epoch = records.position, records.leader_epoch
+            out.append(records.take_slice(left))
+            left -= len(out[-1])
+            state.position = state.taken_offset = records.position
+            state.leader_epoch = records.leader_epoch
             if records.is_empty and records.error is None:
-                state.buffered = None
-                state.position = state.fetch_offset  # markers of transactions may follow the last record
+                state.buffered, self.is_changed = None, True
                 self.partitions[partition] = self.partitions.pop(partition)
-            if len(out) >= records_max:
+            if left <= 0:
                 break
         return out

@@ -1,0 +1,88 @@
+"""Ready serializers and deserializers. Any other callable from an object to bytes, or back, does as well.
+
+```
+orders = serializers.pydantic(Order)
+Producer(servers, value_serializer=orders.serialize)
+Consumer(servers, value_deserializer=orders.deserialize)
+```
+"""
+
+from __future__ import annotations
+
+import json as _json
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
+
+if TYPE_CHECKING:
+    import ssl
+
+__all__ = ["Serde", "avro", "json", "msgspec", "pydantic", "string"]
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Serde(Generic[T]):
+    """A serializer and the deserializer that undoes it."""
+
+    serialize: Callable[[T], bytes]
+    deserialize: Callable[[bytes], T]
+
+
+def _library(name: str) -> Any:
+    try:
+        return import_module(name)
+    except ModuleNotFoundError as error:
+        raise ModuleNotFoundError(f"this serializer needs {name}: pip install {name}", name=name) from error
+
+
+def string() -> Serde[str]:
+    """Text in UTF-8."""
+    return Serde(str.encode, bytes.decode)
+
+
+def json() -> Serde[Any]:
+    """Compact JSON in UTF-8, by the standard library. NaN and infinity raise ValueError: JSON has neither."""
+    encode = _json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode
+    return Serde(lambda value: encode(value).encode(), _json.loads)
+
+
+def msgspec(kind: type[T], *, format: Literal["json", "msgpack"] = "json") -> Serde[T]:
+    """A `msgspec.Struct`, a dataclass, or any other type that msgspec validates."""
+    codec = getattr(_library("msgspec"), format)
+    return Serde(codec.Encoder().encode, codec.Decoder(kind).decode)
+
+
+def pydantic(kind: type[T]) -> Serde[T]:
+    """A pydantic model, or any other type that pydantic validates, as JSON with the fields' aliases."""
+    adapter = _library("pydantic").TypeAdapter(kind)
+    return Serde(lambda value: adapter.dump_json(value, by_alias=True, warnings="error"), adapter.validate_json)
+
+
+def avro(
+    registry_url: str,
+    schema: str | Mapping[str, Any] | None = None,
+    *,
+    subject: str | None = None,
+    auto_register: bool = True,
+    ssl_context: ssl.SSLContext | None = None,
+) -> Serde[Any]:
+    """Avro in Confluent's wire format, with a schema registry (`ottla registry`, or Confluent's). Needs fastavro.
+
+    The first use of each schema asks the registry, and blocks for that time. A registry that is away raises
+    ConnectionError, and one that refuses the schema raises ValueError.
+
+    Args:
+        registry_url: `http://host:8081`; `user:password@` in it is sent as basic authentication.
+        schema: Values are written with it, and resolved to it when read. None: write with the subject's latest
+            schema, and read each value as it was written.
+        subject: Needed for writing; by convention "TOPIC-value" or "TOPIC-key".
+        auto_register: False: the schema must be in the subject already.
+    """
+    _library("fastavro")
+    from ottla.client.avro import AvroCodec
+
+    codec = AvroCodec(registry_url, schema, subject, auto_register, ssl_context)
+    return Serde(codec.serialize, codec.deserialize)
