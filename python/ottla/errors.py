@@ -212,8 +212,10 @@ class KafkaError(Exception):
 
     def __init__(self, code: ErrorCode, message: str | None = None) -> None:
         super().__init__(message or code.name)
-        self.code = code
-        self.message = message
+        self.code: ErrorCode = code
+        self.message: str | None = message
+        self.errors: dict[object, KafkaError] = {}
+        """Of an admin call for several resources: the error of each one that failed. The others succeeded."""
 
     @property
     def retriable(self) -> bool:
@@ -226,6 +228,10 @@ class AuthenticationError(KafkaError):
 
 class AuthorizationError(KafkaError):
     """The broker knows who this is, and an ACL is missing."""
+
+    def __init__(self, code: ErrorCode, message: str | None = None) -> None:
+        super().__init__(code, message)
+        self.add_note("This principal needs an ACL that allows it: see `ottla can` and `ottla acls`.")
 
 
 class FencedError(KafkaError):

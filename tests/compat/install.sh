@@ -58,3 +58,8 @@ if ! up_to_date "$stamp" "$here"/go/*; then
     && go test -c -o "$tools/go-programs/kgo.test" github.com/twmb/franz-go/pkg/kgo)
   touch "$stamp"
 fi
+
+# franz-go's half of test_client_interop.py, with the module of the battery.
+if ! up_to_date "$tools/go-programs/interop" "$here/interop/interop.go"; then
+  (cd "$here/go" && go build -o "$tools/go-programs/interop" ../interop/interop.go)
+fi

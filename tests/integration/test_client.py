@@ -23,7 +23,7 @@ from ottla.client import (
     TopicPartition,
 )
 from ottla.client.producer import Compression
-from ottla.errors import ErrorCode, KafkaError
+from ottla.errors import ErrorCode, FencedError, KafkaError
 from ottla.testing.broker import EmbeddedBroker
 
 pytestmark = pytest.mark.anyio
@@ -331,3 +331,63 @@ async def test_bad_input_is_told_at_once(servers: str, topic: str) -> None:
             await consumer.subscribe([b"t"])  # type: ignore[list-item]
         with pytest.raises(ValueError, match="range, roundrobin, sticky, cooperative-sticky"):
             reading(servers, topic, assignors=["rangee"])
+
+
+async def test_assigning_and_pausing_keep_what_an_iteration_has_not_handed_out(servers: str) -> None:
+    async with Admin(servers) as admin:
+        (topic,) = await admin.topics.create([NewTopic(name=f"t-{uuid.uuid4()}", partitions=2)])
+    first, second = TopicPartition(topic.name, 0), TopicPartition(topic.name, 1)
+    async with Producer(servers) as producer:
+        await producer.send_many([ProducerRecord(b"x", partition=0)] * 5, topic=topic.name)
+    async with Consumer(servers, group_id=topic.name, auto_offset_reset="earliest", fetch_max_wait_ms=20) as consumer:
+        with anyio.fail_after(60):
+            await consumer.assign([first])
+            assert (await anext(consumer)).offset == 0
+            await consumer.assign([first, second])
+            assert (await anext(consumer)).offset == 1
+            consumer.pause(first)
+            assert (await consumer.poll(0), consumer.position(first)) == ([], 2)
+            consumer.resume()
+            assert [record.offset async for records in consumer.read_to_end() for record in records] == [2, 3, 4]
+            await consumer.seek_to_beginning()
+            assert [record.offset for record in (await consumer.poll_raw(60_000, max_records=1)).records()] == [0]
+            consumer.commit_nowait({first: 1, second: 0})
+            await consumer.commit({first: 3})
+            assert {at: one.offset for at, one in (await consumer.committed([first, second])).items()} == {
+                first: 3,
+                second: 0,
+            }
+
+
+async def test_a_fenced_producer_does_not_fence_its_successor(servers: str) -> None:
+    name = f"t-{uuid.uuid4()}"
+    async with Producer(servers, transactional_id=name) as old, Producer(servers, transactional_id=name) as new:
+        await old.init_transactions()
+        await new.init_transactions()
+        for _ in range(2):
+            with pytest.raises(FencedError):
+                async with old.transaction():
+                    await old.send(name, b"zombie")
+        async with new.transaction():
+            await new.send(name, b"alive")
+
+
+async def test_a_producer_goes_on_after_a_transaction_with_a_refused_record(servers: str) -> None:
+    name = f"t-{uuid.uuid4()}"
+    async with Producer(servers, transactional_id=name) as producer:
+        with pytest.raises(KafkaError, match=r"max\.message\.bytes"):
+            async with producer.transaction():
+                await producer.send(name, bytes(2_000_000))
+        async with producer.transaction():
+            await producer.send_and_wait(name, b"small")
+
+
+async def test_records_arrive_without_acknowledgements(servers: str) -> None:
+    name = f"t-{uuid.uuid4()}"
+    async with Producer(servers) as producer:
+        await producer.send_and_wait(name, b"first", partition=0)
+    async with Producer(servers, acks=0) as producer, Consumer(servers) as consumer:
+        assert (await producer.send_and_wait(name, b"unheard", partition=0)).offset == -1
+        await consumer.assign([TopicPartition(name, 0)])
+        consumer.seek(TopicPartition(name, 0), 1)
+        assert [record.value for record in await consumer.poll(60_000)] == [b"unheard"]

@@ -48,11 +48,6 @@ def test_several_at_once_know_nothing_of_each_other() -> None:
         assert other.admin.topics.list_topics() == []
 
 
-def test_a_cluster_is_refused_until_it_is_there() -> None:
-    with pytest.raises(NotImplementedError, match="a cluster in one process is not there yet"):
-        ottla.embedded(brokers=3)
-
-
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 def test_async_with(backend: str) -> None:
     async def main() -> str:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ottla.client.acls import AclsClient
+from ottla.client.core.results import check_each
 from ottla.client.network import Network
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.held_records import AccessControlEntryRecord
@@ -85,7 +86,7 @@ class AccessClient:
         ]
 
     async def create_acls(self, acls: Sequence[Acl]) -> None:
-        """Raises KafkaError of the first that was refused; the others may have been created."""
+        """Raises KafkaError, whose `errors` has the refused ACLs by their index; the others were created."""
         await self._acls.create([AccessControlEntryRecord(id=NO_ID, **_fields(acl)) for acl in acls])
 
     async def delete_acls(self, acls: Sequence[Acl]) -> int:
@@ -100,11 +101,8 @@ class AccessClient:
         )
         _check(response.error_code, response.error_message, "DescribeUserScramCredentials")
         by_number = {number: name for name, number in MECHANISMS.items()}
-        found = {}
-        for result in response.results:
-            _check(result.error_code, result.error_message, f"user {result.user!r}")
-            found[result.user] = {by_number[info.mechanism]: info.iterations for info in result.credential_infos}
-        return found
+        check_each({result.user: result for result in response.results}, "user")
+        return {r.user: {by_number[i.mechanism]: i.iterations for i in r.credential_infos} for r in response.results}
 
     async def set_password(self, user: str, password: str, *, mechanism: str = "SCRAM-SHA-512") -> None:
         """Create a SCRAM user, or change the password. It is not sent: the broker keeps what proves it."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from ottla.client.core.results import check_each
 from ottla.client.network import BOOTSTRAP_NODE, Network
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.held_records import AccessControlEntryRecord as Acl
@@ -70,8 +71,7 @@ class AclsClient:
             )
         )
         response: CreateAclsResponse = await self._send(ApiKey.CREATE_ACLS, request)
-        for result in response.results:
-            _check(result.error_code, result.error_message)
+        check_each(dict(enumerate(response.results)), "ACL")
 
     async def delete(self, meant: AclFilter) -> int:
         """Delete those that a filter names; returns how many there were."""

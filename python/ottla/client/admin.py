@@ -19,10 +19,12 @@ from ottla.protocol.versions import ApiKey
 if TYPE_CHECKING:
     from ottla.client.access import AccessClient
     from ottla.client.acls import AclsClient
+    from ottla.client.cluster import ClusterClient
     from ottla.client.configs import ConfigsClient
     from ottla.client.groups import GroupsClient
     from ottla.client.offsets import OffsetsClient
     from ottla.client.replicas import ReplicasClient
+    from ottla.client.tokens import TokensClient
     from ottla.client.topics import TopicsClient
     from ottla.client.transactions import TransactionsClient
 
@@ -111,6 +113,18 @@ class Admin(Client):
         from ottla.client.replicas import ReplicasClient
 
         return ReplicasClient(self.network)
+
+    @cached_property
+    def cluster(self) -> ClusterClient:
+        from ottla.client.cluster import ClusterClient
+
+        return ClusterClient(self.network)
+
+    @cached_property
+    def tokens(self) -> TokensClient:
+        from ottla.client.tokens import TokensClient
+
+        return TokensClient(self.network)
 
     async def describe_cluster(self) -> ClusterDescription:
         request = DescribeClusterRequest(endpoint_type=1)

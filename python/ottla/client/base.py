@@ -58,7 +58,7 @@ class Client:
         finally:
             await self._tasks.aclose()
             self._network = None
-            network.close()
+            await network.aclose()
             self._on_closed()
 
     def _on_opened(self) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
 
+from ottla.client.core.results import check
 from ottla.client.network import BOOTSTRAP_NODE, Network
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.describe_configs import (
@@ -19,6 +20,7 @@ from ottla.protocol.messages.incremental_alter_configs import (
     IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResponse,
 )
+from ottla.protocol.messages.list_config_resources import ListConfigResourcesRequest
 from ottla.protocol.versions import ApiKey
 
 
@@ -27,6 +29,7 @@ class ResourceType(IntEnum):
 
     TOPIC = 2
     BROKER = 4
+    BROKER_LOGGER = 8
     CLIENT_METRICS = 16
     GROUP = 32
 
@@ -125,9 +128,17 @@ class ConfigsClient:
         result = response.responses[0]
         _check(result.error_code, result.error_message, kind, name)
 
+    async def list_resources(self, *kinds: ResourceType) -> list[tuple[ResourceType, str]]:
+        """The resources that have a configuration, of these kinds or of all (KIP-1142). Raises KafkaError."""
+        response = await self._network.send_any(
+            ApiKey.LIST_CONFIG_RESOURCES, ListConfigResourcesRequest(resource_types=kinds)
+        )
+        check(response, "ListConfigResources")
+        return sorted((ResourceType(one.resource_type), one.resource_name) for one in response.config_resources)
+
     async def _node(self, kind: ResourceType, name: str) -> int:
         """A broker answers for itself; everything else any of them knows."""
-        if kind is not ResourceType.BROKER or not name.isdigit():
+        if kind not in (ResourceType.BROKER, ResourceType.BROKER_LOGGER) or not name.isdigit():
             return BOOTSTRAP_NODE
         if int(name) not in self._network.view.brokers:
             await self._network.refresh(())

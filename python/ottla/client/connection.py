@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 NEXT_CANDIDATE_S = 1.0
 """So long a silent address keeps the client from trying the next one."""
+_VERSIONS_MIN = {ApiKey.PRODUCE: 3, ApiKey.OFFSET_FETCH: 8}
+"""Earlier versions have another layout than this client fills in. OffsetFetch 8 came with Kafka 3.0."""
 SESSION_SHARE = 0.85
 """Of a session's lifetime; then the client proves again who it is, as Java's do."""
 SOFTWARE_NAME, SOFTWARE_VERSION = "ottla", "0.1.0"
@@ -91,6 +93,7 @@ class Connection(asyncio.BufferedProtocol):
     def version(self, api: ApiKey, *, at_most: int | None = None) -> int:
         """The highest version that both sides speak. Raises KafkaError UNSUPPORTED_VERSION."""
         low, high = API_VERSIONS[api]
+        low = max(low, _VERSIONS_MIN.get(api, 0))
         peer_low, peer_high = self.versions.get(api, (0, -1))
         best = min(high, peer_high) if at_most is None else min(high, peer_high, at_most)
         if best < max(low, peer_low):
@@ -159,9 +162,19 @@ class Connection(asyncio.BufferedProtocol):
             raise KafkaError(response.error_code, f"{self._name}: ApiVersions")
         self._answered = 0
         self.versions = {k.api_key: (k.min_version, k.max_version) for k in response.api_keys}
+        if ApiKey.PRODUCE in self.versions:
+            self.version(ApiKey.PRODUCE)  # refuses a broker from before record batches (Kafka 0.11)
 
-    def close(self) -> None:
-        self._fail(f"the connection to {self._name} was closed here", flush=self._must_flush)
+    @property
+    def waiting_s(self) -> float:
+        """How long the oldest request has waited for its response."""
+        return self._loop.time() - self._deadline_s + self._pending[0].timeout_ms / 1000 if self._pending else 0.0
+
+    def close(self, reason: str = "") -> None:
+        if reason:
+            self._fail(f"{self._name} {reason}")
+        else:
+            self._fail(f"the connection to {self._name} was closed here", flush=self._must_flush)
 
     def _fail(self, reason: str, *, flush: bool = False) -> None:
         if self.is_closed:

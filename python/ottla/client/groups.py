@@ -4,19 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
+from typing import Any
 
+from ottla.client.core.names import topic_names
 from ottla.client.core.records import OffsetAndMetadata
+from ottla.client.core.results import check_each
 from ottla.client.group_descriptions import SHARE, GroupDescription, GroupMember, describe_group
 from ottla.client.network import Network
 from ottla.client.offsets import EARLIEST, LATEST, OffsetsClient
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
+from ottla.protocol.messages.delete_share_group_offsets import (
+    DeleteShareGroupOffsetsRequest,
+    DeleteShareGroupOffsetsRequestTopic,
+)
 from ottla.protocol.messages.describe_share_group_offsets import (
     DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsRequestGroup,
     DescribeShareGroupOffsetsResponseGroup,
 )
+from ottla.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
 from ottla.protocol.messages.list_groups import ListGroupsRequest, ListGroupsResponse
 from ottla.protocol.messages.offset_delete import (
     OffsetDeleteRequest,
@@ -58,6 +66,9 @@ class GroupsClient:
 
     async def list_groups(self, *, states: Collection[str] = (), kinds: Collection[str] = ()) -> list[GroupListing]:
         """All groups of all brokers, or those in these states and of these types."""
+        return await self._network.retrying(lambda: self._list_groups(states, kinds))
+
+    async def _list_groups(self, states: Collection[str], kinds: Collection[str]) -> list[GroupListing]:
         await self._network.refresh(())
         request = ListGroupsRequest(states_filter=tuple(states), types_filter=tuple(kinds))
         found: list[GroupListing] = []
@@ -149,16 +160,42 @@ class GroupsClient:
             group_id=group_id,
             topics=tuple(OffsetDeleteRequestTopic(name=t, partitions=tuple(ps)) for t, ps in by_topic.items()),
         )
+        response: OffsetDeleteResponse = await self._ask(group_id, ApiKey.OFFSET_DELETE, request)
+        rows = {TopicPartition(t.name, p.partition_index): p for t in response.topics for p in t.partitions}
+        check_each(rows, f"group {group_id!r}:")
 
-        async def once() -> None:
-            node_id = await self._network.coordinator(group_id)
-            response: OffsetDeleteResponse = await self._network.send(node_id, ApiKey.OFFSET_DELETE, request)
-            self._check(response.error_code, group_id, None)
-            for topic_answer in response.topics:
-                for p in topic_answer.partitions:
-                    self._check(p.error_code, group_id, f"{topic_answer.name}-{p.partition_index}: {p.error_code.name}")
+    async def share_offsets(self, group_id: str) -> dict[TopicPartition, int]:
+        """The start offsets of a share group."""
+        return (await self._share_offsets(group_id))[0]
 
-        await self._network.retrying(once)
+    async def delete_share_offsets(self, group_id: str, topics: str | Collection[str]) -> None:
+        """Make a share group forget topics. Raises KafkaError NON_EMPTY_GROUP while members are there."""
+        named = tuple(DeleteShareGroupOffsetsRequestTopic(topic_name=name) for name in topic_names(topics))
+        request = DeleteShareGroupOffsetsRequest(group_id=group_id, topics=named)
+        response = await self._ask(group_id, ApiKey.DELETE_SHARE_GROUP_OFFSETS, request)
+        check_each({row.topic_name: row for row in response.responses}, "topic")
+
+    async def remove_members(self, group_id: str, group_instance_ids: Collection[str] | None = None) -> None:
+        """Remove these static members, or all members, without waiting for their sessions to end. Raises KafkaError."""
+        named: list[tuple[str, str | None]] = [("", instance_id) for instance_id in group_instance_ids or ()]
+        if group_instance_ids is None:
+            named = [(m.member_id, m.group_instance_id) for m in (await self.describe(group_id)).members]
+        reason = "an administrator removed the member"
+        if members := tuple(MemberIdentity(member_id=m, group_instance_id=i, reason=reason) for m, i in named):
+            response = await self._ask(
+                group_id, ApiKey.LEAVE_GROUP, LeaveGroupRequest(group_id=group_id, members=members)
+            )
+            check_each({row.group_instance_id or row.member_id: row for row in response.members}, "member")
+
+    async def _ask(self, group_id: str, api: ApiKey, request: object) -> Any:
+        """Ask the coordinator, wherever it moves, until the response as a whole has no error."""
+
+        async def once() -> Any:
+            response = await self._network.send_to_coordinator(group_id, api, request)
+            self._check(response.error_code, group_id, getattr(response, "error_message", None))
+            return response
+
+        return await self._network.retrying(once)
 
     async def delete(self, group_id: str) -> None:
         """Raises KafkaError NON_EMPTY_GROUP, GROUP_ID_NOT_FOUND."""

@@ -6,7 +6,6 @@ import time
 import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from contextlib import suppress
 from typing import Any
 
 import anyio
@@ -195,45 +194,19 @@ class ClassicMember(Member):
         if membership.state is MemberState.SYNCING:
             # Answered when the leader has assigned, at the latest at the rebalance timeout.
             limit_ms = membership.rebalance_timeout_ms + 5_000
-            response = await self._send_parked(ApiKey.SYNC_GROUP, membership.sync_request(), limit_ms)
+            response = await self._send(ApiKey.SYNC_GROUP, membership.sync_request(), timeout_ms=limit_ms)
             if membership.state is not MemberState.SYNCING:
                 return Outcome.CONTINUE
             return membership.on_sync(response)
         await self._keep_only(membership.assignment if membership.is_cooperative else ())
         limit_ms = max(membership.rebalance_timeout_ms, membership.session_timeout_ms) + 5_000
         subscribed = membership.topics
-        response = await self._send_parked(ApiKey.JOIN_GROUP, membership.join_request(), limit_ms)
+        response = await self._send(ApiKey.JOIN_GROUP, membership.join_request(), timeout_ms=limit_ms)
         if topics := membership.topics_to_assign(response):
             await self._network.refresh(topics)
         outcome = membership.on_join(response, self._partition_counts, now_ms=now_ms())
         if membership.topics != subscribed:
             membership.request_rejoin()
-        return outcome
-
-    async def _send_parked(self, api: ApiKey, message: Any, limit_ms: int) -> Any:
-        """Wait for minutes if need be, but not for a coordinator that hangs and has been replaced."""
-        network = self._network
-        node_id = await network.coordinator(self.group_id)
-        outcome: Any = ConnectionLost(f"broker {node_id} no longer coordinates group {self.group_id!r}")
-
-        async def watch() -> None:
-            found = node_id
-            while found == node_id:
-                await anyio.sleep(self._heartbeat_timeout_ms / 3000)
-                network.forget_coordinator(self.group_id)
-                with suppress(KafkaError):
-                    found = await network.coordinator(self.group_id)
-            tasks.cancel_scope.cancel()
-
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(watch)
-            try:
-                outcome = await network.send(node_id, api, message, timeout_ms=limit_ms)
-            except KafkaError as error:
-                outcome = error
-            tasks.cancel_scope.cancel()
-        if isinstance(outcome, KafkaError):
-            raise outcome
         return outcome
 
     def _partition_counts(self, topics: set[str]) -> Mapping[str, int]:

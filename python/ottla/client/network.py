@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+import random
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -17,7 +19,7 @@ from ottla.client.connection import Connection, ConnectionLost, OnAnswer, answer
 from ottla.client.core.cluster import ClusterView
 from ottla.client.core.security_settings import SECURITY, SecuritySettings
 from ottla.client.forks import refuse, watch
-from ottla.client.thread import log, on_client_thread
+from ottla.client.thread import Tasks, log, on_client_thread
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
@@ -39,6 +41,8 @@ PARKED: Final = frozenset({ApiKey.FETCH, ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP, A
 of its own, so that nothing else waits behind it."""
 LOOKUPS: Final = frozenset({ApiKey.METADATA, ApiKey.FIND_COORDINATOR})
 """Any broker answers these at once. A silent broker gets a third of the time limit, which leaves time for another."""
+OVERDUE_S: Final = 2.0
+"""While a response takes longer, the client asks other brokers this often whether the cluster still has that broker."""
 
 
 class ClosedClient(RuntimeError):
@@ -139,10 +143,20 @@ class Network:
         self._calls: dict[ApiKey, list[float]] = {}
         """Requests, failures, seconds in all and at most."""
         self._is_inherited = self._is_closed = False
+        self._tasks = Tasks(lambda error: log.error("watching brokers failed", exc_info=error))
+        self._is_watching = False
+        self._advertised: set[tuple[str, int]] = set()
+        """Addresses that were in the metadata. A bootstrap server may have another."""
+        self._connecting: dict[anyio.CancelScope, tuple[tuple[str, int], float]] = {}
+        """Where to, and since when."""
         watch(self)
 
     def on_forked(self) -> None:
         self._is_inherited = True
+
+    def may_pass(self, error: Exception) -> bool:
+        """Whether a consumer rides an error out. If no broker has ever answered, the address may be wrong."""
+        return isinstance(error, KafkaError) and error.retriable and bool(self._connections)
 
     def _check_open(self) -> None:
         if self._is_inherited:
@@ -189,9 +203,15 @@ class Network:
 
     async def _open(self, host: str, port: int) -> Connection:
         timeout_ms = self._lookup_timeout_ms()
-        return await open_connection(
-            host, port, client_id=self.client_id, timeout_ms=timeout_ms, security=self._security
-        )
+        with anyio.CancelScope() as scope:
+            self._connecting[scope] = (host, port), time.monotonic()
+            try:
+                return await open_connection(
+                    host, port, client_id=self.client_id, timeout_ms=timeout_ms, security=self._security
+                )
+            finally:
+                del self._connecting[scope]
+        raise ConnectionLost(f"{host}:{port} does not answer, and the cluster has fenced it")
 
     def _lookup_timeout_ms(self) -> int:
         return self.request_timeout_ms // (3 if len(self.view.brokers) > 1 else 1)
@@ -280,6 +300,7 @@ class Network:
                     last = error
                 await anyio.sleep(backoff_ms / 1000)
                 backoff_ms = min(backoff_ms * 2, RETRY_BACKOFF_MAX_MS)
+        silent = silent or ", ".join(f"{host}:{port}" for host, port in self._servers) + ": "
         raise last or self.trouble or ConnectionLost(f"{silent}no answer came within {limit_ms} ms")
 
     @on_client_thread
@@ -301,6 +322,34 @@ class Network:
         message = MetadataRequest(topics=asked, allow_auto_topic_creation=auto_create)
         response: MetadataResponse = await self.send_any(ApiKey.METADATA, message)
         self.view.update(response, all_topics=topics is None)
+        self._advertised |= {(b.host, b.port) for b in response.brokers}
+        if len(self.view.brokers) > 1 and not self._is_watching:
+            self._is_watching = True
+            self._tasks.start_soon(self._watch_brokers)
+
+    async def _watch_brokers(self) -> None:
+        """Give up a broker that hangs as soon as the cluster has fenced it, not only when the request times out."""
+        while True:
+            await asyncio.sleep(OVERDUE_S / 2)
+            overdue = [one for one in self._connections.values() if one.waiting_s > OVERDUE_S]
+            silent = {one.address for one in overdue} | {
+                at for at, since_s in self._connecting.values() if time.monotonic() - since_s > OVERDUE_S
+            }
+            others = [b.node_id for b in self.view.brokers.values() if (b.host, b.port) not in silent]
+            if not silent or not others:
+                continue
+            with suppress(KafkaError), anyio.move_on_after(OVERDUE_S):
+                request = MetadataRequest(topics=(), allow_auto_topic_creation=False)
+                response: MetadataResponse = await self.send(random.choice(others), ApiKey.METADATA, request)
+                self._give_up(silent & self._advertised - {(b.host, b.port) for b in response.brokers})
+
+    def _give_up(self, addresses: set[tuple[str, int]]) -> None:
+        for connection in list(self._connections.values()):
+            if connection.address in addresses:
+                connection.close("does not answer, and the cluster has fenced it")
+        for scope, (address, _) in self._connecting.items():
+            if address in addresses:
+                scope.cancel()
 
     @on_client_thread
     async def refresh_until_known(self, topics: Collection[str], *, auto_create: bool, timeout_ms: int) -> None:
@@ -359,8 +408,9 @@ class Network:
         """One request to a group's coordinator, once. A lost connection forgets the coordinator."""
         return await self.send(await self.coordinator(group_id), api, message, timeout_ms=timeout_ms)
 
-    def close(self) -> None:
+    async def aclose(self) -> None:
         """End all connections, on the client thread."""
         self._is_closed = True
+        await self._tasks.aclose()
         for connection in list(self._connections.values()):
             connection.close()

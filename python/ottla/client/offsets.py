@@ -9,6 +9,7 @@ from typing import Final
 import anyio
 
 from ottla.client.core.records import OffsetAndMetadata
+from ottla.client.core.results import check_each, raise_each
 from ottla.client.network import RETRY_BACKOFF_MS, Network
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
@@ -64,8 +65,7 @@ class OffsetsClient:
         async def once() -> dict[TopicPartition, ListedOffset]:
             found, failed = await self.list_offsets_once(asked, read_committed=read_committed)
             self.trouble = next(iter(failed.values()), None)
-            if self.trouble is not None:
-                raise self.trouble
+            raise_each(failed)
             return found
 
         return await self._network.retrying(once) if asked else {}
@@ -191,9 +191,10 @@ class OffsetsClient:
         response: OffsetCommitResponse = await self._network.send(
             node_id, ApiKey.OFFSET_COMMIT, request, version_max=OFFSET_COMMIT_VERSION_MAX
         )
-        for topic_answer in response.topics:
-            for p in topic_answer.partitions:
-                self._check(p.error_code, group_id, f"OffsetCommit {topic_answer.name}-{p.partition_index}")
+        rows = {TopicPartition(t.name, p.partition_index): p for t in response.topics for p in t.partitions}
+        if any(row.error_code.retriable for row in rows.values()):
+            self._network.forget_coordinator(group_id)
+        check_each(rows, f"OffsetCommit of group {group_id!r} for")
 
     def _check(self, code: ErrorCode, group_id: str, doing: str) -> None:
         if code in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE):

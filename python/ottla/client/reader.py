@@ -208,8 +208,8 @@ class Reader:
                     self._is_joining = False
                 await self._find_positions()
             except Exception as error:
-                if isinstance(error, KafkaError) and error.retriable:
-                    self._metadata_due_ms = 0
+                self._metadata_due_ms = 0
+                if self._network.may_pass(error):
                     await asyncio.sleep(RETRY_BACKOFF_MS / 1000)
                 else:
                     self.on_news(error)
@@ -349,9 +349,8 @@ class Reader:
         )
 
     def commit_soon(self, offsets: Offsets) -> None:
-        start = partial(self._tasks.start_soon, self._commit_quietly, offsets)
         if offsets:
-            self._thread.call_soon(start)
+            self._thread.call_soon(partial(self._tasks.start_soon, self._commit_quietly, offsets))
 
     async def _commit_quietly(self, offsets: Offsets) -> None:
         """After a failure the next commit covers these records, or another member reads them again."""

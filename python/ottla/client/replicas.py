@@ -5,15 +5,22 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
+from ottla.client.core.results import check, error_of
 from ottla.client.network import Network
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
+from ottla.protocol.messages import alter_replica_log_dirs as moving
 from ottla.protocol.messages import elect_leaders as electing
 from ottla.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse,
     ReassignablePartition,
     ReassignableTopic,
+)
+from ottla.protocol.messages.describe_log_dirs import (
+    DescribableLogDirTopic,
+    DescribeLogDirsRequest,
+    DescribeLogDirsResponse,
 )
 from ottla.protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
@@ -32,6 +39,17 @@ class Reassignment:
     replicas: tuple[int, ...]
     adding: tuple[int, ...]
     removing: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplicaLogDir:
+    """Where a broker keeps a replica. `is_future`: this is the copy that a move is making."""
+
+    partition: TopicPartition
+    path: str
+    size_bytes: int
+    offset_lag: int
+    is_future: bool
 
 
 class ReplicasClient:
@@ -107,6 +125,39 @@ class ReplicasClient:
             for topic in response.topics
             for row in topic.partitions
         }
+
+    async def log_dirs(self, node_id: int, partitions: Collection[TopicPartition] | None = None) -> list[ReplicaLogDir]:
+        """The replicas on a broker, of these partitions or of all. Raises: KafkaError."""
+        named = tuple(
+            DescribableLogDirTopic(topic=t, partitions=tuple(ps)) for t, ps in _by_topic(partitions or ()).items()
+        )
+        request = DescribeLogDirsRequest(topics=None if partitions is None else named)
+        await self._network.refresh(())
+        response: DescribeLogDirsResponse = await self._network.send(node_id, ApiKey.DESCRIBE_LOG_DIRS, request)
+        check(response, f"broker {node_id}")
+        return [
+            ReplicaLogDir(
+                partition=TopicPartition(topic.name, row.partition_index),
+                path=result.log_dir,
+                size_bytes=row.partition_size,
+                offset_lag=row.offset_lag,
+                is_future=row.is_future_key,
+            )
+            for result in response.results
+            for topic in result.topics
+            for row in topic.partitions
+        ]
+
+    async def move_to_log_dir(self, node_id: int, partitions: Collection[TopicPartition], path: str) -> Errors:
+        """Have a broker move its replicas of these partitions to another of its log directories."""
+        named = tuple(
+            moving.AlterReplicaLogDirTopic(name=t, partitions=tuple(ps)) for t, ps in _by_topic(partitions).items()
+        )
+        request = moving.AlterReplicaLogDirsRequest(dirs=(moving.AlterReplicaLogDir(path=path, topics=named),))
+        await self._network.refresh(())
+        response = await self._network.send(node_id, ApiKey.ALTER_REPLICA_LOG_DIRS, request)
+        rows = {TopicPartition(t.topic_name, p.partition_index): p for t in response.results for p in t.partitions}
+        return {at: error for at, row in rows.items() if (error := error_of(row, f"{at} to {path}"))}
 
 
 def _by_topic(partitions: Collection[TopicPartition]) -> dict[str, list[int]]:

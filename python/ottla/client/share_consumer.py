@@ -447,10 +447,12 @@ class ShareConsumer(Client, Generic[K, V]):
             except KafkaError as error:
                 if error.code in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE):
                     network.forget_coordinator(membership.group_id)
-                if not error.retriable:
-                    self._error = error
-                    self._news.notify()
-                    return
+                if not network.may_pass(error):
+                    where = f"share group {membership.group_id!r} of {', '.join(membership.topics)}"
+                    self._on_error(
+                        error if isinstance(error, ConnectionLost) else KafkaError(error.code, f"{where}: {error}")
+                    )
+                    await anyio.sleep(1)
                 if isinstance(error, ConnectionLost):
                     membership.on_lost()
                 await anyio.sleep(RETRY_BACKOFF_MS / 1000)

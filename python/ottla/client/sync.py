@@ -31,6 +31,7 @@ from ottla.client import producer as _producer
 from ottla.client import share_consumer as _share_consumer
 from ottla.client.access import AccessClient
 from ottla.client.base import Client
+from ottla.client.cluster import ClusterClient
 from ottla.client.configs import ConfigsClient
 from ottla.client.core.records import Headers, K, ProducerRecord, RecordMetadata, V
 from ottla.client.groups import GroupsClient
@@ -40,6 +41,7 @@ from ottla.client.replicas import ReplicasClient
 from ottla.client.running import Order, Retry
 from ottla.client.signal import block
 from ottla.client.thread import call, client_thread
+from ottla.client.tokens import TokensClient
 from ottla.client.topics import TopicsClient
 from ottla.client.tracing import traced
 from ottla.client.transactions import TransactionsClient
@@ -341,10 +343,13 @@ class Topics(_Blocking[TopicsClient]):
 class Configs(_Blocking[ConfigsClient]):
     describe = _blocking(ConfigsClient.describe)
     alter = _blocking(ConfigsClient.alter)
+    list_resources = _blocking(ConfigsClient.list_resources)
 
 
 class Offsets(_Blocking[OffsetsClient]):
     list_offsets = _blocking(OffsetsClient.list_offsets)
+    list_offsets_patiently = _blocking(OffsetsClient.list_offsets_patiently)
+    list_offsets_once = _blocking(OffsetsClient.list_offsets_once)
     committed = _blocking(OffsetsClient.committed)
     commit = _blocking(OffsetsClient.commit)
 
@@ -355,6 +360,9 @@ class Groups(_Blocking[GroupsClient]):
     lag = _blocking(GroupsClient.lag)
     set_offsets = _blocking(GroupsClient.set_offsets)
     delete_offsets = _blocking(GroupsClient.delete_offsets)
+    share_offsets = _blocking(GroupsClient.share_offsets)
+    delete_share_offsets = _blocking(GroupsClient.delete_share_offsets)
+    remove_members = _blocking(GroupsClient.remove_members)
     delete = _blocking(GroupsClient.delete)
 
 
@@ -382,6 +390,24 @@ class Replicas(_Blocking[ReplicasClient]):
     elect_leaders = _blocking(ReplicasClient.elect_leaders)
     reassign = _blocking(ReplicasClient.reassign)
     reassignments = _blocking(ReplicasClient.reassignments)
+    log_dirs = _blocking(ReplicasClient.log_dirs)
+    move_to_log_dir = _blocking(ReplicasClient.move_to_log_dir)
+
+
+class Cluster(_Blocking[ClusterClient]):
+    features = _blocking(ClusterClient.features)
+    update_features = _blocking(ClusterClient.update_features)
+    describe_quorum = _blocking(ClusterClient.describe_quorum)
+    add_voter = _blocking(ClusterClient.add_voter)
+    remove_voter = _blocking(ClusterClient.remove_voter)
+    unregister_broker = _blocking(ClusterClient.unregister_broker)
+
+
+class Tokens(_Blocking[TokensClient]):
+    create = _blocking(TokensClient.create)
+    describe = _blocking(TokensClient.describe)
+    renew = _blocking(TokensClient.renew)
+    expire = _blocking(TokensClient.expire)
 
 
 class Admin(_Client[_admin.Admin]):
@@ -393,13 +419,15 @@ class Admin(_Client[_admin.Admin]):
 
     def __enter__(self) -> Self:
         super().__enter__()
-        self.topics = Topics(self._core.topics)
-        self.configs = Configs(self._core.configs)
-        self.offsets = Offsets(self._core.offsets)
-        self.groups = Groups(self._core.groups)
-        self.transactions = Transactions(self._core.transactions)
-        self.access = Access(self._core.access)
-        self.replicas = Replicas(self._core.replicas)
+        self.topics: Topics = Topics(self._core.topics)
+        self.configs: Configs = Configs(self._core.configs)
+        self.offsets: Offsets = Offsets(self._core.offsets)
+        self.groups: Groups = Groups(self._core.groups)
+        self.transactions: Transactions = Transactions(self._core.transactions)
+        self.access: Access = Access(self._core.access)
+        self.cluster: Cluster = Cluster(self._core.cluster)
+        self.tokens: Tokens = Tokens(self._core.tokens)
+        self.replicas: Replicas = Replicas(self._core.replicas)
         return self
 
     describe_cluster = _blocking(_admin.Admin.describe_cluster)

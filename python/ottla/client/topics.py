@@ -8,10 +8,12 @@ from dataclasses import dataclass, field
 
 from ottla.client.core.cluster import TopicView
 from ottla.client.core.names import topic_names
+from ottla.client.core.results import check_each, error_of, raise_each
 from ottla.client.network import Network
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.create_partitions import (
+    CreatePartitionsAssignment,
     CreatePartitionsRequest,
     CreatePartitionsResponse,
     CreatePartitionsTopic,
@@ -67,16 +69,13 @@ class TopicsClient:
         names = topic_names(names)
         await self._network.refresh(names)
         view = self._network.view
-        for name in names:
-            if name not in view.topics:
-                code = view.errors.get(name, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-                raise KafkaError(code, f"topic {name!r}: {code.name}")
+        raise_each({name: view.error_of(name) for name in names if name not in view.topics})
         return [view.topics[name] for name in names]
 
     async def create(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False, timeout_ms: int = 30_000
     ) -> list[CreatedTopic]:
-        """Raises KafkaError of the first topic that was refused; the others may have been created."""
+        """Raises KafkaError, whose `errors` has the refused topics by name; the others were created."""
         request = CreateTopicsRequest(
             topics=tuple(
                 CreatableTopic(
@@ -95,8 +94,7 @@ class TopicsClient:
             validate_only=validate_only,
         )
         response: CreateTopicsResponse = await self._network.send_any(ApiKey.CREATE_TOPICS, request)
-        for result in response.topics:
-            _check(result.error_code, f"topic {result.name!r}", result.error_message)
+        check_each({result.name: result for result in response.topics}, "topic")
         return [
             CreatedTopic(
                 name=r.name,
@@ -108,35 +106,43 @@ class TopicsClient:
         ]
 
     async def delete(self, names: str | Collection[str], *, timeout_ms: int = 30_000) -> None:
-        """Raises KafkaError of the first topic that was refused, with the names of those that were deleted."""
+        """Raises KafkaError, whose `errors` has the refused topics by name; the others were deleted."""
         names = topic_names(names)
         request = DeleteTopicsRequest(
             topic_names=tuple(names), topics=tuple(DeleteTopicState(name=n) for n in names), timeout_ms=timeout_ms
         )
         response: DeleteTopicsResponse = await self._network.send_any(ApiKey.DELETE_TOPICS, request)
         deleted = [r.name for r in response.responses if r.error_code is ErrorCode.NONE and r.name]
-        for result in response.responses:
-            text = result.error_message or result.error_code.name
-            if deleted:
-                text += f" Deleted: {', '.join(deleted)}."
-            _check(result.error_code, f"topic {result.name!r}", text)
+        note = f" Deleted: {', '.join(deleted)}." if deleted else ""
+        check_each({result.name: result for result in response.responses}, "topic", note=note)
 
-    async def set_partition_count(self, name: str, count: int, *, timeout_ms: int = 30_000) -> None:
+    async def set_partition_count(
+        self,
+        name: str,
+        count: int,
+        *,
+        assignments: Sequence[Sequence[int]] = (),
+        validate_only: bool = False,
+        timeout_ms: int = 30_000,
+    ) -> None:
         """Add partitions; there is no way back. Raises KafkaError INVALID_PARTITIONS unless `count` is larger."""
-        topic = CreatePartitionsTopic(name=name, count=count, assignments=None)
-        request = CreatePartitionsRequest(topics=(topic,), timeout_ms=timeout_ms)
+        of_new = tuple(CreatePartitionsAssignment(broker_ids=tuple(ids)) for ids in assignments)
+        topic = CreatePartitionsTopic(name=name, count=count, assignments=of_new or None)
+        request = CreatePartitionsRequest(topics=(topic,), timeout_ms=timeout_ms, validate_only=validate_only)
         response: CreatePartitionsResponse = await self._network.send_any(ApiKey.CREATE_PARTITIONS, request)
-        for result in response.results:
-            _check(result.error_code, f"topic {result.name!r}", result.error_message)
+        check_each({result.name: result for result in response.results}, "topic")
 
     async def delete_records(self, offsets: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
         """Drop what is below these offsets (-1: the high watermark). Returns the new log start offsets."""
         await self._network.refresh({p.topic for p in offsets})
         by_leader: dict[int, dict[str, list[DeleteRecordsPartition]]] = {}
+        errors: dict[TopicPartition, KafkaError] = {}
         for partition, offset in offsets.items():
             leader = self._network.view.leader(partition)
             if leader is None:
-                raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"{partition} does not exist or has no leader")
+                text = f"{partition} does not exist or has no leader"
+                errors[partition] = KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, text)
+                continue
             entry = DeleteRecordsPartition(partition_index=partition.partition, offset=offset)
             by_leader.setdefault(leader, {}).setdefault(partition.topic, []).append(entry)
         low: dict[TopicPartition, int] = {}
@@ -148,11 +154,9 @@ class TopicsClient:
             response: DeleteRecordsResponse = await self._network.send(leader, ApiKey.DELETE_RECORDS, request)
             for topic in response.topics:
                 for p in topic.partitions:
-                    _check(p.error_code, f"{topic.name}-{p.partition_index}", None)
-                    low[TopicPartition(topic.name, p.partition_index)] = p.low_watermark
+                    at = TopicPartition(topic.name, p.partition_index)
+                    low[at] = p.low_watermark
+                    if (error := error_of(p, str(at))) is not None:
+                        errors[at] = error
+        raise_each(errors)
         return low
-
-
-def _check(code: ErrorCode, what: str, message: str | None) -> None:
-    if code is not ErrorCode.NONE:
-        raise KafkaError(code, f"{what}: {message or code.name}")

@@ -7,12 +7,12 @@ import queue
 import shutil
 import threading
 import uuid
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
 
 import trio
 
@@ -22,6 +22,9 @@ from ottla.testing.faults import Faults, Front
 from ottla.testing.fork import Owner, is_file_in, is_socket_on
 from ottla.testing.inspector import Inspector
 from ottla.testing.memory import new_directory
+
+if TYPE_CHECKING:
+    from ottla.testing.embedded_cluster import EmbeddedCluster
 
 START_TIMEOUT_S: Final = 30.0
 STOP_TIMEOUT_S: Final = 30.0
@@ -37,6 +40,7 @@ SETTINGS: Final[Mapping[str, str]] = {
     "group.share.min.heartbeat.interval.ms": "100",
     "log.cleaner.dedupe.buffer.size": str(2 * 1024 * 1024),
     "offsets.topic.num.partitions": "1",
+    "share.coordinator.state.topic.num.partitions": "1",
     "transaction.state.log.num.partitions": "1",
 }
 """What `embedded` sets unless told otherwise: members hear of each other at once, and time may pass without traffic."""
@@ -49,16 +53,16 @@ class BrokerFailed(Exception):
 
 
 class Clock:
-    """The time of one broker. `broker.clock.advance(seconds=45)` ends what ends by then: sessions, transactions,
+    """The time of brokers. `broker.clock.advance(seconds=45)` ends what ends by then: sessions, transactions,
     retention."""
 
-    def __init__(self, clock: MovableClock, run: Callable[..., None]) -> None:
-        self._clock, self._run = clock, run
+    def __init__(self, brokers: Sequence[EmbeddedBroker]) -> None:
+        self._brokers = brokers
 
     @property
     def ahead_ms(self) -> int:
         """How far the broker is ahead of real time."""
-        return self._clock.ahead_ms
+        return self._brokers[0]._movable_clock.ahead_ms
 
     def advance(self, *, seconds: float = 0, minutes: float = 0, hours: float = 0, days: float = 0) -> None:
         """Let time pass for the broker at once; return when it has done what was due.
@@ -68,7 +72,12 @@ class Clock:
         ms = round(1000 * (seconds + 60 * (minutes + 60 * (hours + 24 * days))))
         if ms < 0:
             raise ValueError("time does not go back")
-        self._run(self._clock.advance, ms)
+        for broker in self._brokers:
+            broker.check_process()
+            if broker.is_serving:
+                broker._run_there(broker._movable_clock.advance, ms)
+            else:  # it finds the time passed when it is back
+                broker._movable_clock.ahead_ms += ms
 
 
 class EmbeddedBroker(Owner, Inspector):
@@ -88,7 +97,7 @@ class EmbeddedBroker(Owner, Inspector):
         *,
         port: int = 0,
         settings: Mapping[str, str] | None = None,
-        faults: bool = False,
+        faults: bool | Faults = False,
     ) -> None:
         """Args:
         data_dir: Kept after the end. None: in memory, and gone after it.
@@ -98,21 +107,22 @@ class EmbeddedBroker(Owner, Inspector):
         Raises: InvalidConfig, OSError (the port of the front).
         """
         super().__init__()
-        self.data_dir: Final = new_directory() if data_dir is None else Path(data_dir)
+        self.data_dir: Path = new_directory() if data_dir is None else Path(data_dir)
         self._is_temporary = data_dir is None
-        self._faults = Faults(self._topic_id)
+        self._faults = faults if isinstance(faults, Faults) else Faults(self._topic_id)
         self._front: Front | None = None
-        self._has_front, self._front_port = faults, port
+        self._has_front, self._front_port = bool(faults), port
         listeners = {"listeners": _listener(0 if faults else port)}
         self._settings = {"log.dirs": str(self.data_dir), **listeners, **(settings or {})}
-        self.server = Server(self._settings)
+        self.server: Server = Server(self._settings)
         self._movable_clock = MovableClock()
-        self.clock: Final = Clock(self._movable_clock, self._run_there)
+        self.clock: Clock = Clock([self])
         self._outcome: queue.Queue[Ready | BaseException | None] = queue.Queue()
         self._thread: threading.Thread | None = None
         self._token: trio.lowlevel.TrioToken
         self._nursery: trio.Nursery
         self._thawed = threading.Event()
+        self._thawed.set()
         self.ready: Ready
 
     @property
@@ -133,19 +143,34 @@ class EmbeddedBroker(Owner, Inspector):
     def bootstrap_servers(self) -> str:
         return f"127.0.0.1:{self.port}"
 
+    @property
+    def is_serving(self) -> bool:
+        """Whether it runs and is not frozen."""
+        return self._thread is not None and self._thawed.is_set()
+
     def start(self) -> None:
         """Start, and return when it serves: on the port that it had, if it ran before. Raises: BrokerFailed."""
+        self._launch()
+        self._wait_started()
+
+    def _launch(self) -> None:
         self.check_process()
         if self._thread is not None:
             raise BrokerFailed("the broker runs already")
         if self._has_front:
             self._front = Front(self._faults, self._front_port)
             self._front_port = self._front.port
-            self.server = Server({**self._settings, "advertised.listeners": _listener(self._front_port)})
+            advertised = [_listener(self._front_port), *self._settings["listeners"].split(",")[1:]]
+            self.server = Server({**self._settings, "advertised.listeners": ",".join(advertised)})
         elif hasattr(self, "ready"):
-            self.server = Server({**self._settings, "listeners": _listener(self.port)})
+            bound = self.ready.listeners
+            named = [(one.strip().partition(":")[0].upper(), one) for one in self._settings["listeners"].split(",")]
+            same = (f"{one.rpartition(':')[0]}:{bound[name].port}" if name in bound else one for name, one in named)
+            self.server = Server({**self._settings, "listeners": ",".join(same)})
         self._thread = threading.Thread(target=self._run, name="ottla-broker", daemon=True)
         self._thread.start()
+
+    def _wait_started(self) -> None:
         outcome = self._outcome.get(timeout=START_TIMEOUT_S)
         if not isinstance(outcome, Ready):
             self._thread = None
@@ -161,22 +186,28 @@ class EmbeddedBroker(Owner, Inspector):
 
         What had been written stays; to lose that, too, a broker needs a process of its own (`BrokerProcess.kill`).
         """
-        self._end(self._nursery.cancel_scope.cancel)
+        self._end(lambda: self._nursery.cancel_scope.cancel())  # noqa: PLW0108  # it may never have started
         for path in self.data_dir.glob("**/.kafka_cleanshutdown"):
             path.unlink()
 
     def freeze(self) -> None:
         """Have it do nothing any more, with all connections open, until `thaw`."""
         self.check_process()
-        self._thawed.clear()
-        self._call_soon(self._rest)
+        if self._thawed.is_set():
+            frozen, thawed = threading.Event(), threading.Event()
+            self._call_soon(partial(self._rest, frozen, thawed))
+            self._thawed = thawed
+            frozen.wait(STOP_TIMEOUT_S)
 
-    def _rest(self) -> None:
-        plane = self.server.plane
-        assert plane is not None, "it runs"
-        plane.pause(True)
-        self._thawed.wait()
-        plane.pause(False)
+    def _rest(self, frozen: threading.Event, thawed: threading.Event) -> None:
+        plane = self.server.plane  # a controller has none
+        if plane is not None:
+            plane.pause(True)
+        frozen.set()
+        thawed.wait()
+        if plane is not None:
+            self._movable_clock.on_moved(self._movable_clock.ahead_ms)
+            plane.pause(False)
 
     def thaw(self) -> None:
         """Have it go on."""
@@ -217,12 +248,12 @@ class EmbeddedBroker(Owner, Inspector):
                 self._remove_data()
 
     async def __aenter__(self) -> EmbeddedBroker:
-        return await _aside(self.__enter__)
+        return await in_thread(self.__enter__)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await _aside(partial(self.__exit__, kind, error, trace))
+        await in_thread(partial(self.__exit__, kind, error, trace))
 
     def holds(self, descriptor: int) -> bool:
         ports = {self.port, self.ready.port} if hasattr(self, "ready") else set()
@@ -283,8 +314,8 @@ def _listener(port: int) -> str:
     return f"PLAINTEXT://127.0.0.1:{port}"
 
 
-async def _aside(work: Callable[[], T]) -> T:
-    """Do in a thread what must be done whole, also for who is cancelled."""
+async def in_thread(work: Callable[[], T]) -> T:
+    """Run blocking work in a thread, to its end even if the caller is cancelled."""
     import anyio
 
     with anyio.CancelScope(shield=True):
@@ -292,6 +323,24 @@ async def _aside(work: Callable[[], T]) -> T:
     raise AssertionError("nobody cancels this scope")
 
 
+@overload
+def embedded(  # type: ignore[overload-overlap]
+    data_dir: Path | str | None = None,
+    *,
+    brokers: Literal[1] = 1,
+    port: int = 0,
+    settings: Mapping[str, str] | None = None,
+    faults: bool = False,
+) -> EmbeddedBroker: ...
+@overload
+def embedded(
+    data_dir: Path | str | None = None,
+    *,
+    brokers: int,
+    port: int = 0,
+    settings: Mapping[str, str] | None = None,
+    faults: bool = False,
+) -> EmbeddedCluster: ...
 def embedded(
     data_dir: Path | str | None = None,
     *,
@@ -299,7 +348,7 @@ def embedded(
     port: int = 0,
     settings: Mapping[str, str] | None = None,
     faults: bool = False,
-) -> EmbeddedBroker:
+) -> EmbeddedBroker | EmbeddedCluster:
     """A broker in this process: `with ottla.embedded() as broker: Producer(broker.bootstrap_servers)`.
 
     It is the one of `ottla serve`, on a free port, set for tests: groups do not wait for more members, internal topics
@@ -307,12 +356,17 @@ def embedded(
 
     Args:
         data_dir: Kept after the end. None: in memory, and gone after it.
-        brokers: So far 1.
-        port: 0 picks one.
+        brokers: More than one make an `EmbeddedCluster`.
+        port: Of the first broker; 0 picks free ones.
         settings: By Kafka's keys.
         faults: Have `broker.faults` fail, delay or lose requests by script.
-    Raises: InvalidConfig, NotImplementedError (several brokers).
+    Raises: InvalidConfig, ValueError.
     """
-    if brokers != 1:
-        raise NotImplementedError(f"ottla.embedded(brokers={brokers}): a cluster in one process is not there yet")
-    return EmbeddedBroker(data_dir, port=port, settings={**SETTINGS, **(settings or {})}, faults=faults)
+    settings = {**SETTINGS, **(settings or {})}
+    if brokers < 1:
+        raise ValueError(f"brokers={brokers}: it is 1 or more")
+    if brokers == 1:
+        return EmbeddedBroker(data_dir, port=port, settings=settings, faults=faults)
+    from ottla.testing.embedded_cluster import EmbeddedCluster
+
+    return EmbeddedCluster(data_dir, brokers=brokers, port=port, settings=settings, faults=faults)

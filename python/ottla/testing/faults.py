@@ -10,6 +10,7 @@ import dataclasses
 import math
 import socket
 import struct
+import threading
 import uuid
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -69,6 +70,7 @@ class Faults:
     def __init__(self, topic_id: Callable[[str], uuid.UUID | None]) -> None:
         """Args: topic_id: Finds a topic's id, by which newer clients name it."""
         self._topic_id = topic_id
+        self._lock = threading.Lock()
         self.waiting: list[Fault] = []
         """Those that have not met all their requests yet."""
 
@@ -95,7 +97,8 @@ class Faults:
 
     def clear(self) -> None:
         """Let everything pass from now on."""
-        self.waiting.clear()
+        with self._lock:
+            self.waiting.clear()
 
     def _add(self, api: str | ApiKey, times: int, where: dict[str, Any], **what: Any) -> Fault:
         if unknown := where.keys() - {"client_id", "topic", "partition"}:
@@ -115,12 +118,13 @@ class Faults:
 
     def take(self, request: RequestFrame) -> Fault | None:
         """The fault that a request meets."""
-        for fault in self.waiting:
-            if fault.fits(request):
-                fault.left -= 1
-                if not fault.left:
-                    self.waiting.remove(fault)
-                return fault
+        with self._lock:
+            for fault in self.waiting:
+                if fault.fits(request):
+                    fault.left -= 1
+                    if not fault.left:
+                        self.waiting.remove(fault)
+                    return fault
         return None
 
 

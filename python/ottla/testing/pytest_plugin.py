@@ -23,6 +23,7 @@ SCOPES = ("function", "class", "module", "package", "session")
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini("ottla_broker_scope", "Who shares the fixture ottla_broker: function, ..., session (default).")
     parser.addini("ottla_topic_scope", "Who shares the fixture ottla_topic: function (default), ..., session.")
+    parser.addini("ottla_broker_faults", "Whether ottla_broker.faults works.", type="bool", default=False)
     parser.addini("ottla_broker_settings", "Of the fixture ottla_broker, as in server.properties.", type="linelist")
 
 
@@ -46,7 +47,7 @@ def ottla_broker(request: pytest.FixtureRequest) -> Iterator[EmbeddedBroker]:
     for line in request.config.getini("ottla_broker_settings"):
         key, _, value = line.partition("=")
         settings[key.strip()] = value.strip()
-    with embedded(settings=settings) as broker:
+    with embedded(settings=settings, faults=request.config.getini("ottla_broker_faults")) as broker:
         yield broker
 
 

@@ -1,0 +1,141 @@
+"""Several embedded brokers that form a cluster: `ottla.embedded(brokers=3)`."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import time
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+from types import TracebackType
+from typing import Final, Self
+
+from ottla.client.sync import Admin
+from ottla.testing.cluster import free_ports
+from ottla.testing.embedded import START_TIMEOUT_S, BrokerFailed, Clock, EmbeddedBroker, in_thread
+from ottla.testing.faults import Faults
+from ottla.testing.inspector import Inspector
+from ottla.testing.memory import new_directory
+
+CONTROLLER_ID: Final = 3000
+_REPLICATED: Final = ("default", "offsets.topic", "transaction.state.log", "share.coordinator.state.topic")
+
+
+class EmbeddedCluster(Inspector):
+    """Brokers 1 to n and a controller, each in a thread of this process.
+
+    ```
+    with ottla.embedded(brokers=3) as cluster:
+        cluster.leader(cluster.create_topic()).kill()
+    ```
+
+    The controller is a node of its own, so a test may kill any number of brokers. `LocalCluster` has real processes
+    and a quorum. Topics have up to three replicas unless told otherwise.
+    """
+
+    def __init__(
+        self, data_dir: Path | str | None, *, brokers: int, port: int, settings: Mapping[str, str], faults: bool
+    ) -> None:
+        super().__init__()
+        self._is_temporary = data_dir is None
+        controller_port, *ports = free_ports(1 + brokers)
+        common = {
+            "controller.quorum.voters": f"{CONTROLLER_ID}@127.0.0.1:{controller_port}",
+            "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,REPLICATION:PLAINTEXT,CONTROLLER:PLAINTEXT",
+            **{f"{topics}.replication.factor": str(min(brokers, 3)) for topics in _REPLICATED},
+            **settings,
+        }
+
+        def directory(node_id: int) -> Path:
+            return new_directory() if data_dir is None else Path(data_dir) / f"node-{node_id}"
+
+        self.controller: EmbeddedBroker = EmbeddedBroker(
+            directory(CONTROLLER_ID),
+            settings={
+                **common,
+                "node.id": str(CONTROLLER_ID),
+                "process.roles": "controller",
+                "listeners": f"CONTROLLER://127.0.0.1:{controller_port}",
+            },
+        )
+        script = Faults(lambda topic: self.admin.topics.describe(topic)[0].topic_id) if faults else False
+        self.brokers: dict[int, EmbeddedBroker] = {}
+        """By node id. Each has `kill`, `stop`, `start`, `freeze` and `thaw`."""
+        for node_id, free_port in enumerate(ports, 1):
+            client_port = port + node_id - 1 if port else free_port
+            own = {"node.id": str(node_id), "process.roles": "broker"}
+            if faults:  # followers must not meet the faults that are meant for clients
+                own["listeners"] = f"PLAINTEXT://127.0.0.1:0,REPLICATION://127.0.0.1:{free_ports(1)[0]}"
+                own["inter.broker.listener.name"] = "REPLICATION"
+            self.brokers[node_id] = EmbeddedBroker(
+                directory(node_id), port=client_port, settings=common | own, faults=script
+            )
+        self.clock: Clock = Clock(list(self.brokers.values()))
+        """Of all brokers. The controller keeps real time, so no broker loses its session."""
+
+    @property
+    def bootstrap_servers(self) -> str:
+        return ",".join(broker.bootstrap_servers for broker in self.brokers.values())
+
+    @property
+    def faults(self) -> Faults:
+        """Scripted faults, at whichever broker a request arrives. Raises: ValueError without `faults=True`."""
+        return self.brokers[1].faults
+
+    def leader(self, topic: str, partition: int = 0, *, timeout_s: float = 30) -> EmbeddedBroker:
+        """The broker that leads a partition; waits for one that is neither killed nor frozen. Raises: TimeoutError."""
+        deadline_s = time.monotonic() + timeout_s
+        while time.monotonic() < deadline_s:
+            found = self.brokers.get(self.admin.topics.describe(topic)[0].partitions[partition].leader_id)
+            if found is not None and found.is_serving:
+                return found
+            time.sleep(0.02)
+        raise TimeoutError(f"{topic}-{partition} got no leader within {timeout_s} s")
+
+    @property
+    def admin(self) -> Admin:
+        """An admin client that asks a broker that is neither killed nor frozen."""
+        return next((broker for broker in self.brokers.values() if broker.is_serving), self.brokers[1]).admin
+
+    def __enter__(self) -> Self:
+        try:
+            self.controller.start()
+            for broker in self.brokers.values():
+                broker._launch()
+            with contextlib.ExitStack() as each:  # also the others, if one fails
+                for broker in self.brokers.values():
+                    each.callback(broker._wait_started)
+            self._wait_acquainted()
+        except BaseException:
+            self.__exit__(None, None, None)
+            raise
+        return self
+
+    def _wait_acquainted(self) -> None:
+        deadline_s = time.monotonic() + START_TIMEOUT_S
+        for broker in self.brokers.values():
+            while len(broker.admin.describe_cluster().brokers) < len(self.brokers):
+                if time.monotonic() > deadline_s:
+                    raise BrokerFailed("the brokers did not hear of each other")
+                time.sleep(0.002)
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if self.controller.is_inherited:
+            return
+        with contextlib.ExitStack() as each:  # in reverse: the controller ends last
+            for node in (self.controller, *self.brokers.values()):
+                node.thaw()
+                if self._is_temporary:
+                    each.callback(shutil.rmtree, node.data_dir, ignore_errors=True)
+                each.callback(node.kill if self._is_temporary else node.stop)
+
+    async def __aenter__(self) -> Self:
+        return await in_thread(self.__enter__)
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await in_thread(partial(self.__exit__, kind, error, trace))

@@ -1,0 +1,23 @@
+"""A broker for tests that pass on Ottla and on Apache Kafka. OTTLA_TEST_SERVERS=host:port names another broker."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import ottla
+from ottla.testing.inspector import Inspector
+
+
+@contextmanager
+def any_broker() -> Iterator[Inspector]:
+    if given := os.environ.get("OTTLA_TEST_SERVERS"):
+        inspector = Inspector(given)
+        try:
+            yield inspector
+        finally:
+            inspector.close_clients()
+    else:
+        with ottla.embedded() as broker:
+            yield broker

@@ -1,0 +1,256 @@
+"""The client when the application blocks or cancels, and when requests are lost."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import anyio
+import pytest
+
+import ottla
+from ottla.client import Admin, Consumer, Producer, TopicPartition, running, sync
+from ottla.client import producer as producing
+from ottla.errors import FencedError
+from ottla.testing.embedded import EmbeddedBroker
+from tests.kit.waiting import wait_until
+
+pytestmark = pytest.mark.anyio
+EARLIEST: dict[str, Any] = {"auto_offset_reset": "earliest", "fetch_max_wait_ms": 50, "heartbeat_interval_ms": 50}
+PROTOCOLS = pytest.mark.parametrize("protocol", ["classic", "consumer"])
+
+
+@pytest.fixture(scope="module", params=["asyncio", "trio"])
+def anyio_backend(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
+@pytest.fixture(scope="module")
+def broker() -> Iterator[EmbeddedBroker]:
+    with ottla.embedded(faults=True) as running:
+        yield running
+
+
+@pytest.fixture
+def topic(broker: EmbeddedBroker) -> str:
+    """Has the values 0, 1 and 2 in partition 0, and an empty partition 1."""
+    broker.faults.clear()
+    name = broker.create_topic(partitions=2)
+    with sync.Producer(broker.bootstrap_servers) as producer:
+        for value in (b"0", b"1", b"2"):
+            producer.send(name, value, partition=0)
+    return name
+
+
+async def values(consumer: Consumer, count: int) -> list[bytes | None]:
+    with anyio.fail_after(60):
+        return [(await anext(consumer)).value for _ in range(count)]
+
+
+async def until(condition: Callable[[], object]) -> None:
+    await anyio.to_thread.run_sync(lambda: wait_until(condition, pause_s=0.005))
+
+
+def heartbeats(consumer: Consumer | sync.Consumer) -> int:
+    return sum(one.count for api, one in consumer.statistics().requests.items() if api.endswith("HEARTBEAT"))
+
+
+@PROTOCOLS
+async def test_heartbeats_fetches_and_batches_go_on_while_the_loop_is_blocked(
+    broker: EmbeddedBroker, topic: str, protocol: Any
+) -> None:
+    servers = broker.bootstrap_servers
+    async with (
+        Consumer(servers, group_id=topic, group_protocol=protocol, **EARLIEST) as consumer,
+        Producer(servers) as producer,
+    ):
+        await consumer.subscribe(topic)
+        await values(consumer, 3)
+        before = heartbeats(consumer)
+        delivery = await producer.send(topic, b"3", partition=0)
+        wait_until(lambda: delivery.is_done)  # these block the event loop
+        wait_until(lambda: consumer.lag(TopicPartition(topic, 0)) == 1)
+        wait_until(lambda: heartbeats(consumer) >= before + 3)
+        assert [record.value for record in await consumer.poll(0)] == [b"3"]
+        assert [thread.name for thread in threading.enumerate()].count("ottla-client") == 1
+
+
+def test_a_busy_classic_member_keeps_its_session_through_a_rebalance(broker: EmbeddedBroker, topic: str) -> None:
+    how = {"group_id": topic, "group_protocol": "classic", **EARLIEST}
+    with sync.Consumer(broker.bootstrap_servers, **how) as new, sync.Consumer(broker.bootstrap_servers, **how) as busy:
+        busy.subscribe(topic)
+        assert busy.poll(60_000)
+        new.subscribe(topic)
+        new.poll(0)
+        broker.assert_group(topic, state="PreparingRebalance", timeout_s=60)
+        before = heartbeats(busy)
+        wait_until(lambda: heartbeats(busy) >= before + 4)
+
+
+def test_a_classic_leader_assigns_topics_that_only_others_read(broker: EmbeddedBroker, topic: str) -> None:
+    how = {"group_id": topic, "group_protocol": "classic", **EARLIEST}
+    with (
+        sync.Consumer(broker.bootstrap_servers, **how) as leader,
+        sync.Consumer(broker.bootstrap_servers, **how) as other,
+    ):
+        leader.subscribe(broker.create_topic())
+        wait_until(lambda: leader.poll(0) or leader.assignment())
+        other.subscribe(topic)
+        assert len(wait_until(lambda: leader.poll(0) or other.poll(0))) == 3
+
+
+@pytest.mark.parametrize(("api", "output", "following"), [("EndTxn", ["out"], b"1"), ("TxnOffsetCommit", [], b"0")])
+async def test_a_cancelled_commit_neither_repeats_nor_loses_input(
+    broker: EmbeddedBroker, topic: str, api: str, output: list[str], following: bytes
+) -> None:
+    servers, out = broker.bootstrap_servers, broker.create_topic()
+    async with (
+        Consumer(servers, group_id=topic, **EARLIEST) as consumer,
+        Producer(servers, transactional_id=topic) as producer,
+    ):
+        await consumer.subscribe(topic)
+        await values(consumer, 1)
+        fault = broker.faults.drop(api, times=1_000_000, is_carried_out=True)
+
+        async def transact() -> None:
+            async with producer.transaction(consumer):
+                await producer.send(out, b"out")
+
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(transact)
+            await until(lambda: fault.left < 999_999)
+            tasks.cancel_scope.cancel()
+            if api == "EndTxn":
+                broker.faults.clear()
+        assert await values(consumer, 1) == [following]
+        async with producer.transaction():
+            await producer.send(out, b"next")
+    broker.assert_records(out, [*output, "next"], read_committed=True, timeout_s=60)
+
+
+def test_an_abort_that_is_cut_short_does_not_join_the_next_transaction(
+    broker: EmbeddedBroker, topic: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(producing, "ABORT_TIMEOUT_MS", 20)
+    with sync.Producer(broker.bootstrap_servers, transactional_id=topic) as producer:
+        producer.begin_transaction()
+        producer.send_and_wait(topic, b"aborted", partition=0)
+        broker.faults.drop("EndTxn", times=1_000_000)
+        producer.abort_transaction()
+        broker.faults.clear()
+        with producer.transaction():
+            producer.send(topic, b"3", partition=0)
+    broker.assert_records(topic, "0123", read_committed=True, timeout_s=60)
+
+
+def test_a_batch_that_an_abort_gives_up_does_not_pass_its_sequence_on(broker: EmbeddedBroker, topic: str) -> None:
+    with sync.Producer(broker.bootstrap_servers, transactional_id=topic) as producer:
+        producer.begin_transaction()
+        fault = broker.faults.drop("Produce", times=1_000_000, is_carried_out=True)
+        producer.send(topic, b"aborted", partition=0)
+        wait_until(lambda: fault.left < 999_999)
+        producer.abort_transaction()
+        broker.faults.clear()
+        with producer.transaction():
+            producer.send(topic, b"3", partition=0)
+    broker.assert_records(topic, "0123", read_committed=True, timeout_s=60)
+
+
+@PROTOCOLS
+def test_a_member_that_was_dropped_commits_nothing_and_reads_on_from_the_groups_offsets(
+    broker: EmbeddedBroker, topic: str, protocol: Any
+) -> None:
+    servers = broker.bootstrap_servers
+    how = {"group_id": topic, "group_protocol": protocol, "enable_auto_commit": False, **EARLIEST}
+    with sync.Consumer(servers, **how) as consumer, sync.Producer(servers, transactional_id=topic) as producer:
+        consumer.subscribe(topic)
+        assert consumer.poll(60_000, max_records=1)
+        broker.admin.groups.remove_members(topic)
+        wait_until(lambda: consumer.generation_id() == -1)
+        broker.admin.groups.set_offsets(topic, {TopicPartition(topic, 0): ottla.client.OffsetAndMetadata(2)})
+        with pytest.raises(FencedError, match="went on without this consumer"):
+            consumer.commit()
+        with pytest.raises(FencedError), producer.transaction(consumer):
+            producer.send(topic, b"zombie", partition=1)
+        assert next(record.value for record in consumer if record.partition == 0) == b"2"
+
+
+def test_a_member_that_does_not_poll_leaves_and_says_so(
+    broker: EmbeddedBroker, topic: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with sync.Consumer(broker.bootstrap_servers, group_id=topic, max_poll_interval_ms=500, **EARLIEST) as consumer:
+        consumer.subscribe(topic)
+        assert consumer.poll(60_000)
+        broker.assert_group(topic, members=0, timeout_s=60)
+    assert "max_poll_interval_ms" in caplog.text
+
+
+@PROTOCOLS
+def test_a_consumer_that_fails_leaves_its_group_without_committing(
+    broker: EmbeddedBroker, topic: str, protocol: Any
+) -> None:
+    consumer = sync.Consumer(broker.bootstrap_servers, group_id=topic, group_protocol=protocol, **EARLIEST).__enter__()
+    consumer.subscribe(topic)
+    assert consumer.poll(60_000)
+    consumer.__exit__(ValueError, ValueError(), None)
+    broker.assert_group(topic, members=0, timeout_s=30)
+    assert not any(found.offset for found in broker.admin.offsets.committed(topic, None).values())
+
+
+def test_a_consumer_whose_last_commit_is_refused_leaves_all_the_same(broker: EmbeddedBroker, topic: str) -> None:
+    with sync.Consumer(broker.bootstrap_servers, group_id=topic, **EARLIEST) as consumer:
+        consumer.subscribe(topic)
+        assert consumer.poll(60_000)
+        broker.faults.fail("OffsetCommit", "STALE_MEMBER_EPOCH", times=100)
+    broker.assert_group(topic, members=0, timeout_s=30)
+
+
+async def test_run_handles_partitions_that_arrive_while_it_is_full(
+    broker: EmbeddedBroker, topic: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(running, "WAITING_MAX", 2)
+    other, go, seen = broker.create_topic(), anyio.Event(), []
+    async with Producer(broker.bootstrap_servers) as producer:
+        await producer.send(other, b"late")
+
+    async def handle(record: Any) -> None:
+        seen.append(record.value)
+        await go.wait()
+
+    async with (
+        Consumer(broker.bootstrap_servers, group_id=topic, **EARLIEST) as consumer,
+        anyio.create_task_group() as tasks,
+    ):
+        await consumer.subscribe(topic)
+        tasks.start_soon(consumer.run, handle)
+        await until(lambda: seen)
+        await consumer.subscribe([topic, other])
+        late = TopicPartition(other, 0)
+        await until(lambda: late in consumer.assignment() and consumer.high_watermark(late) == 1)
+        await anyio.sleep(2 * running.POLL_MS / 1000)
+        go.set()
+        await until(lambda: len(seen) == 4)
+        tasks.cancel_scope.cancel()
+    assert sorted(seen) == [b"0", b"1", b"2", b"late"]
+
+
+async def test_a_cancelled_request_leaves_its_connection_to_the_others(broker: EmbeddedBroker, topic: str) -> None:
+    async with Admin(broker.bootstrap_servers, client_id=topic) as admin:
+        connection = await admin.network.connection(-1)
+        fault = broker.faults.delay("DescribeCluster", seconds=0.2, client_id=topic)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(admin.describe_cluster)
+            await until(lambda: not fault.left)
+            tasks.cancel_scope.cancel()
+        assert (await admin.topics.describe(topic))[0].name == topic
+        assert await admin.network.connection(-1) is connection
+
+
+def test_an_idle_partition_does_not_hold_up_a_busy_one(broker: EmbeddedBroker, topic: str) -> None:
+    with sync.Producer(broker.bootstrap_servers) as producer:
+        producer.send_and_wait(topic, b"3", partition=0)
+    slow = EARLIEST | {"fetch_max_wait_ms": 600_000, "max_partition_fetch_bytes": 1}
+    with sync.Consumer(broker.bootstrap_servers, **slow) as consumer:
+        consumer.assign([TopicPartition(topic, 0), TopicPartition(topic, 1)])
+        assert [consumer.poll(30_000, max_records=1)[0].offset for _ in range(4)] == [0, 1, 2, 3]
