@@ -1,197 +1,115 @@
-"""CPU time a record, of ottla.client beside confluent-kafka, on one broker.
+"""ottla.client beside confluent-kafka on one broker: CPU time a record, and the median time to an acknowledgement.
 
-Each measurement is a process of its own, and counts its user and system time from the first record to the last
-acknowledgement, or from the first record read to the last. The clients take turns; medians are compared.
+Each measurement is a process of its own. The clients take turns; medians of the rounds are compared.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
-import resource
+import os
 import statistics
 import subprocess
 import sys
 import tempfile
-import time
-import uuid
-from collections.abc import Callable
+from contextlib import ExitStack
+from importlib.util import find_spec
 from pathlib import Path
 
-import anyio
-
-from ottla.client import Consumer, NewTopic, Producer, TopicPartition, sync
+from bench.clients.cases import BATCH, CASES, PARTITIONS, VALUE
+from ottla.client import sync
 from ottla.testing.broker import BrokerProcess
+from ottla.testing.inspector import Inspector
 
-PARTITIONS = 6
-VALUE = b"x" * 100
-GOALS = {"produce": 0.5, "send_many": 0.3, "consume": 0.8}
-
-
-def cpu_s() -> float:
-    usage = resource.getrusage(resource.RUSAGE_SELF)
-    return usage.ru_utime + usage.ru_stime
-
-
-def confluent_produce(servers: str, topic: str, count: int) -> float:
-    from confluent_kafka import Producer as Confluent
-
-    producer = Confluent({"bootstrap.servers": servers, "linger.ms": 5, "queue.buffering.max.messages": 1_000_000})
-    producer.produce(topic, VALUE)
-    producer.flush()
-    started = cpu_s()
-    for _ in range(count):
-        while True:
-            try:
-                producer.produce(topic, VALUE)
-                break
-            except BufferError:
-                producer.poll(0.1)
-        producer.poll(0)
-    producer.flush()
-    return cpu_s() - started
-
-
-def confluent_consume(servers: str, topic: str, count: int) -> float:
-    from confluent_kafka import Consumer as Confluent
-    from confluent_kafka import TopicPartition as Partition
-
-    consumer = Confluent({"bootstrap.servers": servers, "group.id": "g", "enable.auto.commit": False})
-    consumer.assign([Partition(topic, i, 0) for i in range(PARTITIONS)])
-    seen, size = len(consumer.consume(1, 30)), 0
-    started = cpu_s()
-    while seen < count:
-        for message in consumer.consume(10_000, 1):
-            size += len(message.value())
-            seen += 1
-    spent = cpu_s() - started
-    consumer.close()
-    return spent
-
-
-async def produce(servers: str, topic: str, count: int) -> float:
-    async with Producer(servers) as producer:
-        await producer.send_and_wait(topic, VALUE)
-        started = cpu_s()
-        for _ in range(count):
-            await producer.send(topic, VALUE)
-        await producer.flush()
-        return cpu_s() - started
-
-
-async def send_many(servers: str, topic: str, count: int) -> float:
-    async with Producer(servers) as producer:
-        await producer.send_and_wait(topic, VALUE)
-        started = cpu_s()
-        await producer.send_many((VALUE for _ in range(count)), topic=topic)
-        await producer.flush()
-        return cpu_s() - started
-
-
-async def consume(servers: str, topic: str, count: int) -> float:
-    async with Consumer(servers) as consumer:
-        await consumer.assign([TopicPartition(topic, i) for i in range(PARTITIONS)])
-        for i in range(PARTITIONS):
-            consumer.seek(TopicPartition(topic, i), 0)
-        seen, size = len(await consumer.poll(30_000, max_records=1)), 0
-        started = cpu_s()
-        while seen < count:
-            for record in await consumer.poll(max_records=10_000):
-                size += len(record.value or b"")
-                seen += 1
-        return cpu_s() - started
-
-
-def sync_produce(servers: str, topic: str, count: int) -> float:
-    with sync.Producer(servers) as producer:
-        producer.send_and_wait(topic, VALUE)
-        started = cpu_s()
-        for _ in range(count):
-            producer.send(topic, VALUE)
-        producer.flush()
-        return cpu_s() - started
-
-
-def on(backend: str, case: Callable[..., object]) -> Callable[[str, str, int], float]:
-    return lambda *args: float(str(anyio.run(case, *args, backend=backend)))  # type: ignore[arg-type]
-
-
-CASES: dict[str, dict[str, Callable[[str, str, int], float]]] = {
-    "produce": {
-        "confluent": confluent_produce,
-        "asyncio": on("asyncio", produce),
-        "trio": on("trio", produce),
-        "blocking": sync_produce,
-    },
-    "send_many": {"confluent": confluent_produce, "asyncio": on("asyncio", send_many), "trio": on("trio", send_many)},
-    "consume": {"confluent": confluent_consume, "asyncio": on("asyncio", consume), "trio": on("trio", consume)},
+TITLES = {
+    "produce": "send, one by one",
+    "send_many": "send_many",
+    "consume": "consume objects",
+    "arrow": "consume as Arrow",
+    "latency": "one record, linger 0",
 }
+Medians = dict[str, dict[str, float]]
+"""Microseconds a record, by case and client."""
 
 
-def measure(servers: str, count: int, rounds: int) -> dict[str, dict[str, float]]:
-    """Microseconds of CPU a record, by case and client."""
-    with sync.Admin(servers) as admin:
-        full = f"full-{uuid.uuid4()}"
-        admin.topics.create([NewTopic(name=full, partitions=PARTITIONS)])
-        with sync.Producer(servers) as producer:
-            producer.send_many((VALUE for _ in range(count)), topic=full).wait()
-        spent: dict[tuple[str, str], list[float]] = {}
-        for _ in range(rounds):
-            for case, clients in CASES.items():
-                for client in clients:
-                    topic = full
-                    if case != "consume":
-                        topic = f"bench-{uuid.uuid4()}"
-                        admin.topics.create([NewTopic(name=topic, partitions=PARTITIONS)])
-                    command = [
-                        sys.executable,
-                        "-m",
-                        "bench.clients",
-                        "--case",
-                        case,
-                        client,
-                        servers,
-                        topic,
-                        str(count),
-                    ]
-                    output = subprocess.run(command, check=True, capture_output=True, text=True).stdout
-                    spent.setdefault((case, client), []).append(float(output) / count * 1e6)
-                    if topic != full:
-                        admin.topics.delete(topic)
-    medians: dict[str, dict[str, float]] = {}
-    for (case, client), values in spent.items():
-        medians.setdefault(case, {})[client] = statistics.median(values)
-    return medians
+def goal(case: str, client: str) -> float:
+    """At most this share of confluent-kafka's time."""
+    latency = 1.2 if client == "blocking" else 2
+    return {"produce": 0.5, "send_many": 0.3, "consume": 0.8, "arrow": 0.15, "latency": latency}[case]
+
+
+def measure(servers: str, cases: list[str], count: int, rounds: int) -> Medians:
+    broker = Inspector(servers)
+    full = broker.create_topic(partitions=PARTITIONS)
+    with sync.Producer(servers) as producer:
+        producer.send_many((VALUE for _ in range(count)), topic=full)
+    spent: dict[str, dict[str, list[float]]] = {case: {client: [] for client in CASES[case]} for case in cases}
+    for _ in range(rounds):
+        for case, clients in spent.items():
+            for client, values in clients.items():
+                topic = full if case in ("consume", "arrow") else broker.create_topic(partitions=PARTITIONS)
+                command = [sys.executable, "-m", "bench.clients.cases", case, client, servers, topic, str(count)]
+                # NumPy comes with pyarrow, and its idle threads would spin on the clients' account.
+                values.append(
+                    1e6 * float(subprocess.check_output(command, env=os.environ | {"OPENBLAS_NUM_THREADS": "1"}))
+                )
+                if topic != full:
+                    broker.admin.topics.delete(topic)
+    broker.admin.topics.delete(full)
+    broker.close_clients()
+    return {case: {c: statistics.median(values) for c, values in clients.items()} for case, clients in spent.items()}
+
+
+def plot(medians: Medians, path: Path, caption: str) -> None:
+    from matplotlib.figure import Figure
+
+    figure = Figure(figsize=(2.4 * len(medians) + 1, 2.8), layout="constrained")
+    for axes, (case, clients) in zip(
+        figure.subplots(1, len(medians), sharey=True, squeeze=False)[0], medians.items(), strict=True
+    ):
+        bars = axes.barh(list(clients), list(clients.values()), color=["#999999", *["#1f77b4"] * 3])
+        axes.bar_label(bars, fmt="%.3g", padding=3)
+        for row, client in enumerate(clients):
+            if client != "confluent":
+                axes.vlines(goal(case, client) * clients["confluent"], row - 0.5, row + 0.5, "#d62728", "dotted")
+        axes.set(title=TITLES[case], xlabel="µs, p50" if case == "latency" else "µs of CPU a record", ylim=(3.6, -0.6))
+        axes.margins(x=0.25)
+        axes.spines[["top", "right"]].set_visible(False)
+    figure.suptitle(f"{caption}. Less is better; dotted: the goal.", fontsize=10)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    figure.savefig(path, dpi=100)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--servers", help="A broker that runs already.")
-    parser.add_argument("--records", type=int, default=300_000)
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--records", type=int, default=500_000)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--only", nargs="+", choices=list(CASES), default=list(CASES))
+    parser.add_argument("--plot", type=Path, default=Path(tempfile.gettempdir()) / "ottla-clients.png")
     parser.add_argument("--json", action="store_true")
-    parser.add_argument("--case", nargs=5, help=argparse.SUPPRESS)
     options = parser.parse_args()
-    if options.case:
-        case, client, servers, topic, count = options.case
-        print(CASES[case][client](servers, topic, int(count)))
-        return
-    started = time.monotonic()
-    if options.servers:
-        medians = measure(options.servers, options.records, options.rounds)
-    else:
-        with tempfile.TemporaryDirectory() as directory, BrokerProcess(Path(directory) / "d") as broker:
-            medians = measure(broker.bootstrap_servers, options.records, options.rounds)
+    count = max(options.records // BATCH, 1) * BATCH
+    with ExitStack() as stack:
+        if not (servers := options.servers):
+            directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+            servers = stack.enter_context(BrokerProcess(directory / "d")).bootstrap_servers
+        medians = measure(servers, options.only, count, options.rounds)
     if options.json:
         print(json.dumps(medians))
         return
-    print(f"{options.records} records of {len(VALUE)} B, {options.rounds} rounds, {time.monotonic() - started:.0f} s")
+    caption = f"{count} records of {len(VALUE)} B, medians of {options.rounds} rounds"
+    caption += f", {os.cpu_count()} cores at load {os.getloadavg()[0]:.1f}"
+    print(caption)
     for case, clients in medians.items():
         for client, spent_us in clients.items():
-            share = spent_us / clients["confluent"]
-            print(
-                f"{case:10} {client:10} {spent_us:6.2f} us a record  {share:5.2f} of confluent's  (goal {GOALS[case]})"
-            )
+            share = f"{spent_us / clients['confluent']:5.2f} of confluent's (goal {goal(case, client)})"
+            print(f"{case:10} {client:10} {spent_us:8.2f} us  {'' if client == 'confluent' else share}")
+    if find_spec("matplotlib") is None:
+        print("no plot: it needs matplotlib (pip install --group bench)")
+    else:
+        plot(medians, options.plot, caption)
+        print(f"plot: {options.plot}")
 
 
 if __name__ == "__main__":

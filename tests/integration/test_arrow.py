@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import ottla
-from ottla.client import TopicPartition
+from ottla.client import RecordSlice, TopicPartition
 from ottla.client.sync import Consumer, Producer
 from ottla.errors import ErrorCode, KafkaError
 from ottla.testing.embedded import EmbeddedBroker
@@ -126,3 +126,12 @@ def test_what_cannot_be_scanned_is_named(broker: EmbeddedBroker, data_dir: Path)
         list(ottla.scan(topic, servers=broker.bootstrap_servers, schema=PRICES).batches())
     with pytest.raises(ValueError, match=r"scan one of .*sales.* as .*/TOPIC"):
         ottla.scan(data_dir).to_arrow()
+
+
+def test_polars_takes_batches_without_pyarrow(broker: EmbeddedBroker, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.client.arrow._HAS_PYARROW", False)
+    with Consumer(broker.bootstrap_servers, auto_offset_reset="earliest") as consumer:
+        consumer.assign([TopicPartition("sales", 1)])
+        batch = next(consumer.arrow())
+    assert isinstance(batch, RecordSlice)
+    assert pl.DataFrame(batch).select("key", "offset", "partition").row(0) == (b"k", 0, 1)

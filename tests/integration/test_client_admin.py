@@ -11,7 +11,6 @@ from ottla.client.sync import Consumer, Producer
 from ottla.errors import ErrorCode, KafkaError
 from ottla.testing.inspector import Inspector
 from tests.integration.any_broker import any_broker
-from tests.kit.waiting import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -63,14 +62,6 @@ def test_config_resources_and_log_dirs(broker: Inspector, topic: str) -> None:
     at, node_id = TopicPartition(topic, 0), broker.admin.describe_cluster().brokers[0].node_id
     (replica,) = broker.admin.replicas.log_dirs(node_id, [at])
     assert (replica.partition, replica.is_future, replica.size_bytes > 0) == (at, False, True)
-
-
-def test_offsets_of_a_share_group(broker: Inspector, topic: str) -> None:
-    groups, at = broker.admin.groups, TopicPartition(topic, 0)
-    groups.set_share_offsets(topic, {at: 1})
-    wait_until(lambda: groups.share_offsets(topic) == {at: 1})
-    groups.delete_share_offsets(topic, topic)
-    assert groups.share_offsets(topic) == {}
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])

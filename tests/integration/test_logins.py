@@ -13,10 +13,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 from joserfc import jwt
 from joserfc.jwk import KeySet, RSAKey
 
 from ottla.broker.security.secured import ADMIN, secure
+from ottla.client import Producer
 from ottla.common.properties import parse_properties
 from ottla.errors import ErrorCode
 from ottla.protocol.messages.alter_user_scram_credentials import (
@@ -266,3 +268,30 @@ def test_nonsense_before_authentication_ends_one_connection_and_nothing_else(bro
             peer.shutdown(socket.SHUT_WR)
     with connect(broker) as connection:
         assert shake_hands(connection, "PLAIN").error_code is ErrorCode.NONE
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_our_client_asks_a_token_provider_again_that_has_failed(broker: EmbeddedBroker, is_async: bool) -> None:
+    calls = []
+
+    def provide() -> str:
+        calls.append(1)
+        if len(calls) == 1:
+            raise RuntimeError("the identity provider is away")
+        return token().decode().partition("Bearer ")[2].rstrip("\x01")
+
+    async def provide_on_trio() -> str:
+        await trio.lowlevel.checkpoint()
+        return provide()
+
+    async def main() -> None:
+        async with Producer(
+            f"127.0.0.1:{broker.ready.listeners['LOGIN'].port}",
+            security_protocol="SASL_PLAINTEXT",
+            sasl_mechanism="OAUTHBEARER",
+            sasl_token=provide_on_trio if is_async else provide,
+        ) as producer:
+            await producer.send_and_wait("tokens", b"x")
+
+    trio.run(main)
+    assert len(calls) >= 2

@@ -137,7 +137,7 @@ class ClassicMember(Member):
             network, heartbeat_timeout_ms=min(network.request_timeout_ms, membership.session_timeout_ms), **how
         )
         self._membership = membership
-        self.group_id = membership.group_id
+        self.group_id: str = membership.group_id
 
     @property
     def user_data(self) -> bytes | None:
@@ -237,7 +237,7 @@ class ConsumerMember(Member):
     def __init__(self, network: Network, membership: ConsumerMembership, **how: Any) -> None:
         super().__init__(network, heartbeat_timeout_ms=network.request_timeout_ms, **how)
         self._membership = membership
-        self.group_id = membership.group_id
+        self.group_id: str = membership.group_id
         self._beating = anyio.Lock()
 
     @property

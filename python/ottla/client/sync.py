@@ -7,6 +7,8 @@ with Producer("localhost:9092") as producer:
 
 The client thread runs the connections of all clients, so heartbeats and batches never wait for the caller.
 Calls may come from any thread, and Ctrl-C ends the one that waits.
+
+Type checkers read sync.pyi, which `python -m tests.arch.sync_stub` writes from this module.
 """
 
 from __future__ import annotations

@@ -40,8 +40,8 @@ class QuotaEntity(Flexible):
 class ClientQuotaRecord(HeldRecord):
     """One quota of one combination of entities (KIP-546)."""
 
-    __api_key__: ClassVar = 14
-    __holds__: ClassVar = "client quotas"
+    __api_key__: ClassVar[int] = 14
+    __holds__: ClassVar[str] = "client quotas"
     entity: tuple[QuotaEntity, ...] = of("struct")
     key: str = of("string")
     value: float = of("float64")
@@ -59,8 +59,8 @@ class ClientQuotaRecord(HeldRecord):
 class UserScramCredentialRecord(HeldRecord):
     """What a user's password is checked with (KIP-554)."""
 
-    __api_key__: ClassVar = 11
-    __holds__: ClassVar = "SCRAM credentials"
+    __api_key__: ClassVar[int] = 11
+    __holds__: ClassVar[str] = "SCRAM credentials"
     name: str = of("string")
     mechanism: int = of("int8")
     salt: bytes = of("bytes")
@@ -76,8 +76,8 @@ class UserScramCredentialRecord(HeldRecord):
 class RemoveUserScramCredentialRecord(HeldRecord):
     """A user has no such credential any more."""
 
-    __api_key__: ClassVar = 22
-    __holds__: ClassVar = UserScramCredentialRecord.__holds__
+    __api_key__: ClassVar[int] = 22
+    __holds__: ClassVar[str] = UserScramCredentialRecord.__holds__
     name: str = of("string")
     mechanism: int = of("int8")
 
@@ -93,8 +93,8 @@ class RemoveUserScramCredentialRecord(HeldRecord):
 class AccessControlEntryRecord(HeldRecord):
     """An ACL."""
 
-    __api_key__: ClassVar = 18
-    __holds__: ClassVar = "ACLs"
+    __api_key__: ClassVar[int] = 18
+    __holds__: ClassVar[str] = "ACLs"
     id: uuid.UUID = of("uuid")
     resource_type: int = of("int8")
     resource_name: str = of("string")
@@ -112,8 +112,8 @@ class AccessControlEntryRecord(HeldRecord):
 class RemoveAccessControlEntryRecord(HeldRecord):
     """An ACL is gone."""
 
-    __api_key__: ClassVar = 19
-    __holds__: ClassVar = AccessControlEntryRecord.__holds__
+    __api_key__: ClassVar[int] = 19
+    __holds__: ClassVar[str] = AccessControlEntryRecord.__holds__
     id: uuid.UUID = of("uuid")
 
     def subject(self) -> Hashable:
@@ -128,8 +128,8 @@ class RemoveAccessControlEntryRecord(HeldRecord):
 class DelegationTokenRecord(HeldRecord):
     """A delegation token (KIP-48)."""
 
-    __api_key__: ClassVar = 10
-    __holds__: ClassVar = "delegation tokens"
+    __api_key__: ClassVar[int] = 10
+    __holds__: ClassVar[str] = "delegation tokens"
     owner: str = of("string")
     requester: str = of("string")
     renewers: tuple[str, ...] = of("string")
@@ -146,8 +146,8 @@ class DelegationTokenRecord(HeldRecord):
 class RemoveDelegationTokenRecord(HeldRecord):
     """A delegation token is gone."""
 
-    __api_key__: ClassVar = 26
-    __holds__: ClassVar = DelegationTokenRecord.__holds__
+    __api_key__: ClassVar[int] = 26
+    __holds__: ClassVar[str] = DelegationTokenRecord.__holds__
     token_id: str = of("string")
 
     def subject(self) -> Hashable:

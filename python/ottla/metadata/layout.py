@@ -17,7 +17,7 @@ class Flexible:
     """What the codec reads a class's encoding from; the fields are the subclass's."""
 
     __slots__ = ()
-    __flexible__: ClassVar = True
+    __flexible__: ClassVar[bool] = True
 
 
 class MetadataRecord(Flexible):
@@ -25,5 +25,5 @@ class MetadataRecord(Flexible):
 
     __slots__ = ()
     __api_key__: ClassVar[int]
-    __highest__: ClassVar = 0
+    __highest__: ClassVar[int] = 0
     """The newest version; all from 0 on can be read."""

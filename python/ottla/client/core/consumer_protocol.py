@@ -51,7 +51,7 @@ class Reader:
 
     def __init__(self, data: bytes) -> None:
         self.data = data
-        self.position = 0
+        self.position: int = 0
 
     def unpack(self, form: str) -> int:
         try:

@@ -1,0 +1,151 @@
+"""The client's core under any order of calls: nothing is skipped, repeated or reordered."""
+
+from __future__ import annotations
+
+import struct
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+
+from ottla._native import FetchedRecords, RecordSlice, build_batch
+from ottla.client import OffsetAndMetadata, TopicPartition
+from ottla.client.core.progress import Progress
+from ottla.client.core.subscription import OffsetReset, Subscription
+from ottla.client.core.wire import Wire
+from ottla.protocol.header import encode_response_frame
+from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
+from ottla.protocol.versions import ApiKey
+
+PARTITIONS = [TopicPartition("a", 0), TopicPartition("a", 1), TopicPartition("b", 0)]
+partitions = st.sampled_from(PARTITIONS)
+blobs = st.none() | st.binary(max_size=8)
+
+
+class Consuming(RuleBasedStateMachine):
+    """The model is the next offset of each partition, and the one that a rewind goes back to."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.subscription = Subscription()
+        self.subscription.assign(PARTITIONS)
+        self.next: dict[TopicPartition, int] = {}
+        self.safe: dict[TopicPartition, int] = {}
+        self.under_way: list[tuple[TopicPartition, int]] = []
+        for at in PARTITIONS:
+            self.seek(at, 0)
+        self.fetch(answers=True)
+
+    @rule(at=partitions, offset=st.integers(0, 8))
+    def seek(self, at: TopicPartition, offset: int) -> None:
+        self.subscription.seek(at, offset)
+        self.next[at] = self.safe[at] = offset
+
+    @rule(answers=st.booleans())
+    def fetch(self, answers: bool) -> None:
+        self.under_way += [(at, self.subscription.partitions[at].fetch_offset) for at in self.subscription.fetchable()]
+        while answers and self.under_way:
+            at, offset = self.under_way.pop(0)
+            data = build_batch([(None, b"v", 0, [])] * 4, base_offset=offset - offset % 4)
+            self.subscription.on_fetched(
+                at, FetchedRecords(*at, data, offset, []), fetch_offset=offset, high_watermark=99
+            )
+
+    @rule(count=st.integers(1, 9), kept=st.integers(0, 9), raw=st.booleans())
+    def take(self, count: int, kept: int, raw: bool) -> None:
+        subscription = self.subscription
+        records = subscription.take_slice(records_max=count).records() if raw else subscription.take(records_max=count)
+        assert len(records) <= count
+        assert not raw or len({record.topic for record in records}) <= 1
+        subscription.put_back(records[kept:])
+        for record in records[:kept]:
+            at = TopicPartition(record.topic, record.partition)
+            assert (record.offset, subscription.partitions[at].paused) == (self.next[at], False)
+            self.next[at] += 1
+
+    @rule(at=partitions, paused=st.booleans())
+    def pause(self, at: TopicPartition, paused: bool) -> None:
+        self.subscription.set_paused([at], paused)
+
+    @rule(is_committed=st.booleans(), is_known=st.booleans())
+    def end_transaction(self, is_committed: bool, is_known: bool) -> None:
+        offsets = self.subscription.positions()
+        if is_committed and is_known:
+            self.subscription.on_committed(offsets)
+        else:
+            self.subscription.rewind(None if is_known else offsets)
+        for at in self.subscription.without_position():
+            self.subscription.on_committed_found(at, offsets[at] if is_committed else None, OffsetReset.LATEST)
+        self.next = self.next if is_committed else self.safe
+        self.safe = dict(self.next)
+
+    @rule(at=partitions)
+    def lose_and_regain(self, at: TopicPartition) -> None:
+        self.subscription.has_lost_work = False
+        self.subscription.revoke([at])
+        assert self.subscription.has_lost_work == (self.next[at] != self.safe[at])
+        self.subscription.assign(PARTITIONS)
+        self.subscription.on_committed_found(at, OffsetAndMetadata(self.safe[at]), OffsetReset.NONE)
+        self.next[at] = self.safe[at]
+
+    @invariant()
+    def positions_are_behind_what_was_handed_out(self) -> None:
+        assert {at: one.offset for at, one in self.subscription.positions().items()} == self.next
+
+
+TestConsuming = Consuming.TestCase
+
+
+@given(st.permutations(range(0, 16, 2)))
+def test_progress_never_passes_a_record_that_is_not_done(order: list[int]) -> None:
+    progress = Progress()
+    for offset in sorted(order):
+        progress.begin(offset)
+    for done, offset in enumerate(order, 1):
+        progress.end(offset)
+        first_open = min(order[done:], default=16)
+        assert progress.next_offset == (first_open - 1 if first_open else None)
+
+
+@given(st.lists(st.integers(0, 40_000), max_size=5), st.integers(50, 50_000))
+def test_responses_survive_any_cutting(sizes: list[int], piece: int) -> None:
+    wire, stream, found = Wire(client_id="c"), b"", []
+    sent = [SyncGroupResponse(assignment=bytes([size % 251]) * size) for size in sizes]
+    for response in sent:
+        number, _ = wire.request(ApiKey.SYNC_GROUP, 3, SyncGroupRequest())
+        frame = encode_response_frame(ApiKey.SYNC_GROUP, 3, response, correlation_id=number)
+        stream += struct.pack(">i", len(frame)) + frame
+    while stream:
+        room = wire.room()
+        count = min(piece, len(room), len(stream))
+        room[:count], stream = stream[:count], stream[count:]
+        found += [response for _, response in wire.on_received(count)]
+    assert found == sent
+
+
+@given(
+    st.lists(
+        st.tuples(blobs, blobs, st.integers(0, 2**40), st.lists(st.tuples(st.text(max_size=3), blobs), max_size=2)),
+        min_size=1,
+    ),
+    st.integers(0, 9),
+)
+def test_arrow_columns_hold_what_was_written(rows: list[Any], cut: int) -> None:
+    pa = pytest.importorskip("pyarrow")
+    before, behind = FetchedRecords("t", 3, build_batch(rows), 0, []).take_slice(len(rows)).split(offset=cut)
+    assert len(before) == min(cut, len(rows))
+    batch = pa.record_batch(RecordSlice([before, *behind.records()]))
+    batch.validate(full=True)
+    assert batch["timestamp"].cast("int64").to_pylist() == [row[2] for row in rows]
+    assert batch.drop_columns("timestamp").to_pylist() == [
+        {
+            "key": key,
+            "value": value,
+            "offset": i,
+            "partition": 3,
+            "headers": [{"key": k, "value": v} for k, v in headers],
+        }
+        for i, (key, value, _, headers) in enumerate(rows)
+    ]
