@@ -1,7 +1,8 @@
-"""MongoDB, PostgreSQL and Redis for tests."""
+"""Cassandra, MongoDB, PostgreSQL and Redis for tests."""
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
@@ -14,7 +15,60 @@ import psycopg
 import pymongo
 import redis
 
-from tests.systems.servers import Server, free_port, install
+from tests.systems.servers import JAVA, Server, classpath, free_port, install
+
+
+class Cassandra(Server):
+    """One node with CDC and segments of 1 MiB. The role cassandra has the password cassandra."""
+
+    def __init__(self, directory: Path) -> None:
+        port, storage = free_port(), free_port()
+        packages = ("java.io", "java.lang", "java.lang.reflect", "java.net", "java.nio", "java.util", "sun.nio.ch",
+                    "java.util.concurrent", "java.util.concurrent.atomic",
+                    "jdk.internal.misc", "jdk.internal.ref")  # fmt: skip
+        options = [f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in packages]
+        options += [f"-Dcassandra.{name}=0" for name in ("superuser_setup_delay_ms", "skip_wait_for_gossip_to_settle")]
+        options += [
+            "-Xmx600m", f"-javaagent:{next(install('cassandra').glob('lib/jamm-*'))}", "-Dcassandra-foreground=yes",
+            f"-Dcassandra.config=file://{directory}/conf", "-Dcassandra.storagedir=.", "-Dcassandra.ring_delay_ms=100",
+        ]  # fmt: skip
+        main = "org.apache.cassandra.service.CassandraDaemon"
+        super().__init__(directory, port, [*JAVA, *options, "-cp", classpath("cassandra"), main])
+        seeds = {
+            "class_name": "org.apache.cassandra.locator.SimpleSeedProvider",
+            "parameters": [{"seeds": f"127.0.0.1:{storage}"}],
+        }
+        settings = {
+            "partitioner": "Murmur3Partitioner", "endpoint_snitch": "SimpleSnitch", "seed_provider": [seeds],
+            "listen_address": "127.0.0.1", "rpc_address": "127.0.0.1", "storage_port": storage, "num_tokens": 1,
+            "native_transport_port": port, "cdc_enabled": True, "commitlog_sync": "batch", "auto_snapshot": False,
+            "commitlog_segment_size": "1MiB", "authenticator": "PasswordAuthenticator",
+            "authorizer": "CassandraAuthorizer", "write_request_timeout": "60s", "read_request_timeout": "60s",
+        }  # fmt: skip
+        (directory / "conf").write_text(json.dumps(settings))
+        self._cluster: Any = None
+
+    def is_ready(self) -> bool:
+        from cassandra.auth import PlainTextAuthProvider
+        from cassandra.cluster import Cluster, NoHostAvailable
+
+        if super().is_ready():
+            login = PlainTextAuthProvider("cassandra", "cassandra")
+            self._cluster = Cluster(
+                port=self.port, auth_provider=login, protocol_version=4, schema_metadata_enabled=False
+            )
+            with suppress(NoHostAvailable):
+                self._session = self._cluster.connect()
+                return True
+        return False
+
+    def execute(self, cql: str) -> Any:
+        return self._session.execute(cql, timeout=60)
+
+    def kill(self) -> None:
+        if self._cluster is not None:
+            self._cluster.shutdown()
+        super().kill()
 
 
 class MongoDb(Server):

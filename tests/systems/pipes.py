@@ -23,7 +23,7 @@ from ottla.testing.broker import BrokerProcess
 from tests.integration.connect_worker import distributed
 from tests.systems.servers import Server, free_port, wait_until
 
-PATIENCE_S = 180
+PATIENCE_S = 120
 _WORKER = {
     "key.converter": "JsonConverter",
     "value.converter": "JsonConverter",

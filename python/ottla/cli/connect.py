@@ -9,6 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
+from ottla.cli import connect_doctor
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_done, print_json
 
@@ -16,6 +17,7 @@ REACH_TIMEOUT_MS = 30_000
 """A supervisor may start the worker before the broker."""
 
 app = typer.Typer(add_completion=False, no_args_is_help=True, help="Move data in and out by configuration alone.")
+app.add_typer(connect_doctor.app, name="doctor")
 Files = Annotated[list[Path], typer.Argument(help="Connectors as JSON, YAML or properties; a worker's settings too.")]
 
 

@@ -145,6 +145,9 @@ _CONNECTORS: Final[Sequence[tuple[Kind, str, str, tuple[str, ...]]]] = (
     ("source", "io.debezium.connector.mysql.MySqlConnector", "mysql:MySqlConnector", ()),
     ("source", "io.debezium.connector.mongodb.MongoDbConnector", "mongodb:MongoDbConnector", ()),
     ("source", "com.redis.kafka.connect.RedisStreamSourceConnector", "redis:RedisStreamSource", ()),
+    ("source", "ottla.CassandraSource", "cassandra:CassandraSource", ()),
+    ("source", "io.debezium.connector.oracle.OracleConnector", "oracle:OracleConnector", ()),
+    ("source", "ottla.OpenTelemetrySource", "otlp_source:OpenTelemetrySource", ()),
     ("source", "io.debezium.connector.postgresql.PostgresConnector", "postgresql:PostgresConnector", ("PostgreSql",)),
     ("sink", "ottla.SqlSink", "sql_sink:SqlSink", ("PostgresSink", "MySqlSink")),
     (

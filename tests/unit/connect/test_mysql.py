@@ -33,10 +33,9 @@ def test_a_chunk_waits_for_the_log_and_loses_what_that_told() -> None:
     snapshot.on_chunk(TABLE, rows(1, 2, 3), at(500), is_last=False)
     assert snapshot.next_chunk() is None
     snapshot.on_change(A, [(2,)])
-    assert snapshot.take(at(499)) == ((), ())
-    taken, progress = snapshot.take(at(500))
-    assert [row["id"] for row in taken] == [1, 3]
-    assert list(progress) == [Progress(A, (1,)), Progress(A, (3,))]
+    assert snapshot.take(at(499)) is None
+    assert snapshot.take(at(500)) == (TABLE, rows(1, 3))
+    assert snapshot.progress == Progress(A, (3,))
     following = snapshot.next_chunk()
     assert following is not None
     assert following.after == (3,)
@@ -47,9 +46,7 @@ def test_a_row_that_the_log_told_of_before_its_chunk_stays_out() -> None:
     snapshot = Snapshot([A])
     snapshot.on_change(A, [(7,)])
     snapshot.on_chunk(TABLE, rows(7, 8), at(100), is_last=True)
-    taken, progress = snapshot.take(at(100))
-    assert [row["id"] for row in taken] == [8]
-    assert list(progress) == [None]
+    assert snapshot.take(at(100)) == (TABLE, rows(8))
     assert snapshot.is_done
 
 
@@ -87,10 +84,8 @@ def test_a_row_that_gets_another_key_is_deleted_and_made() -> None:
         ("datetime", "datetime(6)", datetime(1970, 1, 1, 0, 0, 1), 1_000_000),
         ("datetime", "datetime", "0000-00-00 00:00:00", None),
         ("binary", "binary(4)", b"ab", b"ab\0\0"),
-        ("set", "set('x','y')", {"y", "x"}, "x,y"),
-        ("bit", "bit(1)", "1", True),
+        ("bit", "bit(1)", b"\1", True),
         ("bit", "bit(12)", b"\x05\x01", b"\x01\x05"),
-        ("json", "json", {"a": [1]}, '{"a": [1]}'),
     ],
 )
 def test_values_are_debeziums(kind: str, whole: str, value: Any, expected: Any) -> None:

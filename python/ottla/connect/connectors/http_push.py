@@ -1,18 +1,20 @@
-"""HTTP push: what others POST becomes records, and is answered when it is written."""
+"""HTTP push: POST requests become records, and are answered when those are written."""
 
 from __future__ import annotations
 
 import json
+import zlib
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from hmac import compare_digest
-from typing import Annotated, Any
+from typing import Annotated, Any, TypeVar
 
 import trio
 from hypercorn.config import Config
 from hypercorn.trio import serve
 from starlette.applications import Starlette
-from starlette.requests import Request
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
@@ -22,31 +24,54 @@ REQUESTS_MAX = 1_000
 
 
 @dataclass(frozen=True, kw_only=True)
-class HttpPushConfig:
+class EndpointConfig:
     topic: Annotated[str, Setting("The topic to write to.")]
     host: Annotated[str, Setting("The address to listen on.")] = "127.0.0.1"
     port: Annotated[int, Setting("The port.", minimum=1, maximum=65_535)] = 8090
     token: Annotated[Secret | None, Setting("Requests need `Authorization: Bearer TOKEN`.")] = None
-    key_field: Annotated[str | None, Setting("The field of the JSON that becomes the key.")] = None
     max_request_bytes: Annotated[int, Setting("Larger requests are refused.", minimum=1)] = 1_000_000
 
 
-class HttpPushTask(SourceTask[HttpPushConfig]):
-    """A JSON list becomes a record an element, another JSON one record, anything else text."""
+@dataclass(frozen=True, kw_only=True)
+class HttpPushConfig(EndpointConfig):
+    key_field: Annotated[str | None, Setting("The field of the JSON that becomes the key.")] = None
+
+
+C = TypeVar("C", bound=EndpointConfig)
+
+
+class Refused(Exception):
+    """A request that gives no records, with its HTTP status."""
+
+    def __init__(self, status: int, message: str) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+class EndpointTask(SourceTask[C]):
+    """An HTTP server that answers a request when the brokers have acknowledged its records."""
+
+    def records(self, request: Request, body: bytes) -> list[SourceRecord]:
+        """Raises Refused."""
+        raise NotImplementedError
+
+    def answer(self, request: Request, refused: Refused | None) -> Any:
+        return JSONResponse({"error": str(refused)}, refused.status) if refused else Response(status_code=204)
 
     async def start(self) -> None:
         config = self.config
         self._send, self._receive = trio.open_memory_channel[tuple[list[SourceRecord], trio.Event]](REQUESTS_MAX)
         self._waiting: dict[int, trio.Event] = {}
-        """By the last record of a request: who waits for it to be written."""
+        """The waiting requests, by the id of their last record."""
         self._stop, self._ended = trio.Event(), trio.Event()
         http = Config()
         http.bind = [f"[{config.host}]:{config.port}" if ":" in config.host else f"{config.host}:{config.port}"]
         http.accesslog, http.loglevel, http.graceful_timeout = None, "WARNING", 1
+        http.keep_alive_max_requests, http.keep_alive_timeout = 2**31, 120
         try:
-            http.create_sockets().insecure_sockets[0].close()  # says now what `serve` would say nobody
+            http.create_sockets().insecure_sockets[0].close()  # `serve` would fail where no caller sees it
         except OSError as error:
-            raise ConnectError(f"{http.bind[0]} cannot be listened on: {error.strerror}") from error
+            raise ConnectError(f"{http.bind[0]} (host, port) cannot be listened on: {error.strerror}") from error
         trio.lowlevel.spawn_system_task(self._run, http)
 
     async def _run(self, http: Config) -> None:
@@ -54,34 +79,47 @@ class HttpPushTask(SourceTask[HttpPushConfig]):
         await serve(application, http, shutdown_trigger=self._stop.wait)  # type: ignore[arg-type]
         self._ended.set()
 
-    async def _take(self, request: Request) -> Response:
-        config = self.config
-        given = request.headers.get("authorization", "")
-        if config.token is not None and not compare_digest(given.encode(), f"Bearer {config.token.reveal()}".encode()):
-            return JSONResponse({"error": "the token is missing or wrong"}, 401)
-        body = bytearray()
-        async for part in request.stream():
-            body += part
-            if len(body) > config.max_request_bytes:
-                return JSONResponse({"error": f"a request may have {config.max_request_bytes} bytes"}, 413)
-        values: list[Any] = [body.decode(errors="replace")]
-        if "json" in request.headers.get("content-type", ""):
-            try:
-                found = json.loads(body)
-            except (ValueError, RecursionError) as error:
-                return JSONResponse({"error": f"the body is no JSON: {error}"}, 400)
-            values = found if isinstance(found, list) else [found]
-        if not values:
-            return Response(status_code=204)
-        written = trio.Event()
-        await self._send.send(([self._record(value, request.url.path) for value in values], written))
-        await written.wait()
-        return Response(status_code=204)
+    async def _take(self, request: Request) -> Any:
+        try:
+            records = self.records(request, await self._body(request))
+        except Refused as refused:
+            return self.answer(request, refused)
+        except ClientDisconnect:
+            return Response(status_code=400)
+        if records:
+            written = trio.Event()
+            await self._send.send((records, written))
+            await written.wait()
+        return self.answer(request, None)
 
-    def _record(self, value: Any, path: str) -> SourceRecord:
-        name = self.config.key_field
-        key = value.get(name) if name is not None and isinstance(value, dict) else None
-        return SourceRecord(topic=self.config.topic, key=key, value=value, headers=(Header("path", path),))
+    async def _body(self, request: Request) -> bytes:
+        token, given = self.config.token, request.headers.get("authorization", "")
+        is_allowed = token is None or compare_digest(given.encode(), f"Bearer {token.reveal()}".encode())
+        body = bytearray()
+        async for part in request.stream():  # to its end: a client that is still sending would miss the refusal
+            if is_allowed and len(body) <= self.config.max_request_bytes:
+                body += part
+        if not is_allowed:
+            raise Refused(401, "the token is missing or wrong")
+        self._check_size(body)
+        return self.inflated(bytes(body), request.headers.get("content-encoding"))
+
+    def _check_size(self, body: bytes | bytearray) -> None:
+        if len(body) > self.config.max_request_bytes:
+            raise Refused(413, f"a request may have {self.config.max_request_bytes} bytes (max.request.bytes)")
+
+    def inflated(self, body: bytes, encoding: str | None) -> bytes:
+        """Raises Refused."""
+        if encoding in (None, "identity"):
+            return body
+        if encoding not in ("gzip", "deflate"):
+            raise Refused(415, "the only compressions are gzip and deflate")
+        inflater = zlib.decompressobj(zlib.MAX_WBITS | 32)
+        with suppress(zlib.error):
+            self._check_size(found := inflater.decompress(body, self.config.max_request_bytes + 1))
+            if inflater.eof and not inflater.unused_data:
+                return found
+        raise Refused(400, f"the body is not one whole {encoding} stream")
 
     async def poll(self) -> list[SourceRecord]:
         records: list[SourceRecord] = []
@@ -109,8 +147,25 @@ class HttpPushTask(SourceTask[HttpPushConfig]):
                 await self._ended.wait()
 
 
+class HttpPushTask(EndpointTask[HttpPushConfig]):
+    """A JSON list gives a record for each element, other JSON one record, and anything else one of text."""
+
+    def records(self, request: Request, body: bytes) -> list[SourceRecord]:
+        is_json = "json" in request.headers.get("content-type", "")
+        try:
+            found = json.loads(body) if is_json else body.decode(errors="replace")
+        except (ValueError, RecursionError) as error:
+            raise Refused(400, f"the body is no JSON: {error}") from None
+        return [self._record(value, request.url.path) for value in (found if isinstance(found, list) else [found])]
+
+    def _record(self, value: Any, path: str) -> SourceRecord:
+        name = self.config.key_field
+        key = value.get(name) if name is not None and isinstance(value, dict) else None
+        return SourceRecord(topic=self.config.topic, key=key, value=value, headers=(Header("path", path),))
+
+
 class HttpPushSource(Connector[HttpPushConfig]):
-    """What others POST, answered with 204 when it is written."""
+    """Receives POST requests, and answers 204 when their records are written."""
 
     config_type = HttpPushConfig
     task_type = HttpPushTask

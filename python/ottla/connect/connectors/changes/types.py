@@ -30,6 +30,12 @@ def iso(value: datetime) -> str:
     return (text.rstrip("0") if value.microsecond else text) + "Z"
 
 
+def clock_text(microseconds: int) -> str:
+    """SQL's form of a time, which may be negative or longer than a day."""
+    seconds, fraction = divmod(abs(microseconds), 1_000_000)
+    return f"{'-' * (microseconds < 0)}{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}.{fraction:06}"
+
+
 JSON: Final = named(STRING, "data.Json")
 ZONED: Final[Type] = named(STRING, "time.ZonedTimestamp"), iso
 
@@ -46,6 +52,7 @@ class Modes:
 
     decimal: str = "precise"
     time: str = "adaptive"
+    is_unsigned_precise: bool = False
 
     def decimal_type(self, precision: int | None, scale: int | None) -> Type:
         """For a `Decimal` or its text. Without `scale`, each value has its own."""

@@ -9,16 +9,19 @@ import re
 import time
 import zlib
 from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Annotated, Any
 
-from ottla.connect.api import ConfigError, Connector, Json, Setting, SourceRecord, SourceTask
+from ottla.connect.api import ConfigError, ConnectError, Connector, Json, Setting, SourceRecord, SourceTask
 from ottla.connect.connectors.log_files.formats import FORMATS, LogFormat, regex_format
-from ottla.connect.connectors.log_files.rotation import HEAD_BYTES, FoundFile, Place, place_of, plan
+from ottla.connect.connectors.log_files.rotation import HEAD_BYTES, FoundFile, Place, is_rotation, place_of, plan
 
 log = logging.getLogger("ottla.connect.log_files")
 
+COMPRESSED = (".gz", ".xz", ".zst", ".bz2")
 READ_BYTES = 256 * 1024
 LINE_BYTES_MAX = 1024 * 1024
 PAUSE_S = 0.2
@@ -38,7 +41,13 @@ class LogFileConfig:
     begins: Annotated[
         str, Setting("What a record begins with: lines that do not belong to the one before. Known for error logs.")
     ] = ""
-    start: Annotated[str, Setting("Where new logs are read from.", choices=("beginning", "end"))] = "beginning"
+    start: Annotated[
+        str,
+        Setting("Where the first start begins. Logs that appear later are read whole.", choices=("beginning", "end")),
+    ] = "beginning"
+    on_data_loss: Annotated[
+        str, Setting("What to do when the file that was read last is gone or cut off.", choices=("warn", "fail"))
+    ] = "warn"
 
     def __post_init__(self) -> None:
         for name in ("pattern", "begins"):
@@ -53,8 +62,9 @@ class LogFileConfig:
 class _Log:
     """One log, through its rotations."""
 
-    def __init__(self, path: str, begins: re.Pattern[str] | None) -> None:
-        self.path = path
+    def __init__(self, path: str, begins: re.Pattern[str] | None, *, may_lose: bool) -> None:
+        self.path, self._may_lose = path, may_lose
+        self._moved_at: float | None = None
         self._begins = begins
         self._file: IO[bytes] | None = None
         self._next: deque[tuple[str, int]] = deque()
@@ -72,7 +82,7 @@ class _Log:
         try:
             with Path(path).open("rb") as file:
                 status, head = os.fstat(file.fileno()), file.read(head_bytes)
-        except OSError:
+        except (FileNotFoundError, IsADirectoryError):
             return None
         return FoundFile(
             path=path,
@@ -87,29 +97,43 @@ class _Log:
         """Find where reading has stopped, and what came after it. `is_read`: that file was read to its end."""
         names = {
             self.path,
-            *(n for n in glob.glob(glob.escape(self.path) + "*") if not n.endswith((".gz", ".xz", ".zst"))),
+            *(n for n in glob.glob(glob.escape(self.path) + "*") if not n.endswith(COMPRESSED)),
         }
         files = [found for name in sorted(names) if (found := self._seen(name, place.head_bytes)) is not None]
         made = plan(place, files)
         if made.is_lost and not is_read:
-            log.warning(
-                "%s: what was read last (to byte %d) is gone; reading the present file", self.path, place.position
-            )
+            lost = f"{self.path} was cut off, removed or compressed: lines behind byte {place.position} may be lost"
+            if not self._may_lose:
+                raise ConnectError(f"{lost}. Put the file back beside the log, or set on.data.loss=warn.")
+            log.warning("%s", lost)
         self._close()
         is_old = is_read and not made.is_lost and made.files[0][0] != self.path
         self._next.extend(made.files[1:] if is_old else made.files)
 
-    def begin(self, *, at_end: bool) -> None:
-        self._next.append((self.path, Path(self.path).stat().st_size if at_end else 0))
+    def begin(self, *, at_end: bool) -> Place | None:
+        """Open the log at its beginning, or behind its last whole line. None: it is gone."""
+        self._next.append((self.path, 0))
+        if not self._open():
+            return None
+        assert self._file is not None
+        if at_end:
+            tail = self._file.seek(max(0, os.fstat(self._file.fileno()).st_size - LINE_BYTES_MAX))
+            self._position = self._read_to = self._file.seek(tail + self._file.read().rfind(b"\n") + 1)
+        return self.place
+
+    @property
+    def is_gone(self) -> bool:
+        return self._file is None and not self._next
 
     def _open(self) -> bool:
         while self._file is None and self._next:
             path, position = self._next.popleft()
             try:
                 self._file = Path(path).open("rb")  # noqa: SIM115  # `close` closes it
-            except OSError as error:
-                log.warning("%s cannot be read: %s", path, error.strerror)
+            except FileNotFoundError:
+                log.warning("%s was removed before it was read", path)
                 continue
+            self._moved_at = None
             self._position = self._read_to = position
             self._head = (0, 0)
             self._file.seek(position)
@@ -127,7 +151,7 @@ class _Log:
         assert self._file is not None
         if self._head[0] < HEAD_BYTES:
             data = os.pread(self._file.fileno(), HEAD_BYTES, 0)
-            if len(data) > self._head[0]:  # else it was cut off, and is known by what it was
+            if zlib.crc32(data[: self._head[0]]) == self._head[1]:  # else it was cut off, and keeps its old head
                 self._head = len(data), zlib.crc32(data)
         length, head = self._head
         inode = os.fstat(self._file.fileno()).st_ino
@@ -135,17 +159,22 @@ class _Log:
 
     def _was_cut_off(self) -> bool:
         assert self._file is not None
-        return os.fstat(self._file.fileno()).st_size < self._read_to
+        (length, head), file = self._head, self._file.fileno()
+        return os.fstat(file).st_size < self._read_to or zlib.crc32(os.pread(file, length, 0)) != head
 
     def _has_moved_on(self) -> bool:
-        """Whether the log is another file by now."""
+        """Whether the server has been writing to a newer file for a while. An empty new file does not show that."""
         assert self._file is not None
-        if self._next:
-            return True
-        try:
-            return Path(self.path).stat().st_ino != os.fstat(self._file.fileno()).st_ino
-        except FileNotFoundError:
-            return False  # between two files
+        own = os.fstat(self._file.fileno())
+        if self._moved_at is None:
+            with suppress(FileNotFoundError):  # between two files
+                if (
+                    own.st_nlink == 0
+                    or len(self._next) > 1
+                    or ((new := Path(self.path).stat()).st_ino != own.st_ino and new.st_size)
+                ):
+                    self._moved_at = time.monotonic()
+        return self._moved_at is not None and time.monotonic() - max(self._moved_at, self._data_at) > GRACE_S
 
     # records
 
@@ -155,6 +184,10 @@ class _Log:
             return []
         assert self._file is not None
         data = self._file.read(READ_BYTES)
+        if self._was_cut_off():  # the unread lines are in a copy, if there is one
+            self._rest = self._held = b""
+            self.go_on(self.place)
+            return []
         self._read_to += len(data)
         lines = (self._rest + data).split(b"\n")
         self._rest = lines.pop()
@@ -165,11 +198,7 @@ class _Log:
             self._rest = b""
         if data:
             self._data_at = time.monotonic()
-        elif self._was_cut_off():
-            # What is left of the old lines is in a copy, if there is one; what waited for its end is there again.
-            self._rest = self._held = b""
-            self.go_on(place)
-        elif self._has_moved_on() and time.monotonic() - self._data_at > GRACE_S:
+        elif self._has_moved_on():
             found += self._finish(place)
         elif self._held and time.monotonic() - self._held_since > JOIN_PATIENCE_S:
             found.append(self._take_held(place))
@@ -207,6 +236,14 @@ class _Log:
         return text, place.to_offset() | {"position": self._position}
 
 
+@contextmanager
+def _explained() -> Iterator[None]:
+    try:
+        yield
+    except PermissionError as error:
+        raise ConfigError("files", f"{error.filename} (files) cannot be read: let the worker's user read it") from error
+
+
 class LogFileTask(SourceTask[LogFileConfig]):
     """Follows all logs that match."""
 
@@ -215,24 +252,31 @@ class LogFileTask(SourceTask[LogFileConfig]):
         self._format: LogFormat = regex_format(config.pattern) if config.format == "regex" else FORMATS[config.format]
         self._begins = re.compile(config.begins) if config.begins else self._format.begins
         self._logs: dict[str, _Log] = {}
-        self._look_at = 0.0
-        self._is_first_look = True
+        at_end = config.start == "end" and not self.context.offsets()
+        with _explained():
+            for path, place in self._look(at_end=at_end):
+                self.context.begin_at({"file": path}, place.to_offset())
+        if not self._logs:
+            log.warning("no file matches %s yet", ", ".join(config.files))
+            if at_end:  # the next start is not the first
+                self.context.begin_at({"start": "end"}, {"done": True})
 
-    def _look(self) -> None:
-        """Take up logs that are new."""
-        self._look_at = time.monotonic() + LOOK_INTERVAL_S
-        for path in sorted({path for pattern in self.config.files for path in glob.glob(pattern)} - self._logs.keys()):
-            if not Path(path).is_file():
+    def _look(self, *, at_end: bool = False) -> list[tuple[str, Place]]:
+        """Take up new logs. Returns those that have no offset, with where they begin."""
+        self._look_at, begun = time.monotonic() + LOOK_INTERVAL_S, []
+        self._logs = {path: followed for path, followed in self._logs.items() if not followed.is_gone}
+        paths = {path for pattern in self.config.files for path in glob.glob(pattern)} | self._logs.keys()
+        for path in sorted(paths - self._logs.keys()):
+            if not Path(path).is_file() or path.endswith(COMPRESSED) or is_rotation(path, paths):
                 continue
-            made = _Log(path, self._begins)
-            place = place_of(self.context.offset({"file": path}))
-            if place is not None:
+            self._logs[path] = made = _Log(path, self._begins, may_lose=self.config.on_data_loss == "warn")
+            if place := place_of(self.context.offset({"file": path})):
                 made.go_on(place)
-            else:
-                made.begin(at_end=self.config.start == "end" and self._is_first_look)
-            self._logs[path] = made
-        self._is_first_look = False
+            elif place := made.begin(at_end=at_end):
+                begun.append((path, place))
+        return begun
 
+    @_explained()
     def poll(self) -> list[SourceRecord]:
         if time.monotonic() >= self._look_at:
             self._look()

@@ -6,7 +6,8 @@ is found in its copy.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -54,10 +55,17 @@ class Plan:
     is_lost: bool = False
 
 
+def is_rotation(path: str, logs: Container[str]) -> bool:
+    """Whether a file is an older part of one of the logs, like `access.log.1`. It is read as part of that log."""
+    return any(path[: found.start()] in logs for found in re.finditer(r"[._-](?=\d)", path))
+
+
 def plan(place: Place, files: Sequence[FoundFile]) -> Plan:
     """Args: files: The log, if it is there, and the files beside it whose names begin with its name."""
     current = [f for f in files if f.is_current]
     same = [f for f in files if f.size >= place.position and f.size >= place.head_bytes and f.head == place.head]
+    if place.head_bytes == 0 and place.inode:  # an empty beginning matches every file
+        same = [f for f in same if f.inode == place.inode]
     same.sort(key=lambda f: (f.inode != place.inode, not f.is_current, -f.modified_ns))
     if not same:
         return Plan(tuple((f.path, 0) for f in current), is_lost=place.position > 0)

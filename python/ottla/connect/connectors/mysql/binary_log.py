@@ -1,4 +1,4 @@
-"""MySQL's binary log as changes of rows. All of it blocks, for half a second at most where nothing happens."""
+"""MySQL's binary log as changes of rows. All of it blocks, for a moment at most where nothing happens."""
 
 from __future__ import annotations
 
@@ -6,31 +6,39 @@ import logging
 import random
 import re
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import pymysql
 from pymysqlreplication import BinLogStreamReader
-from pymysqlreplication.constants import NONE_SOURCE
 from pymysqlreplication.event import (
+    FormatDescriptionEvent,
     GtidEvent,
     HeartbeatLogEvent,
     MariadbGtidEvent,
     NotImplementedEvent,
     QueryEvent,
+    XAPrepareEvent,
     XidEvent,
 )
 from pymysqlreplication.gtid import Gtid, GtidSet
 from pymysqlreplication.row_event import DeleteRowsEvent, RowsEvent, TableMapEvent, UpdateRowsEvent, WriteRowsEvent
 
 from ottla.connect.api import ConnectError
+from ottla.connect.connectors.changes import envelope
 from ottla.connect.connectors.changes.envelope import Operation, Row, TableId
-from ottla.connect.connectors.mysql.columns import Table
+from ottla.connect.connectors.mysql.columns import SOURCE, Table
 from ottla.connect.connectors.mysql.config import MySqlConfig
 from ottla.connect.connectors.mysql.database import connection_settings, explain
+from ottla.connect.connectors.mysql.rows import Read, column_of, decoder, images, is_stored_as
 from ottla.connect.connectors.mysql.snapshot import Position
 
-_HEARTBEAT_S: Final = 0.5
+log = logging.getLogger("ottla.connect.mysql")
+
+READ_AGAIN: Final = "and read all rows again (snapshot.mode=always for one start)."
+_ACCOUNTS: Final = re.compile(r"\w+\s+(OR\s+REPLACE\s+)?(USER|ROLE|SERVER)\b", re.IGNORECASE)
+"""These statements may hold passwords, and stay out of the topic of schema changes."""
+_HEARTBEAT_S: Final = 0.2
 _PACKED: Final = frozenset({40, 165, 166, 167, 168, 169, 170, 171})  # compressed, by MySQL and by MariaDB
 _COMMENT: Final = re.compile(r"^(?:\s|/\*.*?\*/|--[^\n]*\n|#[^\n]*\n)*", re.DOTALL)
 _OPERATIONS: Final[Mapping[type, Operation]] = {WriteRowsEvent: "c", UpdateRowsEvent: "u", DeleteRowsEvent: "d"}
@@ -78,19 +86,17 @@ class Committed:
 Event = RowsChanged | OtherRows | TablesChanged | StatementLogged | Committed
 
 
-@dataclass(frozen=True, slots=True)
-class Start:
-    """Where to begin: behind these transactions, or at a position."""
-
-    position: Position
-    gtids: str | None
-
-
 class BinaryLog:
     """One connection to the log. After an error a new one begins where the last transaction ended."""
 
     def __init__(
-        self, config: MySqlConfig, start: Start, describe: Callable[[TableId], Table | None], *, is_mariadb: bool
+        self,
+        config: MySqlConfig,
+        position: Position,
+        gtids: str | None,
+        describe: Callable[[TableId], Table | None],
+        *,
+        is_mariadb: bool,
     ) -> None:
         self._config, self._describe, self._is_mariadb = config, describe, is_mariadb
         self._connections = 0
@@ -100,18 +106,21 @@ class BinaryLog:
             server_id=config.database_server_id or random.randrange(100_000, 1 << 31),
             blocking=True,
             resume_stream=True,
-            log_file=start.position.file,
-            log_pos=start.position.offset,
-            auto_position=start.gtids,
-            is_mariadb=is_mariadb and start.gtids is not None,
+            log_file=position.file,
+            log_pos=position.offset,
+            auto_position=gtids,
+            is_mariadb=is_mariadb and gtids is not None,
             slave_heartbeat=_HEARTBEAT_S,
             filter_non_implemented_events=False,
             pymysql_wrapper=self._connect,
             enable_logging=False,
         )
-        self._gtids = _gtid_set(start.gtids, is_mariadb=is_mariadb)
+        self._gtids = _gtid_set(gtids, is_mariadb=is_mariadb)
         self.gtid: str | None = None
         """The transaction that is being read."""
+        self._layouts: dict[int, tuple[Table, list[tuple[str, Read]]] | None] = {}
+        """By the id of a table map. A table gets a new id whenever its definition changes."""
+        self.is_in_transaction = False
         self.is_idle = False
         """Whether the last `read` met the end of the log."""
 
@@ -120,6 +129,7 @@ class BinaryLog:
         self._connections += 1
         if self._connections > 2:
             raise ConnectError(f"{self._config.database_hostname} ended the connection to its binary log")
+        settings["database"] = settings.pop("db", settings.get("database"))  # the reader uses a deprecated name
         return pymysql.connect(**settings, init_command="SET SESSION net_write_timeout=600")
 
     @property
@@ -147,94 +157,104 @@ class BinaryLog:
         if isinstance(event, RowsEvent):
             return self._rows(event)
         if isinstance(event, TableMapEvent):
-            self._complete(event)
+            if event.table_id not in self._layouts:
+                self._layouts[event.table_id] = self._layout(event)
+        elif isinstance(event, FormatDescriptionEvent):  # a new file: the server may have restarted, and reuse ids
+            self._layouts.clear()
         elif isinstance(event, GtidEvent | MariadbGtidEvent):
             self.gtid = event.gtid
-        elif isinstance(event, XidEvent):
+            self.is_in_transaction = self._is_mariadb and not event.flags & 1  # MariaDB logs no BEGIN
+        elif isinstance(event, XidEvent | XAPrepareEvent):
             return self._committed()
         elif isinstance(event, QueryEvent):
             return self._query(event)
         elif isinstance(event, NotImplementedEvent) and event.event_type in _PACKED:
             raise ConnectError(
                 "The binary log is compressed, which this connector cannot read: SET GLOBAL "
-                f"{'log_bin_compress' if self._is_mariadb else 'binlog_transaction_compression'} = OFF, and read all "
-                "rows again (snapshot.mode=always for one start)."
+                f"{'log_bin_compress' if self._is_mariadb else 'binlog_transaction_compression'} = OFF, {READ_AGAIN}"
             )
         return None
 
     def _committed(self) -> Committed:
+        self.is_in_transaction = False
         if self.gtid is not None:
             if isinstance(self._gtids, dict):
                 self._gtids[self.gtid.partition("-")[0]] = self.gtid
-            elif self._gtids is not None:
+            elif self._gtids is not None and Gtid(self.gtid) not in self._gtids:
                 self._gtids.merge_gtid(Gtid(self.gtid))
             self.gtid = None
         return Committed()
 
     def _query(self, event: QueryEvent) -> Event | None:
         statement = event.query[_COMMENT.match(event.query).end() :]  # type: ignore[union-attr]
-        verb = statement.split(None, 1)[0].upper().rstrip(";") if statement.strip() else ""
+        verb, second, *_ = *re.findall(r"\w+", statement[:40].upper()), "", ""
         database = event.schema.decode(errors="replace")
-        if verb in ("BEGIN", "SAVEPOINT", "XA", "START"):
+        if verb == "BEGIN" or (verb, second) == ("XA", "START"):
+            self.is_in_transaction = True
             return None
-        if verb in ("INSERT", "UPDATE", "DELETE", "REPLACE", "LOAD"):
+        if verb in ("INSERT", "UPDATE", "DELETE", "REPLACE", "LOAD", "WITH"):
             return StatementLogged(database, statement)
-        self._committed()
-        if verb in ("ALTER", "CREATE", "DROP", "RENAME", "TRUNCATE"):
-            return TablesChanged(database, statement, event.timestamp)
-        return Committed()
-
-    def _complete(self, event: TableMapEvent) -> None:
-        """Give columns what the log only says where binlog_row_metadata is FULL, which it is not by default.
-
-        Without that the reader calls columns UNKNOWN_COL, takes unsigned numbers for signed ones and ENUM and SET for
-        null.
-        """
-        table_id = TableId(event.schema, event.table)
-        if not event.columns or event.columns[0].name or not self._config.wants(table_id):
-            return
-        table = self._describe(table_id)
-        if table is None:
-            return
-        if len(table.layout) != len(event.columns):
-            raise ConnectError(
-                f"{table_id} had {len(event.columns)} columns when this change was logged, and has {len(table.layout)} "
-                "now. The log does not name them: SET GLOBAL binlog_row_metadata = 'FULL', and read all rows again "
-                "(snapshot.mode=always for one start)."
+        if "ROLLBACK" in (verb, second):
+            log.warning(
+                "%s at %s:%d undoes changes that may be in the topics already",
+                statement,
+                self.position.file,
+                self.position.offset,
             )
-        for logged, column in zip(event.columns, table.layout, strict=True):
-            logged.name, logged.unsigned = column.name, column.unsigned
-            logged.character_set_name = column.charset or "binary"
-            logged.enum_values = ["", *column.members] if column.data_type == "enum" else None
-            logged.set_values = list(column.members) if column.data_type == "set" else None
+        if not self.is_in_transaction or "COMMIT" in (verb, second) or (verb, second) == ("ROLLBACK", ""):
+            self._committed()
+        if verb in ("ALTER", "CREATE", "DROP", "RENAME", "TRUNCATE") and not _ACCOUNTS.match(statement):
+            return TablesChanged(database, statement, event.timestamp)
+        return None if self.is_in_transaction else Committed()
+
+    def _layout(self, event: TableMapEvent) -> tuple[Table, list[tuple[str, Read]]] | None:
+        """The table as it was when the change was logged, and how to read its columns. None: it is not read.
+
+        The log names columns only with binlog_row_metadata=FULL. Without that, today's table has to fit the log.
+        """
+        config, table_id = self._config, TableId(event.schema, event.table)
+        if not config.wants(table_id):
+            return None
+        present = self._describe(table_id)
+        if event.columns[0].name:
+            known = present.by_name if present else {}
+            columns = [column_of(logged, known.get(logged.name), config.modes) for logged in event.columns]
+        elif present is None:
+            log.warning(
+                "changes of %s are left out: it is gone or not granted, and binlog_row_metadata is not FULL", table_id
+            )
+            return None
+        elif len(present.layout) == len(event.columns) and all(map(is_stored_as, present.layout, event.columns)):
+            columns = list(present.layout)
+        else:
+            raise ConnectError(
+                f"{table_id} had other columns or types when this change was logged, and the log does not name them: "
+                f"SET GLOBAL binlog_row_metadata = 'FULL', {READ_AGAIN}"
+            )
+        nullable = int.from_bytes(event.null_bitmask, "little")
+        columns = [replace(column, nullable=bool(nullable >> at & 1)) for at, column in enumerate(columns)]
+        key = tuple(logged.name for logged in event.columns if logged.is_primary)
+        if present and set(present.key) <= {c.name for c in columns} and set(key) in (set(), set(present.key)):
+            key = present.key
+        wanted = tuple(c for c in columns if c.name in key or config.wants_column(table_id, c.name))
+        decoders = [(c.name, decoder(logged, c)) for logged, c in zip(event.columns, columns, strict=True)]
+        return envelope.Table(table_id, wanted, key, config.topic_prefix, SOURCE), decoders
 
     def _rows(self, event: RowsEvent) -> RowsChanged | OtherRows:
-        table_id = TableId(event.schema, event.table)
-        table = self._describe(table_id) if self._config.wants(table_id) else None
-        if table is None:
+        if (layout := self._layouts[event.table_id]) is None:
             return OtherRows()
-        operation = _OPERATIONS.get(type(event))
-        if operation is None:
+        (table, decoders), operation = layout, _OPERATIONS.get(type(event))
+        bitmaps = event.columns_present_bitmap, getattr(event, "columns_present_bitmap2", event.columns_present_bitmap)
+        if operation is None or any(~int.from_bytes(bits, "little") % (1 << len(decoders)) for bits in bitmaps):
             raise ConnectError(
-                f"{table_id}: {type(event).__name__} cannot be read: SET GLOBAL binlog_row_value_options = ''"
+                f"A session logged only parts of the rows of {table.id}. Keep binlog_row_image at FULL and "
+                f"binlog_row_value_options empty, {READ_AGAIN}"
             )
-        rows: list[tuple[Row | None, Row | None]]
+        found = images(event.packet.read(event.event_size - event.packet.read_bytes), decoders)
         if operation == "u":
-            rows = [(_row(row, "before_"), _row(row, "after_")) for row in event.rows]
-        elif operation == "c":
-            rows = [(None, _row(row)) for row in event.rows]
-        else:
-            rows = [(_row(row), None) for row in event.rows]
+            return RowsChanged(table, operation, list(zip(found[::2], found[1::2], strict=True)), event.timestamp)
+        rows = [(None, row) if operation == "c" else (row, None) for row in found]
         return RowsChanged(table, operation, rows, event.timestamp)
-
-
-def _row(found: Mapping[str, Any], which: str = "") -> Row:
-    """The reader takes a SET without members for null, and says so aside."""
-    values: dict[str, Any] = found[which + "values"]
-    for name, reason in found[which + "none_sources"].items():
-        if reason == NONE_SOURCE.EMPTY_SET:
-            values[name] = ""
-    return values
 
 
 def _gtid_set(text: str | None, *, is_mariadb: bool) -> GtidSet | dict[str, str] | None:

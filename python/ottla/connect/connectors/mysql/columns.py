@@ -1,17 +1,15 @@
 """PURE. MySQL's columns as Connect's schemas, in Debezium's terms.
 
-A row comes in two ways: from a query, as PyMySQL returns it, and from the binary log, as mysql-replication decodes it.
-`Column.convert` makes the same value of both.
+A row comes from a query, as PyMySQL returns it, or from the binary log, which `rows` decodes to the same values.
 """
 
 from __future__ import annotations
 
-import json
 import re
 import struct
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from functools import cached_property
 from typing import Any, Final
@@ -33,7 +31,7 @@ from ottla.connect.api import (
 )
 from ottla.connect.connectors.changes import envelope
 from ottla.connect.connectors.changes.envelope import Converter, source_schema
-from ottla.connect.connectors.changes.types import JSON, ZONED, Modes, named
+from ottla.connect.connectors.changes.types import JSON, MICROSECOND, ZONED, Modes, clock_text, named
 
 SOURCE: Final = source_schema(
     "mysql",
@@ -53,7 +51,7 @@ _INTEGERS: Final[Mapping[str, tuple[Schema, Schema]]] = {  # signed, unsigned
     "int": (INT32, INT64),
     "bigint": (INT64, INT64),
 }
-_TEXTS: Final = frozenset({"char", "varchar", "tinytext", "text", "mediumtext", "longtext"})
+_TEXTS: Final = frozenset({"char", "varchar", "tinytext", "text", "mediumtext", "longtext", "uuid", "inet4", "inet6"})
 _BINARIES: Final = frozenset({"binary", "varbinary", "tinyblob", "blob", "mediumblob", "longblob"})
 
 
@@ -70,16 +68,16 @@ class Column:
 
     @property
     def unsigned(self) -> bool:
-        return "unsigned" in self.column_type
+        return "unsigned" in self.column_type.rpartition(")")[2]
 
     @cached_property
     def members(self) -> tuple[str, ...]:
         """The values of an ENUM or SET, in their order."""
         found = re.findall(r"'((?:[^']|'')*)'", self.column_type)
-        return tuple(text.replace("''", "'") for text in found)
+        return tuple(text.replace("''", "'").replace("\\\\", "\\") for text in found)
 
     @cached_property
-    def _arguments(self) -> tuple[int, ...]:
+    def arguments(self) -> tuple[int, ...]:
         found = re.search(r"\(([\d,]+)\)", self.column_type)
         return tuple(int(part) for part in found[1].split(",")) if found else ()
 
@@ -107,37 +105,36 @@ class Column:
     @cached_property
     def _described(self) -> tuple[Schema, Converter | None]:
         kind = self.data_type
+        if kind == "bigint" and self.unsigned and self.modes.is_unsigned_precise:
+            return self.modes.decimal_type(20, 0)
         if kind in _INTEGERS:
             return _INTEGERS[kind][self.unsigned], None
         if kind in _TEXTS:
             return STRING, None
         if kind == "binary":  # the log leaves out the zeros at the end
-            size = self._arguments[0] if self._arguments else 1
+            size = self.arguments[0] if self.arguments else 1
             return BYTES, lambda value: _bytes(value).ljust(size, b"\0")
         if kind in _BINARIES:
             return BYTES, _bytes
         if kind == "decimal":
-            return self.modes.decimal_type(*(*self._arguments, 0)[:2])
+            return self.modes.decimal_type(*(*self.arguments, 0)[:2])
         if kind == "float":
             return FLOAT32, _single
         if kind == "double":
-            return FLOAT64, float
+            return FLOAT64, None
         if kind == "bit":
-            bits = self._arguments[0] if self._arguments else 1
+            bits = self.arguments[0] if self.arguments else 1
             if bits == 1:
-                return BOOLEAN, lambda value: _bits(value) != 0
-            size = (bits + 7) // 8
-            return named(BYTES, "data.Bits", length=str(bits)), lambda v: _bits(v).to_bytes(size, "little")
+                return BOOLEAN, any
+            return named(BYTES, "data.Bits", length=str(bits)), lambda v: v[::-1]
         if kind in ("date", "datetime", "timestamp", "time", "year"):
             return self._time()
         if kind == "json":
-            return JSON, _json
+            return JSON, None
         if kind == "enum":
-            return named(STRING, "data.Enum", allowed=",".join(self.members)), str
+            return named(STRING, "data.Enum", allowed=",".join(self.members)), None
         if kind == "set":
-            order = {member: index for index, member in enumerate(self.members)}
-            schema = named(STRING, "data.EnumSet", allowed=",".join(self.members))
-            return schema, lambda v: v if isinstance(v, str) else ",".join(sorted(v, key=lambda m: order.get(m, 0)))
+            return named(STRING, "data.EnumSet", allowed=",".join(self.members)), None
         return BYTES, _bytes  # geometries, and what is to come: as the server has them
 
     def _time(self) -> tuple[Schema, Converter | None]:
@@ -150,17 +147,11 @@ class Column:
                 return self.modes.date_type()
             case "time":
                 return self.modes.time_type(6)
-        return self.modes.timestamp_type((self._arguments or (0,))[0])
-
-    def key_text(self, value: Any) -> Any:
-        """A value of a key, as a query returns it, in a form that JSON can hold; see `key_value`."""
-        if isinstance(value, bytes):
-            return value.hex()
-        return value if isinstance(value, int | str) else str(value)
+        return self.modes.timestamp_type((self.arguments or (0,))[0])
 
     def key_value(self, text: Any) -> Any:
         """What `key_text` was made of, for a query's condition."""
-        if self.data_type in _BINARIES or self.data_type == "bit":
+        if self.data_type in _BINARIES:
             return bytes.fromhex(text)
         return Decimal(text) if self.data_type == "decimal" else text
 
@@ -195,13 +186,10 @@ def _single(value: Any) -> float:
     return float(struct.unpack("f", struct.pack("f", value))[0])
 
 
-def _bits(value: Any) -> int:
-    return int(value, 2) if isinstance(value, str) else int.from_bytes(value, "big")
-
-
-def _json(value: Any) -> str:
-    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=_json_text)
-
-
-def _json_text(value: Any) -> Any:
-    return value.decode() if isinstance(value, bytes) else str(value)
+def key_text(value: Any) -> Any:
+    """A value of a key in a form that JSON can hold; see `Column.key_value`."""
+    if isinstance(value, bytes):
+        return value.hex()
+    if isinstance(value, timedelta):
+        return clock_text(value // MICROSECOND)
+    return value if isinstance(value, int | str) else str(value)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Annotated, Final
 
 from ottla.connect.api import Secret, Setting
 from ottla.connect.connectors.changes.config import TablesConfig, is_listed, names
 from ottla.connect.connectors.changes.envelope import TableId
+from ottla.connect.connectors.changes.types import Modes
 
 _SYSTEM: Final = frozenset({"mysql", "information_schema", "performance_schema", "sys"})
 
@@ -43,6 +44,16 @@ class MySqlConfig(TablesConfig):
         int, Setting("So many rows are read at a time while there are changes to follow.", minimum=1)
     ] = 10_000
     include_schema_changes: Annotated[bool, Setting("Write CREATE, ALTER and the like to the topic PREFIX.")] = True
+    bigint_unsigned_handling_mode: Annotated[
+        str,
+        Setting(
+            "BIGINT UNSIGNED as int64, which refuses values from 2^63, or as a decimal.", choices=("long", "precise")
+        ),
+    ] = "long"
+
+    @property
+    def modes(self) -> Modes:
+        return replace(super().modes, is_unsigned_precise=self.bigint_unsigned_handling_mode == "precise")
 
     def wants_database(self, name: str) -> bool:
         return name not in _SYSTEM and is_listed(name, self.database_include_list, self.database_exclude_list)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Iterator, Sequence
+from datetime import timedelta
 from typing import Any, Final
 
 import pymysql
@@ -11,7 +12,7 @@ from pymysql.cursors import SSCursor
 
 from ottla.connect.api import ConfigError, ConnectError
 from ottla.connect.connectors.changes.envelope import Row, TableId
-from ottla.connect.connectors.mysql.columns import SOURCE, Column, Table, quote
+from ottla.connect.connectors.mysql.columns import SOURCE, Column, Table, key_text, quote
 from ottla.connect.connectors.mysql.config import MySqlConfig
 from ottla.connect.connectors.mysql.snapshot import Chunk, Position
 
@@ -54,8 +55,9 @@ def explain(config: MySqlConfig, error: pymysql.MySQLError) -> Exception:
     """What went wrong, with the setting that it concerns and the way out."""
     code, text = (*error.args, "", "")[:2]
     where = f"{config.database_hostname}:{config.database_port}"
-    if code == 1045:
-        return ConfigError("database.user", f"{where} refuses database.user and database.password: {text}")
+    if code == 1045:  # also the answer to a reader of the log who lacks the privilege
+        what = "database.user and database.password, or the user lacks REPLICATION SLAVE"
+        return ConfigError("database.user", f"{where} refuses {what}: {text}")
     if code in (1044, 1142, 1143, 1227):
         user = config.database_user
         grants = f"GRANT SELECT, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO '{user}'"
@@ -79,7 +81,7 @@ class Database:
             self._connection = pymysql.connect(
                 **connection_settings(config),
                 read_timeout=600,
-                init_command="SET SESSION time_zone='+00:00', SESSION sql_mode=''",
+                init_command="SET SESSION time_zone='+00:00', SESSION sql_mode='', SESSION wait_timeout=2147483",
             )
         except pymysql.MySQLError as error:
             raise explain(config, error) from error
@@ -110,6 +112,9 @@ class Database:
 
     def position(self) -> Position:
         """Where the binary log ends now."""
+        return Position.of(*self._status()[:2])
+
+    def _status(self) -> tuple[Any, ...]:
         try:
             rows = self.query("SHOW MASTER STATUS")
         except ConnectError as error:
@@ -118,15 +123,16 @@ class Database:
             rows = self.query("SHOW BINARY LOG STATUS")  # MySQL 8.4 and later
         if not rows:
             raise ConfigError("database.hostname", "The server writes no binary log: start it with --log-bin.")
-        return Position.of(rows[0][0], rows[0][1])
+        return rows[0]
 
-    def gtids(self) -> str | None:
-        """All transactions that the server's log has had; None: it gives them no ids."""
+    def committed(self) -> tuple[Position, str | None]:
+        """The position behind the transactions that queries see now, and their GTIDs if the server has any."""
         if self.is_mariadb:
-            return str(self.query("SELECT @@gtid_binlog_pos")[0][0]) or None
-        if self.query("SELECT @@gtid_mode")[0][0] != "ON":
-            return None
-        return str(self.query("SELECT @@gtid_executed")[0][0]).replace("\n", "") or None
+            status = dict(self.query("SHOW STATUS LIKE 'binlog_snapshot_%'"))
+            at = status["Binlog_snapshot_file"], int(status["Binlog_snapshot_position"])
+            return Position.of(*at), self.query("SELECT BINLOG_GTID_POS(%s, %s)", at)[0][0] or None
+        row, has_gtids = self._status(), self.query("SELECT @@gtid_mode")[0][0] == "ON"
+        return Position.of(*row[:2]), (has_gtids and row[4].replace("\n", "")) or None
 
     def has_log(self, file: str) -> bool:
         return any(row[0] == file for row in self.query("SHOW BINARY LOGS"))
@@ -158,7 +164,9 @@ class Database:
             "seq_in_index",
             (table.database, table.table),
         ):
-            indexes.setdefault(index, []).append((column, nullable != "YES" and part is None))
+            indexes.setdefault(index, []).append(
+                (column, column is not None and nullable != "YES" and (part is None or index == "PRIMARY"))
+            )
         key = next((tuple(n for n, _ in parts) for parts in indexes.values() if all(ok for _, ok in parts)), ())
         wanted = tuple(c for c in columns if c.name in key or self._config.wants_column(table, c.name))
         return Table(table, wanted, key, self._config.topic_prefix, SOURCE, layout=columns)
@@ -167,10 +175,10 @@ class Database:
         """The rows behind the chunk's key, in the order of keys."""
         names = [column.name for column in table.columns]
         columns = ", ".join(column.selection for column in table.columns)
-        where, parameters = _behind(table, chunk.after)
+        where = _behind(table, [self._connection.escape(_exact(value)) for value in chunk.after or ()])
         order = ", ".join(quote(name) for name in table.key)
         sql = f"SELECT {columns} FROM {_name(table.id)}{where} ORDER BY {order} LIMIT {limit}"
-        return [dict(zip(names, row, strict=True)) for row in self.query(sql, parameters)]
+        return [dict(zip(names, row, strict=True)) for row in self.query(sql)]
 
     def read_all(self, table: Table, batch: int) -> Iterator[list[Row]]:
         """All rows of a table without a key, as of one moment, without holding them in memory."""
@@ -204,13 +212,14 @@ def _name(table: TableId) -> str:
     return f"{quote(table.database)}.{quote(table.table)}"
 
 
-def _behind(table: Table, after: Sequence[Any] | None) -> tuple[str, list[Any]]:
+def _exact(value: Any) -> Any:
+    return key_text(value) if isinstance(value, timedelta) else value
+
+
+def _behind(table: Table, after: Sequence[str]) -> str:
     """`(a > 1) OR (a = 1 AND b > 2)`, which servers answer from the index, other than `(a, b) > (1, 2)`."""
-    if after is None:
-        return "", []
-    parts, parameters = [], list[Any]()
-    for count in range(len(table.key)):
-        same = "".join(f"{quote(name)} = %s AND " for name in table.key[:count])
-        parts.append(f"({same}{quote(table.key[count])} > %s)")
-        parameters += after[: count + 1]
-    return " WHERE " + " OR ".join(parts), parameters
+    parts = []
+    for at, literal in enumerate(after):
+        same = "".join(f"{quote(table.key[n])} = {after[n]} AND " for n in range(at))
+        parts.append(f"({same}{quote(table.key[at])} > {literal})")
+    return " WHERE " + " OR ".join(parts) if parts else ""

@@ -11,6 +11,7 @@ becomes visible. So the keys of changes are remembered for a while.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -60,11 +61,11 @@ class Snapshot:
             self._tables = [table for table in self._tables if str(table) >= str(progress.table)]
         starts = bool(self._tables) and progress is not None and progress.table == self._tables[0]
         self._after: Key | None = progress.after if starts and progress is not None else None
-        self._waiting: dict[Key, Row] = {}
+        self._waiting: list[Row] = []
         self._until: Position | None = None
         self._last: Key | None = None
         self._is_last = False
-        self._told: dict[tuple[TableId, Key], None] = {}
+        self._told: OrderedDict[tuple[TableId, Key], None] = OrderedDict()
 
     @property
     def is_done(self) -> bool:
@@ -90,45 +91,42 @@ class Snapshot:
         """Take the rows of `next_chunk`. `until` is a position that was asked for after they had been read."""
         self._until, self._is_last = until, is_last
         self._last = table.key_of(rows[-1]) if rows else self._after
-        keyed = ((table.key_of(row), row) for row in rows)
-        self._waiting = {key: row for key, row in keyed if (table.id, key) not in self._told}
+        self._table, self._waiting = table, list(rows)
 
     def on_change(self, table: TableId, keys: Sequence[Key]) -> None:
         """The log has told of these rows."""
         if not self._tables:
             return
         for key in keys:
-            if table == self._tables[0]:
-                self._waiting.pop(key, None)
             self._told[table, key] = None
-        while len(self._told) > _REMEMBERED:
-            del self._told[next(iter(self._told))]
+            self._told.move_to_end((table, key))
+        if len(self._told) > 2 * _REMEMBERED:
+            self._drop_told()
+            while len(self._told) > _REMEMBERED:
+                self._told.popitem(last=False)
+
+    def _drop_told(self) -> None:
+        if self._told:
+            self._waiting = [r for r in self._waiting if (self._table.id, self._table.key_of(r)) not in self._told]
 
     def on_truncated(self, table: TableId) -> None:
         """The log has told that a table was emptied, or that it is gone or has other columns: its chunk is read again,
         behind the last one.
         """
         if self._until is not None and self._tables[0] == table:
-            self._waiting, self._until = {}, None
+            self._waiting, self._until = [], None
 
     def skip_table(self) -> None:
         """The table of `next_chunk` is gone, or was read as a whole."""
         self._tables.pop(0)
         self._after = None
 
-    def take(self, reached: Position) -> tuple[Sequence[Row], Sequence[Progress | None]]:
-        """The rows whose turn has come, once the log was read up to `reached`, and behind each where to go on.
-
-        `None` as the last progress: the snapshot is complete.
-        """
+    def take(self, reached: Position) -> tuple[Table, list[Row]] | None:
+        """The rows of the waiting chunk, once the log was read up to its position. `progress` is then behind them."""
         if self._until is None or reached < self._until:
-            return (), ()
-        table, rows = self._tables[0], list(self._waiting.items())
-        progress: list[Progress | None] = [Progress(table, key) for key, _ in rows]
-        self._after = self._last
-        self._waiting, self._until = {}, None
+            return None
+        self._drop_told()
+        rows, self._waiting, self._until, self._after = self._waiting, [], None, self._last
         if self._is_last:
             self.skip_table()
-            if progress:
-                progress[-1] = Progress(self._tables[0], None) if self._tables else None
-        return [row for _, row in rows], progress
+        return self._table, rows

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from ottla.connect.api import DataError, Schema, SinkRecord
 from ottla.connect.connectors.changes.envelope import UNAVAILABLE, Converter
-from ottla.connect.connectors.changes.types import EPOCH, MICROSECOND
+from ottla.connect.connectors.changes.types import EPOCH, MICROSECOND, clock_text
 from ottla.connect.connectors.sql_sink.config import JdbcConfig
 from ottla.connect.convert.logical import date_of, decimal_of
 from ottla.connect.schema import DATE_NAME, DECIMAL_NAME, TIME_NAME, TIMESTAMP_NAME
@@ -24,11 +24,6 @@ def _utc(moment: datetime) -> datetime:
     return moment.astimezone(UTC).replace(tzinfo=None)
 
 
-def _clock(microseconds: int) -> str:
-    seconds, fraction = divmod(abs(microseconds), 1_000_000)
-    return f"{'-' * (microseconds < 0)}{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}.{fraction:06}"
-
-
 _TIME: Final = "io.debezium.time."
 _LOGICAL: Final[Mapping[str | None, tuple[str, Converter]]] = {
     DATE_NAME: ("date", str),
@@ -36,8 +31,8 @@ _LOGICAL: Final[Mapping[str | None, tuple[str, Converter]]] = {
     TIMESTAMP_NAME: ("timestamp", _utc),
     _TIME + "Date": ("date", date_of),
     _TIME + "IsoDate": ("date", lambda text: date.fromisoformat(text[:10])),
-    _TIME + "Time": ("time", lambda ms: _clock(ms * 1000)),
-    _TIME + "MicroTime": ("time", _clock),
+    _TIME + "Time": ("time", lambda ms: clock_text(ms * 1000)),
+    _TIME + "MicroTime": ("time", clock_text),
     _TIME + "IsoTime": ("time", lambda text: text.rstrip("Z")),
     _TIME + "Timestamp": ("timestamp", lambda ms: EPOCH + ms * 1000 * MICROSECOND),
     _TIME + "MicroTimestamp": ("timestamp", lambda us: EPOCH + us * MICROSECOND),
@@ -123,6 +118,8 @@ def write_of(config: JdbcConfig, record: SinkRecord) -> Write:
     table = config.table_name_format.replace("${topic}", record.topic.replace(".", "_"))
     row, schema, is_truncation = record.value, record.value_schema, False
     if isinstance(row, dict) and {"op", "after", "source"} <= row.keys():
+        if row["op"] not in ("r", "c", "u", "d", "t") or row.get("elements"):
+            raise DataError("the change is to a range of rows or to part of a value, which this sink cannot apply")
         row, schema, is_truncation = row["after"], schema and schema.field_schemas["after"], row["op"] == "t"
     if row is None:
         if not config.delete_enabled or config.pk_mode != "record_key":

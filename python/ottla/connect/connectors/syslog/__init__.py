@@ -34,7 +34,6 @@ class SyslogTask(SourceTask[SyslogConfig]):
     async def start(self) -> None:
         config = self.config
         self._send, self._receive = trio.open_memory_channel[SourceRecord](MESSAGES_MAX)
-        self._scope = trio.CancelScope()
         self._ended = trio.Event()
         try:
             listeners = []
@@ -46,7 +45,10 @@ class SyslogTask(SourceTask[SyslogConfig]):
                 socket = trio.socket.socket(family, trio.socket.SOCK_DGRAM)
                 await socket.bind((config.host, config.port))
         except OSError as error:
-            raise ConnectError(f"{config.host}:{config.port} cannot be listened on: {error.strerror}") from error
+            raise ConnectError(
+                f"{config.host}:{config.port} (host, port) cannot be listened on: {error.strerror}"
+            ) from error
+        self._scope = trio.CancelScope()
         trio.lowlevel.spawn_system_task(self._run, listeners, socket)
 
     async def _run(self, listeners: list[trio.SocketListener], socket: trio.socket.SocketType | None) -> None:
@@ -61,12 +63,13 @@ class SyslogTask(SourceTask[SyslogConfig]):
         self._ended.set()
 
     async def _serve(self, stream: trio.SocketStream) -> None:
-        frames, sender = Frames(), stream.socket.getpeername()[0]
+        frames, sender = Frames(), "a sender"
         try:
+            sender = stream.socket.getpeername()[0]
             async for data in stream:
                 for message in frames.feed(bytes(data)):
                     await self._take(message, sender)
-        except trio.BrokenResourceError:
+        except (trio.BrokenResourceError, OSError):
             log.info("the connection of %s broke", sender)
         except FramingError as error:
             log.warning("the connection of %s is closed: %s", sender, error)

@@ -1,4 +1,4 @@
-"""PURE. Syslog messages (RFC 5424, and RFC 3164 as far as anybody keeps to it), and how TCP frames them (RFC 6587)."""
+"""PURE. Syslog messages (RFC 5424, and RFC 3164 as senders write it), and how TCP frames them (RFC 6587)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,9 @@ SCHEMA: Final = struct(
 )
 _PRIORITY: Final = re.compile(r"<(\d{1,3})>")
 _MODERN: Final = re.compile(r"1 (\S+) (\S+) (\S+) (\S+) (\S+) (-|(?:\[(?:[^\]\\]|\\.)*\])+) ?(.*)", re.DOTALL)
-_OLD: Final = re.compile(r"([A-Z][a-z]{2} [ \d]\d \d\d:\d\d:\d\d) (\S+) ([^:\[ ]+)(?:\[([^\]]*)\])?: ?(.*)", re.DOTALL)
+_OLD: Final = re.compile(
+    r"([A-Z][a-z]{2} [ \d]\d \d\d:\d\d:\d\d|\d{4}-\S+) (\S+) ([^:\[ ]+)(?:\[([^\]]*)\])?: ?(.*)", re.DOTALL
+)
 _DATA: Final = re.compile(r'\[([^\s\]]+)|([^\s=\]]+)="((?:[^"\\]|\\.)*)"')
 
 
@@ -56,7 +58,7 @@ class Frames:
                 start, end = len(length) + 1, len(length) + 1 + int(length)
                 if len(self._data) < end:
                     break
-                found.append(bytes(self._data[start:end]))
+                found.append(bytes(self._data[start:end]).removesuffix(b"\n"))
                 del self._data[:end]
                 continue
             end = self._data.find(b"\n")
@@ -103,12 +105,12 @@ def parse(data: bytes, *, sender: str, year: int) -> Mapping[str, Any]:
 
 def _time(text: str, year: int | None = None) -> datetime | None:
     try:
-        if year is not None:
+        if year is not None and not text[0].isdigit():  # rsyslog may put an ISO time in the old format
             return datetime.strptime(f"{year} {text}", "%Y %b %d %H:%M:%S").replace(tzinfo=UTC)
         moment = datetime.fromisoformat(text)
-    except ValueError:
+        return moment.astimezone(UTC) if moment.tzinfo else moment.replace(tzinfo=UTC)
+    except (ValueError, OverflowError):
         return None
-    return moment.astimezone(UTC) if moment.tzinfo else moment.replace(tzinfo=UTC)
 
 
 def _data(text: str) -> dict[str, str] | None:

@@ -1,0 +1,129 @@
+"""PURE. LogMiner's SQL_REDO as rows, and the choice of redo logs."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from itertools import groupby, pairwise
+from typing import Final, NamedTuple
+
+from ottla.connect.api import ConnectError
+from ottla.connect.connectors.changes.envelope import Operation
+
+Values = dict[str, str | None]
+_TOKEN: Final = re.compile(r"""'(?:[^']++|'')*+'|"[^"]*"|[-+]?[\d.]+(?:[eE][-+]?\d+)?|[-+]?\w+|\|\||\S""")
+
+
+class LogMissing(ConnectError):
+    """The redo logs do not cover the SCNs to mine."""
+
+
+class Log(NamedTuple):
+    thread: int
+    sequence: int
+    first_scn: int
+    path: str
+
+
+def logs_to_mine(found: Iterable[Log], first_scn: int, last_scn: int) -> list[str]:
+    """One file for each sequence. `found` are the logs that end behind `first_scn`; the last copy of each counts."""
+    logs = sorted({log[:2]: log for log in found}.values())
+    threads = [list(group) for _, group in groupby(logs, key=lambda log: log.thread)]
+    is_covered = any(log.first_scn <= first_scn for log in logs) and all(
+        (thread[0].first_scn <= first_scn or thread[0].sequence == 1)
+        and all(a.sequence + 1 == b.sequence for a, b in pairwise(thread))
+        for thread in threads
+    )
+    if not is_covered:
+        raise LogMissing(
+            f"A redo log from SCN {first_scn} on is missing. Restore it (RMAN: RESTORE ARCHIVELOG FROM SCN "
+            f"{first_scn}), or set snapshot.mode=when_needed to read all rows again."
+        )
+    return [log.path for log in logs if log.first_scn <= last_scn]
+
+
+def parse(sql: str) -> tuple[Operation, Values | None, Values | None]:
+    """The operation, and the row before and after it, with values as text. Raises ValueError."""
+    try:
+        return _Parser(sql).statement()
+    except (IndexError, RecursionError):
+        raise ValueError("the statement is incomplete") from None
+
+
+class _Parser:
+    def __init__(self, sql: str) -> None:
+        self._tokens: list[str] = _TOKEN.findall(sql)[::-1]
+
+    def _accept(self, *words: str) -> bool:
+        return bool(self._tokens and self._tokens[-1].lower() in words and self._tokens.pop())
+
+    def _expect(self, *words: str) -> None:
+        for word in words:
+            if not self._accept(word):
+                raise ValueError(f"{word!r} is missing")
+
+    def _name(self) -> str:
+        name = self._tokens.pop()
+        return self._name() if self._accept(".") else name.strip('"')
+
+    def _table(self) -> None:
+        self._name()
+        self._accept("a")  # LogMiner's alias
+
+    def _value(self) -> str | None:
+        token = self._tokens.pop()
+        value: str | None = token
+        if token == "'":
+            raise ValueError("a text has no end")
+        if token[0] == "'":
+            value = token[1:-1].replace("''", "'")
+        elif token.upper() == "NULL" or self._accept("type"):  # Unsupported Type
+            value = None
+        elif self._accept("("):  # TO_DATE, HEXTORAW and the like: the first argument is the value
+            value = next(iter(self._values()), None)
+            if token.upper() == "UNISTR" and value:
+                value = re.sub(r"\\(\\|\w{4})", lambda m: m[1] if m[1] == "\\" else chr(int(m[1], 16)), value)
+        return (value or "") + (self._value() or "") if self._accept("||") else value
+
+    def _values(self) -> list[str | None]:
+        found = []
+        while not self._accept(")"):
+            found.append(self._value())
+            self._accept(",")
+        return found
+
+    def _pairs(self, keyword: str) -> Values:
+        found: Values = {}
+        while self._accept(*((",", "and") if found else (keyword,))):
+            name = self._name()
+            if not self._accept("is"):
+                self._expect("=")
+            found[name] = _joined(self._value())
+        found.pop("ROWID", None)
+        return found
+
+    def statement(self) -> tuple[Operation, Values | None, Values | None]:
+        found: tuple[Operation, Values | None, Values | None]
+        if self._accept("insert"):
+            self._expect("into")
+            self._table()
+            self._expect("(")
+            names = [str(name).strip('"') for name in self._values()]
+            self._expect("values", "(")
+            found = "c", None, dict(zip(names, map(_joined, self._values()), strict=True))
+        elif self._accept("update"):
+            self._table()
+            changed, before = self._pairs("set"), self._pairs("where")
+            found = "u", before, before | changed
+        else:
+            self._expect("delete", "from")
+            self._table()
+            found = "d", self._pairs("where"), None
+        if self._tokens not in ([], [";"]):
+            raise ValueError("the statement goes on behind its end")
+        return found
+
+
+def _joined(text: str | None) -> str | None:
+    """UNISTR spells a character beyond U+FFFF as two surrogates."""
+    return text and text.encode("utf-16-be", "surrogatepass").decode("utf-16-be", "surrogatepass")

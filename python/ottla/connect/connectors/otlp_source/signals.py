@@ -1,0 +1,76 @@
+"""PURE. OTLP's export requests as plain values: one for each log record, span or data point."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from collections.abc import Iterator
+from typing import Any, Final
+
+from google.protobuf import json_format
+from google.protobuf.message import DecodeError
+from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
+from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
+from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+
+_REQUESTS: Final = {
+    "logs": ExportLogsServiceRequest,
+    "metrics": ExportMetricsServiceRequest,
+    "spans": ExportTraceServiceRequest,
+}
+_IDS: Final = frozenset({"traceId", "spanId", "parentSpanId"})
+
+
+def _with_base64_ids(found: dict[str, Any]) -> dict[str, Any]:
+    """OTLP's JSON has ids in hex. Protobuf's parser would take them for base64, and return other bytes."""
+    return found | {name: b64encode(bytes.fromhex(found[name] or "")).decode() for name in _IDS & found.keys()}
+
+
+def parse(signal: str, body: bytes, *, is_json: bool) -> Any:
+    """`signal` is logs, metrics or spans. Raises ValueError."""
+    try:
+        request = _REQUESTS[signal]()
+        if not is_json:
+            return request.FromString(body)
+        found = json.loads(body, object_hook=_with_base64_ids)
+        return json_format.ParseDict({**found}, request, ignore_unknown_fields=True)
+    except (DecodeError, json_format.ParseError, TypeError, RecursionError) as error:
+        raise ValueError(str(error)) from error
+
+
+def _any_value(value: Any) -> Any:
+    kind = value.WhichOneof("value")
+    if kind == "array_value":
+        return [_any_value(item) for item in value.array_value.values]
+    if kind == "kvlist_value":
+        return {pair.key: _any_value(pair.value) for pair in value.kvlist_value.values}
+    return kind and getattr(value, kind)
+
+
+def _plain(value: Any, name: str = "") -> Any:
+    if isinstance(value, str | int | float | bytes):
+        return value.hex() if isinstance(value, bytes) else value
+    if name.endswith("attributes"):
+        return {pair.key: _any_value(pair.value) for pair in value}
+    if name == "body":
+        return _any_value(value)
+    if hasattr(value, "ListFields"):
+        return {field.name: _plain(item, field.name) for field, item in value.ListFields()}
+    return [_plain(item) for item in value]
+
+
+def flattened(signal: str, request: Any) -> Iterator[dict[str, Any]]:
+    """Fields have OTLP's names. Each value also has `resource` and `scope`, and a number's point has `value`."""
+    for resource in getattr(request, "resource_" + signal):
+        attributes = _plain(resource.resource.attributes, "attributes")
+        for scope in getattr(resource, "scope_" + signal):
+            shared = {"resource": attributes, "scope": _plain(scope.scope)}
+            for item in getattr(scope, "log_records" if signal == "logs" else signal):
+                if signal != "metrics":
+                    yield _plain(item) | shared
+                elif kind := item.WhichOneof("data"):
+                    data = _plain(getattr(item, kind))
+                    about = {"name": item.name, "description": item.description, "unit": item.unit, "type": kind}
+                    for point in data.pop("data_points", ()):
+                        renamed = {"value" if name.startswith("as_") else name: v for name, v in point.items()}
+                        yield about | data | renamed | shared

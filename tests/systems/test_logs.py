@@ -1,0 +1,90 @@
+"""Log files of a real nginx and a real Tomcat, and syslog from a real rsyslog."""
+
+from __future__ import annotations
+
+import itertools
+import socket
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from tests.systems.applications import Nginx, Rsyslog, Tomcat, WebServer
+from tests.systems.pipes import Pipe, Source
+from tests.systems.servers import free_port, wait_until
+
+pytestmark = pytest.mark.systems
+
+LOGS = {"connector_class": "LogFileSource", "topic": "logs", "format": "access"}
+
+
+def visit(server: WebServer, paths: list[str]) -> None:
+    """Make some requests, and wait until the server has logged them."""
+    for _ in range(10):
+        paths.append(f"/{len(paths)}")
+        assert server.get(paths[-1]) == 200
+    wait_until(
+        lambda: sum(f.read_text().count("\n") for f in server.directory.rglob("access*")) == len(paths), paths.copy
+    )
+
+
+@pytest.mark.light
+def test_nginx_through_rotations_and_kills(tmp_path: Path) -> None:
+    paths, log = [], tmp_path / "nginx/access.log"
+
+    def write() -> None:
+        log.rename(f"{log}-{len(paths)}")
+        log.touch()
+        visit(nginx, paths)  # into the renamed file
+        nginx.reopen_logs()
+        visit(nginx, paths)
+
+    with Nginx(log.parent) as nginx, Pipe(tmp_path, "logs", source=LOGS | {"files": f"{log}*"}) as pipe:
+        visit(nginx, paths)
+        pipe.through_kills(write, lambda: len(pipe.records) >= len(paths), nginx)
+        assert [(value["path"], value["status"]) for value in pipe.values] == [(path, 200) for path in paths]
+        nginx.get("/fail")
+        with Source(LOGS, files=log.with_name("error.log"), format="nginx-error") as source:
+            assert source.values(1)[0]["level"] == "error"
+
+
+def test_tomcat_through_rotations_and_kills(tmp_path: Path) -> None:
+    paths, logs = [], tmp_path / "tomcat/logs"
+    with (
+        Tomcat(logs.parent, ".HH-mm-ss") as tomcat,
+        Pipe(tmp_path, "logs", a=LOGS | {"files": logs / "access.*"}) as pipe,
+    ):
+        visit(tomcat, paths)
+        pipe.through_kills(lambda: visit(tomcat, paths), lambda: len(pipe.records) >= len(paths), tomcat)
+        assert sorted(value["path"] for value in pipe.values) == sorted(paths)
+        with Source(LOGS, files=logs / "catalina.log", format="tomcat", start="end") as source:
+            assert tomcat.get("/fail") == 500
+            (error,) = source.values(1)
+    assert error["level"] == "SEVERE"
+    assert "IllegalStateException: out of stock\n" in error["message"]
+
+
+def test_rsyslog_comes_back_after_each_kill(tmp_path: Path) -> None:
+    """Syslog has no acknowledgements, so the promise is at most once: the flow resumes, and nothing comes twice."""
+    port, numbers, since = free_port(), itertools.count(), [0]
+    ways = {
+        "counted": 'protocol="tcp" TCP_Framing="octet-counted" template="RSYSLOG_SyslogProtocol23Format"',
+        "lines": 'protocol="tcp"',
+        "precise": 'protocol="tcp" template="RSYSLOG_ForwardFormat"',
+        "udp": 'protocol="udp"',
+    }
+    forward = f'type="omfwd" target="127.0.0.1" port="{port}" action.resumeInterval="1"'
+    actions = "\n".join(f'if $programname == "{way}" then action({forward} {how})' for way, how in ways.items())
+
+    def has_arrived() -> bool:
+        with socket.create_connection(("127.0.0.1", rsyslog.port)) as sender:
+            for way in ways:
+                sender.sendall(f"<34>Oct 11 22:14:15 web {way}[7]: {next(numbers)}\n".encode())
+        return {value["application"] for value in pipe.values if int(value["message"]) > since[-1]} == set(ways)
+
+    source = {"connector_class": "SyslogSource", "topic": "logs", "port": port}
+    with Pipe(tmp_path, "logs", source=source) as pipe, Rsyslog(tmp_path / "rsyslog", actions) as rsyslog:
+        pipe.until(has_arrived)
+        pipe.through_kills(lambda: since.append(next(numbers)), has_arrived, rsyslog)
+    assert set(Counter(value["message"] for value in pipe.values).values()) == {1}
+    assert {value["host"] for value in pipe.values} == {"web"}
