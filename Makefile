@@ -23,7 +23,7 @@ RUST_SOURCES := Cargo.toml Cargo.lock $(shell find rust/ottla-core/src rust/ottl
 # Tests start some two hundred interpreters, which compile everything again where they may not keep it.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run test test-rust test-python check compat compat-tools connect bench profile soak fuzz fmt clean
+.PHONY: run test test-rust test-python check compat compat-tools connect connect-light connect-tools bench profile soak fuzz fmt clean
 
 run: $(NATIVE)
 	$(BIN)/ottla demo --logs-dir examples
@@ -66,6 +66,13 @@ compat: $(NATIVE) compat-tools
 	$(BIN)/python -m pytest -m "compat and not soak" -p no:unraisableexception --numprocesses $(COMPAT_WORKERS) \
 	  $(SLOWEST) $(PYTEST_ARGS) tests/compat
 	$(BIN)/python -m tests.compat.report
+
+# The part of `make connect` that CI runs: MySQL into OpenSearch, and the systems that start in a moment.
+connect-tools:
+	tests/systems/install.sh mariadb opensearch postgresql redis nginx
+
+connect-light: $(NATIVE) connect-tools
+	$(BIN)/python -m pytest -m light --numprocesses 2 --dist loadfile $(SLOWEST) $(PYTEST_ARGS) tests/systems
 
 # Connectors against the real servers. Each file of tests installs and starts its own system, and ends it.
 connect: $(NATIVE)

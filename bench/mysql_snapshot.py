@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import subprocess
 import tempfile
 import time
 from collections.abc import Callable
@@ -25,8 +24,8 @@ from ottla.client import NewTopic, TopicPartition
 from ottla.client.sync import Admin
 from ottla.testing.broker import BrokerProcess
 from tests.integration.connect_worker import alone
-from tests.systems.pipes import Source
-from tests.systems.servers import MySql, classpath
+from tests.systems.pipes import Source, debezium
+from tests.systems.servers import MySql
 
 Run = tuple[float, ...]
 """Seconds, CPU seconds, rows."""
@@ -84,19 +83,7 @@ def pymysql_alone(server: MySql, rows: int, _: Path) -> Run:
 
 
 def debezium_to_json(server: MySql, rows: int, directory: Path) -> Run:
-    more = {
-        "name": "bench",
-        "poll.interval.ms": 10,
-        "database.connectionTimeZone": "UTC",
-        "offset.storage.file.filename": directory / "offsets",
-        "schema.history.internal": "io.debezium.relational.history.MemorySchemaHistory",
-    }
-    (file := directory / "engine").write_text("".join(f"{k}={v}\n" for k, v in (settings(server) | more).items()))
-    done = subprocess.run(
-        ["java", "-cp", classpath("debezium"), "Engine", file, str(rows)], capture_output=True, text=True, check=False
-    )
-    assert done.returncode == 0, done.stderr
-    return tuple(map(float, done.stdout.split()[-3:]))
+    return tuple(map(float, debezium(settings(server), directory, rows)[-1].split()))
 
 
 def ottla_to_records(server: MySql, rows: int, _: Path) -> Run:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import subprocess
 import time
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
@@ -21,7 +22,7 @@ from ottla.connect.runtime.source import Context, last_offsets
 from ottla.connect.settings import read_config
 from ottla.testing.broker import BrokerProcess
 from tests.integration.connect_worker import distributed
-from tests.systems.servers import Server, free_port, wait_until
+from tests.systems.servers import Server, classpath, free_port, wait_until
 
 PATIENCE_S = 120
 _WORKER = {
@@ -53,6 +54,22 @@ def connector(settings: dict[str, Any], **more: Any) -> Any:
     config = texts(settings | more)
     kind = find(config["connector.class"], "source", "sink").load()
     return kind(read_config(kind.config_type, config))
+
+
+def debezium(settings: dict[str, Any], directory: Path, *arguments: Any) -> list[str]:
+    """The lines that debezium/Engine.java prints for the same settings."""
+    more = {
+        "name": "engine",
+        "poll.interval.ms": 10,
+        "database.server.id": 77,
+        "offset.storage.file.filename": directory / "offsets",
+        "schema.history.internal": "io.debezium.relational.history.MemorySchemaHistory",
+    }
+    (file := directory / "engine").write_text("".join(f"{k}={v}\n" for k, v in texts(settings | more).items()))
+    command = ["java", "-Dfile.encoding=UTF-8", "-cp", classpath("debezium"), "Engine", file, *map(str, arguments)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=400)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.strip().split("\n")
 
 
 class Pipe:

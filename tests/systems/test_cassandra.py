@@ -78,7 +78,7 @@ def test_types_are_the_same_in_snapshot_and_log(server: Cassandra) -> None:
         (change,) = source.values(1)
         assert (change["after"], change["op"], change["ttl"], change["source"]["ts_us"]) == (row, "c", 500, 7)
         server.execute(insert)
-        server.execute("ALTER TABLE shop.types DROP (c3, c17, c21, c22, c23)")
+        server.execute("ALTER TABLE shop.types DROP (c3, c17, c21, c23)")
         assert source.values(1)[0]["after"]["c24"] == [1, 2]
 
 

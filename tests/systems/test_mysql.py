@@ -113,13 +113,16 @@ def test_through_kills(tmp_path: Path, server: MariaDb) -> None:
     assert len(set(told)) == len(told)
 
 
+def add_types(server: MariaDb, types: list[Any]) -> dict[str, Any]:
+    run(server, "ALTER TABLE t " + ",".join(f"ADD `c%{n}` {kind}" for n, (kind, _, _) in enumerate(types)))
+    run(server, f"SET sql_mode='', time_zone='+00:00'; INSERT t VALUES (1, 0, {','.join(t[1] for t in types)})")
+    return {"id": 1, "n": 0} | {f"c%{n}": expected for n, (_, _, expected) in enumerate(types)}
+
+
 @pytest.mark.parametrize("metadata", ["MINIMAL", "FULL"])
 def test_types_are_the_same_in_snapshot_and_log(server: MariaDb, metadata: str) -> None:
-    types = TYPES if isinstance(server, MySql) else TYPES + MARIADB_TYPES
-    columns = ",".join(f"ADD `c%{n}` {kind}" for n, (kind, _, _) in enumerate(types))
-    run(server, f"SET GLOBAL binlog_row_metadata = {metadata}; ALTER TABLE t {columns}")
-    run(server, f"SET sql_mode='', time_zone='+00:00'; INSERT t VALUES (1, 0, {','.join(t[1] for t in types)})")
-    row = {"id": 1, "n": 0} | {f"c%{n}": expected for n, (_, _, expected) in enumerate(types)}
+    run(server, f"SET GLOBAL binlog_row_metadata = {metadata}")
+    row = add_types(server, TYPES if isinstance(server, MySql) else TYPES + MARIADB_TYPES)
     more = {"decimal_handling_mode": "string", "bigint_unsigned_handling_mode": "precise"}
     with Source(settings(server), **more) as source:
         assert source.values(1)[0]["after"] == row

@@ -8,7 +8,8 @@ from typing import Annotated, Any
 
 from ottla.connect.api import DataError, Setting
 from ottla.connect.convert.json_schemas import from_json, to_json
-from ottla.connect.convert.json_values import Convert, decoder, encoder, read_json, write_json
+from ottla.connect.convert.json_values import Convert, decoder, read_json, write_json
+from ottla.connect.convert.json_writer import writer
 from ottla.connect.schema import PerSchema, Schema
 from ottla.connect.settings import ConfigType
 
@@ -89,7 +90,7 @@ class JsonConverter:
     def __init__(self, config: JsonConfig, *, is_key: bool = False) -> None:
         self._with_schemas = config.schemas_enable
         numeric, keep_null = config.decimal_format.upper() == "NUMERIC", not config.replace_null_with_default
-        self._encoders: PerSchema[Convert] = PerSchema(lambda s: encoder(s, numeric=numeric, keep_null=keep_null))
+        self._writers = PerSchema(lambda s: writer(s, numeric=numeric, keep_null=keep_null))
         self._beginnings: PerSchema[bytes] = PerSchema(lambda s: b'{"schema":%b,"payload":' % write_json(to_json(s)))
         fixed = from_json(read_json(config.schema_content.encode())) if config.schema_content else None
         self._keep_null = keep_null
@@ -104,7 +105,10 @@ class JsonConverter:
                 return None
             written = write_json(value)
             return b'{"schema":null,"payload":%b}' % written if self._with_schemas else written
-        written = write_json(self._encoders(schema)(value))
+        try:
+            written = self._writers(schema)(value).encode()
+        except UnicodeEncodeError as error:
+            raise DataError(f"a text is not valid Unicode: {error}") from None
         return self._beginnings(schema) + written + b"}" if self._with_schemas else written
 
     def from_bytes(self, topic: str, data: bytes | None) -> tuple[Schema | None, Any]:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Iterator, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, Final
 
 import pymysql
+from pymysql.constants import FIELD_TYPE
+from pymysql.converters import conversions
 from pymysql.cursors import SSCursor
 
 from ottla.connect.api import ConfigError, ConnectError
@@ -26,6 +28,14 @@ _NEEDED: Final = {  # variable: value, what it is for
 }
 
 
+def _datetime(text: str) -> datetime | None:
+    """Many times faster than PyMySQL's regular expression."""
+    try:
+        return datetime.fromisoformat(text)
+    except ValueError:  # 0000-00-00
+        return None
+
+
 def connection_settings(config: MySqlConfig) -> dict[str, Any]:
     """For `pymysql.connect`, also of the reader of the binary log."""
     settings: dict[str, Any] = {
@@ -36,6 +46,7 @@ def connection_settings(config: MySqlConfig) -> dict[str, Any]:
         "charset": "utf8mb4",
         "connect_timeout": 10,
         "autocommit": True,
+        "conv": conversions | {FIELD_TYPE.DATETIME: _datetime, FIELD_TYPE.TIMESTAMP: _datetime},
     }
     return settings | tls_settings(config.database_ssl_mode, config.database_ssl_ca)
 

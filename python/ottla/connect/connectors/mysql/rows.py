@@ -118,7 +118,7 @@ def _content(column: Column) -> Callable[[bytes], Any]:
     if column.charset is None or not column.data_type.endswith(("char", "text")):
         return bytes
     if column.charset == "latin1":
-        return lambda data: codecs.charmap_decode(data, "strict", _LATIN1)[0]  # type: ignore[arg-type]
+        return lambda data: codecs.charmap_decode(data, "strict", _LATIN1)[0]
     codec = _CODECS.get(column.charset, column.charset)
 
     def decode(data: bytes) -> str | bytes:

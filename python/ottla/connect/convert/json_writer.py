@@ -1,0 +1,72 @@
+"""PURE. Writes structs as JSON text with a function that is compiled for their schema.
+
+It covers the usual values. Any other value goes to `json_values.encoder`, which defines the format and the errors.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from json.encoder import encode_basestring
+from typing import Any, Final
+
+from ottla.connect.convert.json_values import encoder, write_json
+from ottla.connect.convert.logical import plain_form
+from ottla.connect.schema import Schema, SchemaType
+
+Write = Callable[[Any], str]
+_NESTED: Final = (SchemaType.STRUCT, SchemaType.ARRAY, SchemaType.MAP)
+
+
+def writer(schema: Schema, *, numeric: bool, keep_null: bool, name: str = "") -> Write:
+    """The arguments are those of `encoder`. The function raises DataError."""
+    encode = encoder(schema, numeric=numeric, keep_null=keep_null, name=name)
+
+    def general(value: Any) -> str:
+        plain = encode(value)
+        if type(plain) is str and not numeric:
+            return encode_basestring(plain)
+        return repr(plain) if type(plain) in (int, float) else write_json(plain).decode()
+
+    if schema.type is not SchemaType.STRUCT or not schema.fields or plain_form(schema):
+        return general
+    # No text of the schema gets into the code: it refers to names and labels by number.
+    scope: dict[str, Any] = {"general": general, "quoted": encode_basestring}
+    lines, text = ["def write(value):", "if type(value) is not dict: return general(value)"], ""
+    for at, (field, part) in enumerate(schema.field_schemas.items()):
+        scope[f"name{at}"], scope[f"label{at}"] = field, f"{',' if at else '{'}{encode_basestring(field)}:"
+        scope[f"write{at}"] = writer(part, numeric=numeric, keep_null=keep_null, name=field)
+        lines.append(f"v{at} = value.get(name{at})")
+        text += f"{{label{at}}}{{{_shortcuts(f'v{at}', part)}write{at}(v{at})}}"
+    exec("\n ".join([*lines, f"return f'{text}}}}}'"]), scope)
+    write: Write = scope["write"]
+    return _remembering(write) if name and not any(f.schema.type in _NESTED for f in schema.fields) else write
+
+
+def _shortcuts(v: str, schema: Schema) -> str:
+    """The beginning of a conditional expression for the variable `v`."""
+    null = f'"null" if {v} is None else ' if schema.optional and schema.default is None else ""
+    if plain_form(schema):
+        return null
+    if schema.type.startswith("int"):
+        bound = 1 << int(schema.type[3:]) - 1
+        return f"{v} if type({v}) is int and {-bound} <= {v} < {bound} else {null}"
+    if schema.type is SchemaType.BOOLEAN:
+        return f'"true" if {v} is True else "false" if {v} is False else {null}'
+    return f"quoted({v}) if type({v}) is str else {null}" if schema.type is SchemaType.STRING else null
+
+
+def _remembering(write: Write) -> Write:
+    """Records often share a struct, such as the `source` of a snapshot's rows. A copy shows if it was changed."""
+    unknown: Any = object()
+    last = copy = unknown
+    text = ""
+
+    def remembered(value: Any) -> str:
+        nonlocal last, copy, text
+        if value is not last:
+            text, last, copy = write(value), value, unknown
+        elif value != copy:
+            text, copy = write(value), value and dict(value)
+        return text
+
+    return remembered
