@@ -48,7 +48,15 @@ test-python: $(NATIVE)
 	  $(SLOWEST) $(PYTEST_ARGS) $(MAY_BE_NONE)
 	$(BIN)/python -m pytest -m alone $(OURS) $(SLOWEST) $(PYTEST_ARGS) $(MAY_BE_NONE)
 
-check: $(NATIVE)
+# conda-forge's build installs in seconds. Without micromamba, cargo compiles it, which takes some minutes once.
+DENY_VERSION := 0.19.0
+DENY_ROOT := $(CURDIR)/.tools/cargo-deny-$(DENY_VERSION)
+
+$(DENY_ROOT)/bin/cargo-deny:
+	micromamba create -q -y -p $(DENY_ROOT) --override-channels -c conda-forge cargo-deny=$(DENY_VERSION) \
+	  || cargo install --quiet --locked --debug --root $(DENY_ROOT) cargo-deny@$(DENY_VERSION)
+
+check: $(NATIVE) $(DENY_ROOT)/bin/cargo-deny
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
@@ -56,6 +64,7 @@ check: $(NATIVE)
 	$(BIN)/lint-imports
 	$(BIN)/python -m ottla.protocol.generate --check
 	cargo fmt --check
+	PATH="$(DENY_ROOT)/bin:$$PATH" cargo deny check bans licenses sources
 	cargo clippy --quiet --profile quick --workspace --all-targets -- -D warnings
 
 # What the foreign clients need, installed: downloads and compilers, no tests.
@@ -105,6 +114,10 @@ FUZZ_TARGET := x86_64-unknown-linux-gnu
 FUZZ_NAMES := $(notdir $(basename $(wildcard rust/fuzz/fuzz_targets/*.rs)))
 
 fuzz: $(NATIVE)
+	$(BIN)/python -m pip install --quiet --constraint constraints.txt --group fuzz
+	mkdir -p rust/fuzz/artifacts/login
+	$(BIN)/python -m tests.kit.login_fuzzing rust/fuzz/corpus/login -artifact_prefix=rust/fuzz/artifacts/login/ \
+	  -max_total_time=$(FUZZ_SECONDS)
 	$(BIN)/python rust/fuzz/seeds.py
 	cd rust/fuzz && RUSTFLAGS="$(FUZZ_FLAGS)" cargo build --release --target $(FUZZ_TARGET)
 	cd rust/fuzz && for name in $(FUZZ_NAMES); do \

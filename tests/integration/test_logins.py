@@ -245,6 +245,7 @@ def test_a_secure_broker_speaks_tls_to_its_administrator_alone(tmp_path: Path) -
     password = parse_login(client["sasl.jaas.config"]).options["password"]
     with EmbeddedBroker(tmp_path / "data", settings=settings) as broker:
         context = ssl.create_default_context(cafile=client["ssl.truststore.location"])
+        context.verify_flags |= ssl.VERIFY_X509_STRICT  # the default from Python 3.13 on
         with connect(broker, "SASL_SSL") as connection:
             connection.socket = context.wrap_socket(connection.socket, server_hostname="127.0.0.1")
             shake_hands(connection, "PLAIN")

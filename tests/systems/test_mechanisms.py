@@ -111,6 +111,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
             "listener.name.sasl_ssl.oauthbearer.sasl.jaas.config": f"{OAUTH_MODULE} required;",
             "sasl.oauthbearer.expected.issuer": issuer,
             "sasl.oauthbearer.expected.audience": "kafka",
+            "group.initial.rebalance.delay.ms": "0",
             "delegation.token.secret.key": "secret-of-the-tokens",
         }
         with BrokerProcess(directory / "data", settings=settings) as broker, JavaTools() as java:
@@ -126,13 +127,13 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
 
 def by_ottla(site: Site, way: str, topic: str, changes: dict[str, str] | None = None) -> str:
-    config = site.properties(way) | (changes or {})
+    config = site.properties(way) | {"bootstrap.servers": site.server(way)} | (changes or {})
 
     async def main() -> str:
         with trio.fail_after(PATIENCE_S):
-            async with Producer(site.server(way), config=config) as producer:
+            async with Producer(config) as producer:
                 await producer.send_and_wait(topic, b"hello")
-            async with Consumer(site.server(way), auto_offset_reset="earliest", config=config) as consumer:
+            async with Consumer(config, auto_offset_reset="earliest") as consumer:
                 await consumer.assign([(topic, 0)])
                 while not (records := await consumer.poll(1_000)):
                     pass
@@ -143,8 +144,8 @@ def by_ottla(site: Site, way: str, topic: str, changes: dict[str, str] | None = 
 
 def by_java(site: Site, way: str, topic: str) -> str:
     site.tool("console-producer", f"--topic {topic} --sync", way=way, user="alice", text="hello\n")
-    arguments = f"--topic {topic} --partition 0 --offset 0 --max-messages 1 --formatter-property print.value=true"
-    return site.tool("console-consumer", f"{arguments} --command-property group.id=open", way=way, user="alice")
+    arguments = f"--topic {topic} --group {topic} --from-beginning --max-messages 1"
+    return site.tool("console-consumer", arguments, way=way, user="alice")
 
 
 def by_franz_go(site: Site, way: str, topic: str) -> str:
@@ -282,9 +283,9 @@ def test_kafkas_tools_manage_acls_users_quotas_and_tokens(site: Site) -> None:
     token_id, hmac = site.new_token()
     alice: dict[str, Any] = {"way": "PLAIN", "user": "alice"}
     site.tool("delegation-tokens", f"--renew --renew-time-period -1 --hmac {hmac}", **alice)
-    assert token_id in site.tool("delegation-tokens", "--describe", **alice)
+    assert token_id in site.tool("delegation-tokens", "--describe --owner-principal User:alice", **alice)
     site.tool("delegation-tokens", f"--expire --expiry-time-period -1 --hmac {hmac}", **alice)
-    assert token_id not in site.tool("delegation-tokens", "--describe", **alice)
+    assert token_id not in site.tool("delegation-tokens", "--describe --owner-principal User:alice", **alice)
 
 
 @pytest.mark.parametrize("mechanism", ["GSSAPI", "OAUTHBEARER"])

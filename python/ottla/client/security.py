@@ -77,11 +77,12 @@ def _context(settings: SecuritySettings) -> ssl.SSLContext:
         return settings["ssl_context"]
     location = settings.get("ssl_ca_location")
     is_directory = location is not None and os.path.isdir(location)
+    converted = _converted(location, settings.get("ssl_truststore_password"))
     try:
         context = ssl.create_default_context(
-            cafile=None if is_directory else location,
+            cafile=None if is_directory or converted else location,
             capath=location if is_directory else None,
-            cadata=settings.get("ssl_ca_pem"),
+            cadata=converted or settings.get("ssl_ca_pem"),
         )
     except ssl.SSLError as error:
         raise ValueError(f"{location or 'ssl_ca_pem'} has no certificate that can be read (PEM)") from error
@@ -91,8 +92,28 @@ def _context(settings: SecuritySettings) -> ssl.SSLContext:
         context.check_hostname = False
     if not settings.get("ssl_verify", True):
         context.verify_mode = ssl.CERT_NONE
-    _load_own_certificate(context, settings)
+    passwords = settings.get("ssl_keystore_password"), settings.get("ssl_key_password")
+    own = _converted(settings.get("ssl_certificate_location"), *passwords, with_key=True)
+    _load_own_certificate(context, {"ssl_certificate_pem": own} if own else settings)
     return context
+
+
+def _converted(
+    location: str | Path | None, password: str | None, key_password: str | None = None, *, with_key: bool = False
+) -> str | None:
+    """Return a store in PKCS#12 or JKS as PEM; None for any other location. Raises: ValueError, OSError."""
+    data = Path(location).read_bytes() if location and os.path.isfile(location) else b""
+    if not data.startswith((b"\x30", b"\xfe\xed")):
+        return None
+    from ottla.security.key_store import KeyStore, as_pem, read_store
+
+    try:
+        store = read_store(data, password=password, key_password=key_password)
+    except ValueError as error:
+        raise ValueError(f"{location}: {error}") from None
+    return as_pem(
+        KeyStore(key=store.key, chain=store.chain) if with_key else KeyStore(trusted=store.trusted + store.chain)
+    )
 
 
 def _load_own_certificate(context: ssl.SSLContext, settings: SecuritySettings) -> None:

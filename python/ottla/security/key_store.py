@@ -6,11 +6,13 @@ chain of SHA-1 digests, the whole signed by one.
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import hmac
+import re
 import struct
 from collections.abc import Iterable
-from typing import Final
+from typing import Any, Final
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import (
@@ -175,25 +177,48 @@ def _reveal(hidden: bytes, password: str) -> bytes:
     return loaded.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption())
 
 
+def _content(der: bytes, at: int) -> tuple[int, int]:
+    """Where the content of the DER element at `at` begins, and its length."""
+    length = der[at + 1]
+    if length < 0x80:
+        return at + 2, length
+    size = length & 0x7F
+    return at + 2 + size, int.from_bytes(der[at + 2 : at + 2 + size], "big")
+
+
 def _last_octets(der: bytes) -> bytes:
     """The OCTET STRING behind the algorithm in SEQUENCE { SEQUENCE algorithm, OCTET STRING }."""
-
-    def content(at: int) -> tuple[int, int]:
-        length = der[at + 1]
-        if length < 0x80:
-            return at + 2, length
-        size = length & 0x7F
-        return at + 2 + size, int.from_bytes(der[at + 2 : at + 2 + size], "big")
-
-    begin, _ = content(0)
-    algorithm, length = content(begin)
-    octets, length = content(algorithm + length)
+    begin, _ = _content(der, 0)
+    algorithm, length = _content(der, begin)
+    octets, length = _content(der, algorithm + length)
     return der[octets : octets + length]
 
 
 def subject_of(certificate: bytes) -> str:
     """The distinguished name of a certificate, as Java writes it (RFC 2253): `CN=alice,OU=ops,C=DE`."""
-    return x509.load_der_x509_certificate(certificate).subject.rfc4514_string()
+    parts = reversed(x509.load_der_x509_certificate(certificate).subject.rdns)
+    return ",".join("+".join(map(_as_java, part)) for part in parts)
+
+
+def _as_java(attribute: x509.NameAttribute[Any]) -> str:
+    """Java escapes more characters, and writes attributes without a keyword, such as an e-mail address, in hex."""
+    keyword, _, text = attribute.rfc4514_string().partition("=")
+    if keyword[0].isalpha():
+        return keyword + "=" + re.sub(r"(\\.)|[=#]", lambda found: found[1] or "\\" + found[0], text)
+    der, at, length = x509.Name([attribute]).public_bytes(), 0, 0
+    for _ in range(4):  # SEQUENCE { SET { SEQUENCE { OBJECT IDENTIFIER, value } } }
+        at, length = _content(der, at)
+    return f"{keyword}=#{der[at + length :].hex()}"
+
+
+def as_pem(store: KeyStore) -> str:
+    """The key, without a password, and all certificates."""
+    blocks = [("PRIVATE KEY", store.key), *(("CERTIFICATE", der) for der in (*store.chain, *store.trusted))]
+    return "".join(
+        f"-----BEGIN {kind}-----\n{base64.encodebytes(der).decode()}-----END {kind}-----\n"
+        for kind, der in blocks
+        if der
+    )
 
 
 def expiry_of(certificate: bytes) -> int:

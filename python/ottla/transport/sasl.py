@@ -20,6 +20,8 @@ from ottla.protocol.versions import ApiKey
 Exchange = Generator[bytes, bytes, None]
 
 SCRAM_HASHES: Final = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
+SCRAM_ITERATIONS_MIN: Final = 4096
+"""With fewer, a false broker could guess the password from the proof more cheaply."""
 SCRAM_ITERATIONS_MAX: Final = 1_000_000
 """More would keep the client busy for seconds, whoever asks for it."""
 
@@ -76,7 +78,7 @@ def scram(mechanism: str, username: str, password: str, *, nonce: str, is_token:
         raise refused(f"the broker's answer to {mechanism} cannot be read") from error
     if not server_nonce.startswith(nonce) or len(server_nonce) == len(nonce):
         raise refused(f"the broker's answer to {mechanism} belongs to another exchange")
-    if not 0 < iterations <= SCRAM_ITERATIONS_MAX:
+    if not SCRAM_ITERATIONS_MIN <= iterations <= SCRAM_ITERATIONS_MAX:
         raise refused(f"the broker wants {iterations} iterations of {mechanism}")
     digest = SCRAM_HASHES[mechanism]
     salted = hashlib.pbkdf2_hmac(digest, password.encode(), salt, iterations)

@@ -54,12 +54,12 @@ def test_what_does_not_fit_is_named_at_once(settings: Any, message: str) -> None
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
-        ({"ssl.truststore.location": "kafka.truststore.jks"}, "this client reads PEM"),
-        ({"ssl.keystore.type": "PKCS12"}, "this client reads PEM"),
+        ({"ssl.endpoint.identification.algorithm": "htps"}, "https, or none"),
+        ({"ssl.keystore.type": "PKCS11"}, "PEM, PKCS12 or JKS"),
         ({"sasl.jaas.config": "username=ann"}, "it has the form"),
     ],
 )
-def test_what_only_java_reads_is_named(settings: dict[str, str], message: str) -> None:
+def test_a_value_that_cannot_be_used_is_named(settings: dict[str, str], message: str) -> None:
     with pytest.raises(ValueError, match=message):
         Producer({"bootstrap.servers": "localhost:9092", "security.protocol": "SSL", **settings})
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ottla.metadata.held_records import ClientQuotaRecord, QuotaEntity
-from ottla.security.quotas import PRODUCER_BYTE_RATE, Meter, Quotas
+from ottla.security.quotas import PRODUCER_BYTE_RATE, Meter, Quotas, RecentSharers, Sharer
 
 
 def quota(value: float, **names: str | None) -> ClientQuotaRecord:
@@ -54,3 +54,13 @@ def test_a_client_waits_until_its_mean_is_at_the_quota() -> None:
     assert wait_ms == 5000
     assert meter.wait_ms(1000, 100 + wait_ms) <= wait_ms
     assert meter.wait_ms(1000, 11_000) == 0, "what was long ago does not count"
+
+
+def test_new_client_ids_displace_old_ones_but_not_a_sharer_in_use() -> None:
+    recent, steady = RecentSharers[object](bytes_max=100_000), Sharer("key", "alice", "")
+    meter = recent.get(steady, object)
+    for number in range(1_000):
+        recent.trim()
+        recent.get(Sharer("key", "", f"{number:10000}"), object)
+        assert recent.get(steady, object) is meter
+        assert len(recent.values) <= 11

@@ -126,6 +126,20 @@ def _make_certificates(directory: Path, hosts: Iterable[str]) -> None:
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "Ottla's own authority")])
         made = _certificate(name, name, key.public_key(), _AUTHORITY_DAYS)
         made = made.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        # From Python 3.13 on, `ssl` insists on the key usage and the key identifiers.
+        made = made.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        usage = x509.KeyUsage(
+            False,
+            False,
+            False,
+            False,
+            False,
+            key_cert_sign=True,
+            crl_sign=True,
+            encipher_only=False,
+            decipher_only=False,
+        )
+        made = made.add_extension(usage, critical=True)
         _write(authority_key, _pem(key))
         _write(authority, made.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM))
     signer = load_pem_private_key(authority_key.read_bytes(), None)
@@ -139,6 +153,7 @@ def _make_certificates(directory: Path, hosts: Iterable[str]) -> None:
     ]
     made = made.add_extension(x509.SubjectAlternativeName(names), critical=False)
     made = made.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+    made = made.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
     _write(directory / _SERVER, _pem(key) + made.sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM))
 
 

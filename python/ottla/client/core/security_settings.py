@@ -33,6 +33,10 @@ class SecuritySettings(TypedDict, total=False):
     """Its private key, if that is not in the same file."""
     ssl_key_pem: str
     ssl_key_password: str
+    ssl_keystore_password: str
+    """If `ssl_certificate_location` is a key store in PKCS#12 or JKS."""
+    ssl_truststore_password: str
+    """If `ssl_ca_location` is a trust store in PKCS#12 or JKS."""
     ssl_check_hostname: bool
     """Whether the broker's certificate must be for the name that the client connects to."""
     ssl_verify: bool
@@ -67,21 +71,17 @@ def _flag(value: object) -> bool:
     return text == "true"
 
 
-def _pem(value: object) -> dict[str, object]:
-    if str(value).upper() != "PEM":
-        raise ValueError("this client reads PEM: `openssl pkcs12` and `keytool -exportcert -rfc` make it")
+def _store_type(value: object) -> dict[str, object]:
+    """The file itself tells its format."""
+    if str(value).upper() not in ("PEM", "PKCS12", "JKS"):
+        raise ValueError("PEM, PKCS12 or JKS")
     return {}
 
 
-def _of_pem(keyword: str) -> Callable[[object], dict[str, object]]:
-    """A file of a type that only Java reads is told by its name."""
-
-    def convert(value: object) -> dict[str, object]:
-        if str(value).lower().endswith((".jks", ".p12", ".pfx", ".pkcs12")):
-            _pem("JKS")
-        return {keyword: str(value)}
-
-    return convert
+def _checks_hostname(value: object) -> bool:
+    if str(value).lower() not in ("https", "none", ""):
+        raise ValueError("https, or none")
+    return str(value).lower() == "https"
 
 
 def _pairs(value: object) -> object:
@@ -124,13 +124,15 @@ SECURITY: Final[Mapping[str, tuple[str, Callable[[object], Any]]]] = {
     "ssl.key.location": ("ssl_key_location", str),
     "ssl.key.pem": ("ssl_key_pem", str),
     "ssl.key.password": ("ssl_key_password", str),
-    "ssl.endpoint.identification.algorithm": ("ssl_check_hostname", lambda value: str(value).lower() == "https"),
+    "ssl.endpoint.identification.algorithm": ("ssl_check_hostname", _checks_hostname),
     "enable.ssl.certificate.verification": ("ssl_verify", _flag),
-    "ssl.truststore.type": ("", _pem),
-    "ssl.truststore.location": ("", _of_pem("ssl_ca_location")),
+    "ssl.truststore.type": ("", _store_type),
+    "ssl.truststore.location": ("ssl_ca_location", str),
+    "ssl.truststore.password": ("ssl_truststore_password", str),
     "ssl.truststore.certificates": ("ssl_ca_pem", str),
-    "ssl.keystore.type": ("", _pem),
-    "ssl.keystore.location": ("", _of_pem("ssl_certificate_location")),
+    "ssl.keystore.type": ("", _store_type),
+    "ssl.keystore.location": ("ssl_certificate_location", str),
+    "ssl.keystore.password": ("ssl_keystore_password", str),
     "ssl.keystore.certificate.chain": ("ssl_certificate_pem", str),
     "ssl.keystore.key": ("ssl_key_pem", str),
     "sasl.mechanism": ("sasl_mechanism", str),

@@ -1,0 +1,132 @@
+"""Quotas and ACLs at a running broker, set with the commands of docs/security.md."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ottla._native import build_batch
+from ottla.errors import ErrorCode
+from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla.protocol.messages.metadata import MetadataRequest
+from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
+from ottla.protocol.versions import ApiKey
+from ottla.security.jaas import PLAIN_MODULE
+from ottla.testing.broker import EmbeddedBroker
+from tests.golden.wire import ClosedByBroker, Connection
+from tests.kit.secure_cluster import ACLS
+
+
+@pytest.fixture
+def broker(tmp_path: Path) -> Iterator[EmbeddedBroker]:
+    settings = ACLS | {
+        "listeners": "PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0",
+        "sasl.enabled.mechanisms": "PLAIN",
+        "sasl.jaas.config": f"{PLAIN_MODULE} required user_admin=x user_alice=x;",
+        "super.users": "User:ANONYMOUS;User:admin",
+        "quota.window.num": "601",  # nothing is forgotten during a test, and a quota allows a burst of 600 seconds
+    }
+    with EmbeddedBroker(tmp_path / "data", settings=settings) as broker:
+        with connect(broker) as connection:
+            assert create(connection, "t", 1).topics[0].error_code is ErrorCode.NONE
+        yield broker
+
+
+def ottla(broker: EmbeddedBroker, command: str) -> str:
+    program = Path(sys.executable).with_name("ottla")
+    done = subprocess.run(
+        [program, *command.split(), "--bootstrap-server", f"127.0.0.1:{broker.port}"],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0 or command.startswith("can "), done.stderr
+    return done.stdout
+
+
+def connect(broker: EmbeddedBroker, user: str = "admin", client_id: str = "free") -> Connection:
+    connection = Connection(("127.0.0.1", broker.ready.listeners["SASL_PLAINTEXT"].port), client_id=client_id)
+    connection.call(ApiKey.SASL_HANDSHAKE, 1, SaslHandshakeRequest(mechanism="PLAIN"))
+    connection.call(ApiKey.SASL_AUTHENTICATE, 1, SaslAuthenticateRequest(auth_bytes=f"\0{user}\0x".encode()))
+    return connection
+
+
+def create(connection: Connection, name: str, partitions: int) -> Any:
+    topic = CreatableTopic(name=name, num_partitions=partitions, replication_factor=1)
+    return connection.call(ApiKey.CREATE_TOPICS, 7, CreateTopicsRequest(topics=(topic,), timeout_ms=60_000))
+
+
+def produce(connection: Connection, size: int = 1) -> Any:
+    data = PartitionProduceData(index=0, records=build_batch([(None, bytes(size), int(time.time() * 1000), ())]))
+    topic = TopicProduceData(name="t", partition_data=(data,))
+    return connection.call(ApiKey.PRODUCE, 9, ProduceRequest(acks=1, timeout_ms=60_000, topic_data=(topic,)))
+
+
+def fetch(connection: Connection, replica_id: int = -1) -> Any:
+    topic = FetchTopic(
+        topic="t", partitions=(FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1 << 20),)
+    )
+    return connection.call(ApiKey.FETCH, 12, FetchRequest(replica_id=replica_id, topics=(topic,)))
+
+
+def test_a_client_above_its_byte_rate_is_told_to_wait_and_is_muted(broker: EmbeddedBroker) -> None:
+    ottla(broker, "quota set --user admin --client-id slow producer_byte_rate=100 consumer_byte_rate=100")
+    with connect(broker, client_id="slow") as writer, connect(broker, client_id="slow") as reader:
+        assert produce(writer, 90_000).throttle_time_ms == pytest.approx(300_000, rel=0.02)
+        assert fetch(reader).throttle_time_ms == pytest.approx(300_000, rel=0.02)
+        writer.socket.settimeout(0.2)
+        with pytest.raises(TimeoutError):
+            produce(writer)
+    with connect(broker) as other:
+        assert produce(other, 90_000).throttle_time_ms == 0
+
+
+def test_request_time_and_controller_mutations_are_limited(broker: EmbeddedBroker) -> None:
+    ottla(broker, "quota set --client-id busy request_percentage=0.0000001")
+    ottla(broker, "quota set --client-id maker controller_mutation_rate=0.001")
+    with connect(broker, client_id="busy") as connection:
+        assert connection.call(ApiKey.METADATA, 9, MetadataRequest(topics=None)).throttle_time_ms > 0
+    with connect(broker, client_id="maker") as first, connect(broker, client_id="maker") as second:
+        assert create(first, "first", 2).topics[0].error_code is ErrorCode.NONE
+        refused = create(second, "second", 1)
+        assert refused.topics[0].error_code is ErrorCode.THROTTLING_QUOTA_EXCEEDED
+        assert refused.throttle_time_ms > 0
+
+
+def test_an_address_that_connects_too_often_is_turned_away(broker: EmbeddedBroker) -> None:
+    def connect_often() -> None:
+        for _ in range(700):
+            with Connection(("127.0.0.1", broker.port)) as connection:
+                connection.call(ApiKey.METADATA, 9, MetadataRequest(topics=()))
+
+    ottla(broker, "quota set --ip 127.0.0.1 connection_creation_rate=1")
+    with pytest.raises(ClosedByBroker):
+        connect_often()
+
+
+def test_a_changed_acl_counts_at_once_and_can_names_it(broker: EmbeddedBroker) -> None:
+    with connect(broker, "alice") as alice:
+
+        def may_write() -> bool:
+            return produce(alice).responses[0].partition_responses[0].error_code is ErrorCode.NONE
+
+        assert not may_write()
+        ottla(broker, "acl add alice all topic:t*")
+        assert may_write()
+        assert fetch(alice).responses[0].partitions[0].error_code is ErrorCode.NONE
+        as_follower = fetch(alice, replica_id=2).responses[0].partitions[0]
+        assert as_follower.error_code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
+        ottla(broker, "acl add alice write topic:t --deny")
+        assert not may_write()
+    answer = ottla(broker, "can alice write topic:t")
+    assert answer.startswith("no")
+    assert "User:alice" in answer
