@@ -174,7 +174,10 @@ class DataPlane(ReplicatedPlane):
     def add_quota(self, quota_id: int, bytes_per_second: float) -> None:
         """Count for one more quota, unless that is done already. QUICK."""
 
-    def charge_to(self, session_id: int, produced: int, fetched: int) -> None:
+    def count_time(self, quota_id: int, worked_us: int, now_ms: int) -> int:
+        """Count Python's work for a quota of request time, in µs a second. Returns the client's wait in ms. QUICK."""
+
+    def charge_to(self, session_id: int, produced: int, fetched: int, time: int) -> None:
         """Count a connection's Produce requests and Fetch responses for these quotas; 0 is none. QUICK."""
 
     def let_stand(self, session_id: int, request: Request, response: bytes) -> CachedAnswer:

@@ -91,9 +91,11 @@ def test_a_client_above_its_byte_rate_is_told_to_wait_and_is_muted(broker: Embed
 
 
 def test_request_time_and_controller_mutations_are_limited(broker: EmbeddedBroker) -> None:
-    ottla(broker, "quota set --client-id busy request_percentage=0.0000001")
+    ottla(broker, "quota set --user alice --client-id * request_percentage=0.0000001")
     ottla(broker, "quota set --client-id maker controller_mutation_rate=0.001")
-    with connect(broker, client_id="busy") as connection:
+    with connect(broker, "alice", "writer") as connection:
+        assert any(produce(connection).throttle_time_ms == 1000 for _ in range(1000))
+    with connect(broker, "alice", "asker") as connection:
         assert connection.call(ApiKey.METADATA, 9, MetadataRequest(topics=None)).throttle_time_ms > 0
     with connect(broker, client_id="maker") as first, connect(broker, client_id="maker") as second:
         assert create(first, "first", 2).topics[0].error_code is ErrorCode.NONE

@@ -39,11 +39,15 @@ impl Connections {
         if !self.all.contains_key(&session_id) {
             return;
         }
+        let started = self.core.has_quotas().then(Instant::now);
         let turn = catch_unwind(AssertUnwindSafe(|| self.exchange(session_id, now))).unwrap_or_else(|_| {
             self.core.cork(false);
             self.abort(session_id, "internal error while serving a request".to_owned());
             Turn::Over
         });
+        if let Some(started) = started {
+            self.core.on_worked(session_id, started.elapsed().as_micros() as usize);
+        }
         match turn {
             Turn::Done | Turn::WaitsToSend => {}
             Turn::Again => self.come_again(session_id),

@@ -241,8 +241,15 @@ impl DataPlane {
         locked(py, &self.plane, |all| all.core.add_quota(quota_id, bytes_per_second));
     }
 
-    fn charge_to(&self, py: Python<'_>, session_id: SessionId, produced: u32, fetched: u32) {
-        locked(py, &self.plane, |all| all.core.charge_to(session_id, produced, fetched));
+    fn charge_to(&self, py: Python<'_>, session_id: SessionId, produced: u32, fetched: u32, time: u32) {
+        locked(py, &self.plane, |all| {
+            all.core.charge_to(session_id, produced, fetched);
+            all.core.charge_time_to(session_id, time);
+        });
+    }
+
+    fn count_time(&self, py: Python<'_>, quota_id: u32, worked_us: usize, now_ms: i64) -> i64 {
+        locked(py, &self.plane, |all| all.core.count_time(quota_id, worked_us, now_ms))
     }
 
     fn mute(&self, session_id: SessionId, until_ms: i64) {

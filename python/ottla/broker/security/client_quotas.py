@@ -1,4 +1,4 @@
-"""The quotas of clients: who is counted with whom, in the data plane for records, and here for what Python answers.
+"""The quotas of clients. The data plane counts bytes and request time; this module counts mutations and connections.
 
 Source: Kafka's `ClientQuotaManager`, `ClientRequestQuotaManager` and `ControllerMutationQuotaManager`.
 """
@@ -64,7 +64,7 @@ class ClientQuotas:
         for sharer, number in self._numbers.values.items():
             found = self._quotas.find(*sharer)
             if found is not None and found[0] == sharer:
-                limits.append((number, found[1]))
+                limits.append((number, _rate(*found)))
         self._plane.set_quotas(limits, is_on=bool(self._quotas), windows=self._windows, window_ms=self._window_ms)
 
     def admits(self, address: str, now_ms: int) -> bool:
@@ -86,6 +86,7 @@ class ClientQuotas:
             session_id,
             self._number(PRODUCER_BYTE_RATE, principal, client_id),
             self._number(CONSUMER_BYTE_RATE, principal, client_id),
+            self._number(REQUEST_PERCENTAGE, principal, client_id),
         )
 
     def _number(self, key: str, principal: str, client_id: str) -> int:
@@ -94,32 +95,37 @@ class ClientQuotas:
             return _NONE
         sharer, limit = found
         number = self._numbers.get(sharer, self._new_numbers.__next__)
-        self._plane.add_quota(number, limit)
+        self._plane.add_quota(number, _rate(sharer, limit))
         return number
 
     def on_request(self, principal: str, client_id: str | None, *, duration_us: int, now_ms: int) -> int:
         """Count the time that a request took; returns for how many ms its client is to wait."""
-        return self._count(REQUEST_PERCENTAGE, principal, client_id, duration_us / 10_000, now_ms)
+        if not self._quotas:
+            return 0
+        if self._numbers.trim():
+            self._tell_plane()
+        number = self._number(REQUEST_PERCENTAGE, principal, client_id or "")
+        return 0 if number == _NONE else self._plane.count_time(number, duration_us, now_ms)
 
     def on_mutations(self, principal: str, client_id: str | None, partitions: int, now_ms: int) -> int:
         """Count partitions that are made or deleted; returns for how many ms the client is to wait."""
-        return self._count(CONTROLLER_MUTATION_RATE, principal, client_id, partitions, now_ms)
-
-    def _count(self, key: str, principal: str, client_id: str | None, amount: float, now_ms: int) -> int:
-        if not self._quotas:
-            return 0
-        found = self._quotas.find(key, split_principal(principal)[1], client_id or "")
+        found = self._quotas.find(CONTROLLER_MUTATION_RATE, split_principal(principal)[1], client_id or "")
         if found is None:
             return 0
         sharer, limit = found
         meter = self._meter(sharer)
-        if amount:
-            meter.record(amount, now_ms)
+        if partitions:
+            meter.record(partitions, now_ms)
         return meter.wait_ms(limit, now_ms)
 
     def _meter(self, sharer: Sharer) -> Meter:
         self._meters.trim()
         return self._meters.get(sharer, lambda: Meter(windows=self._windows, window_ms=self._window_ms))
+
+
+def _rate(sharer: Sharer, limit: float) -> float:
+    """A limit in the data plane's unit: bytes or µs a second."""
+    return limit * 10_000 if sharer.key == REQUEST_PERCENTAGE else limit
 
 
 class Timed(Generic[T]):

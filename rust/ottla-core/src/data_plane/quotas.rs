@@ -22,6 +22,10 @@ pub struct Charged {
     generation: u64,
     produced: QuotaId,
     fetched: QuotaId,
+    /// The quota of request time. Its meter counts µs instead of bytes.
+    time: QuotaId,
+    /// Time that the next Produce or Fetch request will be charged.
+    worked_us: usize,
 }
 
 #[derive(Debug)]
@@ -131,8 +135,36 @@ impl DataPlane {
                 generation,
                 produced,
                 fetched,
+                time: 0,
+                ..session.charged
             };
         }
+    }
+
+    /// After `charge_to`: name the quota, in µs a second, that the I/O thread's work for a connection counts for.
+    pub fn charge_time_to(&mut self, session_id: SessionId, time: QuotaId) {
+        if let Some(session) = self.sessions.get_mut(&session_id) {
+            session.charged.time = time;
+        }
+    }
+
+    /// Whether any client has a quota.
+    pub fn has_quotas(&self) -> bool {
+        self.quotas.generation != 0
+    }
+
+    /// Note work that was done for a connection.
+    pub fn on_worked(&mut self, session_id: SessionId, worked_us: usize) {
+        if let Some(session) = self.sessions.get_mut(&session_id)
+            && session.charged.time != 0
+        {
+            session.charged.worked_us = session.charged.worked_us.saturating_add(worked_us);
+        }
+    }
+
+    /// Count request time, and return the client's wait in ms. As in Kafka, that is one window at most.
+    pub fn count_time(&mut self, id: QuotaId, worked_us: usize, now_ms: i64) -> i64 {
+        self.quotas.count(id, worked_us, now_ms).min(self.quotas.window_ms)
     }
 
     /// Whether it must be asked whose quotas count for a connection.
@@ -155,10 +187,12 @@ impl DataPlane {
         if self.quotas.generation == 0 {
             return 0;
         }
-        let Some(id) = self.sessions.get(&session_id).map(|session| of(&session.charged)) else {
+        let Some(charged) = self.sessions.get_mut(&session_id).map(|session| &mut session.charged) else {
             return 0;
         };
+        let (id, time, worked_us) = (of(charged), charged.time, std::mem::take(&mut charged.worked_us));
         let wait_ms = self.quotas.count(id, bytes, now.now_ms);
+        let wait_ms = wait_ms.max(self.count_time(time, worked_us, now.now_ms));
         if wait_ms > 0 {
             self.mute(session_id, now.now_ms.saturating_add(wait_ms));
         }
