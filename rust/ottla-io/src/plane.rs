@@ -267,6 +267,10 @@ impl Plane {
                 break;
             }
         }
+        // One connection's request may complete another's answer: a follower's fetch acknowledges a producer's records.
+        for session_id in connections.core.take_touched() {
+            connections.come_again(session_id);
+        }
         connections.publish();
         if !connections.ready.is_empty() {
             return Some(Duration::ZERO);

@@ -50,7 +50,8 @@ impl DataPlane {
         }
     }
 
-    fn take_touched(&mut self) -> Vec<SessionId> {
+    /// The sessions that got something to do since the last call.
+    pub fn take_touched(&mut self) -> Vec<SessionId> {
         for session_id in &self.touched {
             if let Some(session) = self.sessions.get_mut(session_id) {
                 session.is_touched = false;
