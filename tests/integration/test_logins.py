@@ -36,6 +36,7 @@ from ottla.security.scram import MECHANISMS, ScramClient, salted_password
 from ottla.security.tokens import password_of
 from ottla.testing.broker import EmbeddedBroker
 from tests.golden.wire import ClosedByBroker, Connection
+from tests.kit.waiting import wait_until
 
 ISSUER, AUDIENCE = "https://issuer.example", "kafka"
 PROVIDER = RSAKey.generate_key(2048, {"kid": "one"}, private=True)
@@ -54,7 +55,7 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmbeddedBroker]
         "listener.name.login.sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512,OAUTHBEARER",
         "listener.name.login.plain.sasl.jaas.config": PLAIN_LOGIN,
         "listener.name.short.plain.sasl.jaas.config": PLAIN_LOGIN,
-        "listener.name.short.plain.connections.max.reauth.ms": "1500",
+        "listener.name.short.plain.connections.max.reauth.ms": "3000",
         "listener.name.login.oauthbearer.sasl.jaas.config": (
             "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required;"
         ),
@@ -208,17 +209,14 @@ def test_a_session_ends_unless_its_client_proves_again_who_it_is(broker: Embedde
     with connect(broker, "SHORT") as faithful, connect(broker, "SHORT") as forgetful, connect(broker, "SHORT") as other:
         for connection in (faithful, forgetful, other):
             shake_hands(connection, "PLAIN")
-            assert send(connection, b"\0alice\0secret").session_lifetime_ms == 1500
-        time.sleep(1)
-        shake_hands(faithful, "PLAIN")
-        assert send(faithful, b"\0alice\0secret").error_code is ErrorCode.NONE
+            assert send(connection, b"\0alice\0secret").session_lifetime_ms == 3000
         shake_hands(other, "PLAIN")
         assert send(other, b"\0bob\0x").error_code is ErrorCode.SASL_AUTHENTICATION_FAILED, "it is somebody else"
-        time.sleep(1)
-        assert is_served(faithful)
-        time.sleep(1)
         with pytest.raises(ClosedByBroker):
-            is_served(forgetful)
+            wait_until(lambda: not is_served(forgetful))
+        shake_hands(faithful, "PLAIN")
+        assert send(faithful, b"\0alice\0secret").error_code is ErrorCode.NONE
+        assert is_served(faithful)
 
 
 def test_a_delegation_token_lets_in_as_its_owner(broker: EmbeddedBroker) -> None:

@@ -38,10 +38,13 @@ OPTIONS = {"replica.lag.time.max.ms": str(LAG_MS), "replica.fetch.backoff.ms": "
 class Broker:
     """A data plane behind a listener, served by a thread."""
 
-    def __init__(self, node_id: int, directory: Path) -> None:
+    def __init__(self, node_id: int, directory: Path, *, is_quiet: bool = False) -> None:
+        """Args: is_quiet: Neither a tick nor the end of a follower's wait wakes the I/O thread."""
+        self._is_quiet = is_quiet
+        waits = {"replica.fetch.wait.max.ms": "600000", "replica.socket.timeout.ms": "600000"} if is_quiet else {}
         self.node_id, self.broker_epoch = node_id, 10 + node_id
         open_data_dirs([str(directory)], node_id=node_id)
-        self.plane = DataPlane(broker_id=node_id, log_dirs=[str(directory)], options=OPTIONS)
+        self.plane = DataPlane(broker_id=node_id, log_dirs=[str(directory)], options=OPTIONS | waits)
         config = {"min.insync.replicas": "2"}
         self.partition = self.plane.create_partition(
             TOPIC, 0, topic_id=TOPIC_ID.bytes, config=config, wall_ms=wall_ms()
@@ -60,7 +63,8 @@ class Broker:
             select.select([self.plane.fileno()], [], [], 0.1)
             requests = self.plane.take()[2]
             assert not requests
-            self.plane.tick(now_ms(), wall_ms())
+            if not self._is_quiet:
+                self.plane.tick(now_ms(), wall_ms())
             time.sleep(0.01)
 
     def close(self) -> None:
@@ -97,7 +101,7 @@ class Broker:
     def produce(self, *values: bytes, acks: int = -1) -> PartitionProduceResponse:
         records = build_batch([(None, value, wall_ms(), []) for value in values])
         data = TopicProduceData(name=TOPIC, partition_data=(PartitionProduceData(index=0, records=records),))
-        request = ProduceRequest(acks=acks, timeout_ms=30_000, topic_data=(data,))
+        request = ProduceRequest(acks=acks, timeout_ms=60_000, topic_data=(data,))
         answer: PartitionProduceResponse = self._ask(ApiKey.PRODUCE, 8, request).responses[0].partition_responses[0]
         return answer
 
@@ -121,11 +125,13 @@ class Broker:
 
 
 @pytest.fixture
-def brokers(tmp_path: Path) -> Iterator[dict[int, Broker]]:
+def brokers(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[dict[int, Broker]]:
     with ExitStack() as stack:
         brokers = {}
         for node_id in (1, 2, 3):
-            brokers[node_id] = Broker(node_id, tmp_path / str(node_id))
+            brokers[node_id] = Broker(
+                node_id, tmp_path / str(node_id), is_quiet=getattr(request, "param", "") == "quiet"
+            )
             stack.callback(brokers[node_id].close)
         for broker in brokers.values():
             broker.plane.set_peers({b.node_id: ("127.0.0.1", b.port, b.broker_epoch) for b in brokers.values()})
@@ -140,6 +146,12 @@ def wait_until(is_so: Callable[[], bool]) -> None:
     while not is_so():
         assert time.monotonic() < deadline
         time.sleep(0.01)
+
+
+@pytest.mark.parametrize("brokers", ["quiet"], indirect=True)
+def test_the_fetch_of_the_last_follower_answers_the_producer(brokers: dict[int, Broker]) -> None:
+    for _ in range(20):
+        assert brokers[1].produce(b"x").error_code is ErrorCode.NONE
 
 
 def test_what_is_acknowledged_outlives_its_leader(brokers: dict[int, Broker]) -> None:

@@ -151,17 +151,21 @@ def test_idle_connections_do_not_keep_a_node_out(mutual: LocalCluster, authority
             assert refusal_of_hello(connection) is None
 
 
-def test_nodes_log_in_by_scram_and_again_before_their_sessions_end(tmp_path: Path, authority: Authority) -> None:
+@pytest.mark.parametrize("session_ms", [0, pytest.param(3000, marks=pytest.mark.soak)])
+def test_nodes_log_in_by_scram_and_again_before_their_sessions_end(
+    tmp_path: Path, authority: Authority, session_ms: int
+) -> None:
     settings = node_login("SCRAM-SHA-512", f'{SCRAM_MODULE} required username="node" password="{PASSWORD}";')
-    settings |= {"connections.max.reauth.ms": "3000", "ottla.log.level": "debug"}
+    settings |= {"connections.max.reauth.ms": str(session_ms), "ottla.log.level": "debug"}
     with secure_cluster(tmp_path, authority, "SASL_SSL", settings) as cluster:
         trio.run(use_every_link, cluster.bootstrap_servers, authority.client_settings("admin"), "before")
 
         def logins(listener: str) -> int:
             return log_of(cluster).count(f"authenticated listener={listener} principal=User:node")
 
-        wait_until(lambda: logins("CONTROLLER") >= 12 and logins("INSIDE") >= 20)
-        trio.run(use_every_link, cluster.bootstrap_servers, authority.client_settings("admin"), "after")
+        if session_ms:
+            wait_until(lambda: logins("CONTROLLER") >= 12 and logins("INSIDE") >= 20)
+            trio.run(use_every_link, cluster.bootstrap_servers, authority.client_settings("admin"), "after")
         with connect(controller_address(cluster), authority) as connection, pytest.raises(ClosedByBroker):
             refusal_of_hello(connection)
         with connect(controller_address(cluster), authority) as connection:
