@@ -5,9 +5,11 @@
 
 from __future__ import annotations
 
+import gc
 import random
 import sys
 from pathlib import Path
+from types import FunctionType
 from typing import Any, Final
 
 from ottla.broker.network.connection import Last, Refuse
@@ -135,6 +137,15 @@ if __name__ == "__main__":
     corpus.mkdir(parents=True, exist_ok=True)
     for number, conversation in enumerate(CONVERSATIONS):
         (corpus / f"seed-{number}").write_bytes(b"".join(map(framed, conversation)))
-    atheris.instrument_all()
+    covered = (
+        "broker.security.authentication",
+        "security.oauth",
+        "security.plain",
+        "security.scram",
+        "transport.frames",
+    )
+    for each in gc.get_objects():
+        if type(each) is FunctionType and str(each.__module__).removeprefix("ottla.") in covered:
+            atheris.instrument_func(each)
     atheris.Setup(sys.argv, knock)
     atheris.Fuzz()
