@@ -1,9 +1,11 @@
-"""How soon a standby goes on where another instance has ended."""
+"""A standby goes on where another instance has ended. `python -m bench.streams.recovery` says how soon."""
 
 from __future__ import annotations
 
+import json
 import time
-from collections.abc import Iterator
+import urllib.request
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -11,59 +13,72 @@ import pytest
 from ottla.client import NewTopic, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.testing.broker import BrokerProcess
-from tests.streams.test_exactly_once import Instance
+from ottla.testing.cluster import free_ports
+from tests.kit.waiting import wait_until
+from tests.streams.test_exactly_once import STREAMS_GROUPS, TIMEOUT_S, TOPICS, Instance
 
-pytestmark = pytest.mark.alone
-
-SESSION_S = 6.0
-"""What the application has by default."""
-TAKEOVER_S = 2.0
-
-
-@pytest.fixture
-def servers(tmp_path: Path) -> Iterator[str]:
-    with BrokerProcess(tmp_path / "broker") as broker:
-        with Admin(broker.bootstrap_servers) as admin:
-            names = ("lines", "counts", "orders", "payments", "paid")
-            admin.topics.create([NewTopic(name=name, partitions=2) for name in names])
-        yield broker.bootstrap_servers
+WORDS = [f"w{number}" for number in range(20)]
+NEVER_MS = 600_000
 
 
-@pytest.mark.parametrize("end", ["terminate", "kill"])
-def test_a_standby_takes_over(servers: str, tmp_path: Path, end: str) -> None:
-    instances = [Instance(servers, tmp_path, "num.standby.replicas=1") for _ in range(2)]
-    try:
-        with (
-            Producer(servers) as producer,
-            Consumer(servers, isolation_level="read_committed", auto_offset_reset="earliest") as consumer,
-        ):
-            consumer.assign([TopicPartition("counts", partition) for partition in range(2)])
-            words = [f"w{number}" for number in range(20)]
+def takeover_s(directory: Path, end: str, protocol: str = "classic") -> float:
+    """Seconds from the signal to the first of two instances until all words have new, committed counts.
 
-            def count(wanted: int) -> None:
-                for partition in range(2):
-                    producer.send("lines", " ".join(words).encode(), partition=partition)
-                seen: dict[bytes | None, int] = {}
-                until_s = time.monotonic() + 60
-                while len(seen) < len(words) or min(seen.values()) < wanted:
-                    seen |= {record.key: int(record.value or 0) for record in consumer.poll(100)}
-                    assert time.monotonic() < until_s
+    That instance has a transaction open whose time-out is far away: after a kill only fencing ends it.
+    """
+    with ExitStack() as stack:
+        directory.mkdir(exist_ok=True)
+        servers = stack.enter_context(BrokerProcess(directory / "broker", settings=STREAMS_GROUPS)).bootstrap_servers
+        admin, producer = stack.enter_context(Admin(servers)), stack.enter_context(Producer(servers))
+        consumer = stack.enter_context(
+            Consumer(servers, isolation_level="read_committed", auto_offset_reset="earliest")
+        )
+        admin.topics.create([NewTopic(name=name, partitions=2) for name in TOPICS])
+        consumer.assign([TopicPartition("counts", partition) for partition in range(2)])
+        ports, seen = free_ports(2), {}
 
-            count(2)
-            for instance in instances:
-                instance.wait_for("RUNNING")
-            count(4)
-            time.sleep(1)  # a transaction of the one that ends is open now and then
-            producer.send("lines", b"w0", partition=0)
-            began_s = time.monotonic()
-            if end == "kill":
-                instances[0].kill()
-            else:
-                assert instances[0].terminate() == 0
-                began_s = time.monotonic()
-            count(6)
-            took_s = time.monotonic() - began_s
-        assert took_s < TAKEOVER_S + (SESSION_S if end == "kill" else 0)
-    finally:
-        for instance in instances:
-            instance.kill()
+        def start(port: int, *settings: str) -> Instance:
+            both = ("num.standby.replicas=1", f"group.protocol={protocol}", f"application.server=127.0.0.1:{port}")
+            instance = Instance(servers, directory, *both, *settings)
+            stack.callback(instance.kill)
+            instance.wait_for("RUNNING")
+            return instance
+
+        def status(port: int) -> dict[str, object]:
+            with urllib.request.urlopen(f"http://127.0.0.1:{port}/status") as response:
+                return json.load(response)
+
+        def write() -> None:
+            for partition in range(2):
+                producer.send_and_wait("lines", " ".join(WORDS).encode(), partition=partition)
+
+        def all_are(count: int) -> bool:
+            seen.update({record.key: int(record.value or 0) for record in consumer.poll(100)})
+            return list(seen.values()) == [count] * len(WORDS)
+
+        def is_shared(port: int) -> bool:
+            states = [task["state"] for task in status(port)["tasks"]]
+            return states.count("running") == 3 and "standby" in states
+
+        start(ports[0])
+        write()
+        wait_until(lambda: all_are(2), timeout_s=TIMEOUT_S)
+        ending = start(ports[1], f"commit.interval.ms={NEVER_MS}", f"transaction.timeout.ms={NEVER_MS + 10_000}")
+        wait_until(
+            lambda: all(map(is_shared, ports)), lambda: [status(port)["tasks"] for port in ports], timeout_s=TIMEOUT_S
+        )
+        write()
+        name = f"mortal-{status(ports[1])['process_id']}-1"
+        wait_until(
+            lambda: name in {t.transactional_id for t in admin.transactions.list_transactions(states=["Ongoing"])}
+        )
+        began_s = time.monotonic()
+        assert not getattr(ending, end)()
+        write()
+        wait_until(lambda: all_are(6), seen.copy, timeout_s=TIMEOUT_S, pause_s=0)
+        return time.monotonic() - began_s
+
+
+@pytest.mark.parametrize("protocol", ["classic", pytest.param("streams", marks=pytest.mark.soak)])
+def test_a_standby_fences_the_transaction_of_a_killed_instance(tmp_path: Path, protocol: str) -> None:
+    assert takeover_s(tmp_path, "kill", protocol) * 1000 < NEVER_MS

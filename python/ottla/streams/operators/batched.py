@@ -153,8 +153,9 @@ class MapBatches(Holding):
     def process_columns(self, columns: Columns) -> bool:
         if len(columns.keys) > self.room:
             return False
-        for place in range(len(columns)):
-            self._held[place].extend(columns[place])
+        held: Any
+        for held, new in zip(self._held, columns, strict=True):
+            held.extend(new)
         if not self.room:
             self.finish()
         return True

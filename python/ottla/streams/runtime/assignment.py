@@ -98,8 +98,9 @@ def _even(
     there = set(tasks)
     for member in sorted(members, key=lambda m: (-len(members[m].active), m)):
         mine = [task for task in members[member].active if task in there and task not in wanted]
-        # What others have the state of is given up first.
-        mine.sort(key=lambda task: (sum(p != members[member].process_id for p in progress.get(task, ())), task))
+        # A member first gives up tasks whose state others have, and then some of each subtopology.
+        process = members[member].process_id
+        mine.sort(key=lambda task: (sum(p != process for p in progress.get(task, ())), task.partition, task))
         limit = share + (extra > 0)
         for task in mine[:limit]:
             wanted[task] = member

@@ -1,0 +1,178 @@
+"""Runs the same loads in Ottla Streams, Kafka Streams, Quix Streams and Faust, on one Ottla broker.
+
+The applications take turns. In a round one of them is stopped, its input is written, and it goes on. The round ends
+when it has committed all input and written all results. The first rounds warm up and do not count. Figures are medians.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import ExitStack
+from itertools import cycle, islice
+from pathlib import Path
+from statistics import median
+
+import psutil
+
+from bench.servers import Ottla
+from ottla.client import NewTopic, TopicPartition
+from ottla.client.offsets import LATEST
+from ottla.client.sync import Admin, Consumer, Producer
+
+HERE = Path(__file__).parent
+KEYS = [b"customer-%05d" % number for number in range(10_000)]
+VALUE, ROW = b"an order of about fifty bytes, as plain text......", b" by a customer"
+GOALS = {"stateless": 0.5, "count": 0.5, "join": 0.5, "count-uncached": 0.25, "join-uncached": 0.25, "arrow": 1.0}
+"""Ottla's records a CPU second, by those of Kafka Streams."""
+PYTHON_LOADS, PYTHON_GOAL = ("stateless", "count", "join"), 3.0
+"""Ottla's records a second, by those of Quix Streams and of Faust."""
+SMALLER = {"ottla": 1, "kafka": 1, "quix": 10, "faust": 50}
+"""The slower libraries get fewer records, so that all rounds take seconds."""
+WARM_UPS = {"ottla": 1, "kafka": 3, "quix": 1, "faust": 1}
+ROUND_SECONDS_MAX = 180
+
+
+class Application:
+    """One load in one library, with topics of its own."""
+
+    def __init__(
+        self, library: str, load: str, command: list[str], servers: str, admin: Admin, directory: Path
+    ) -> None:
+        self.library, self.load, self.name = library, load, f"{library}-{load}"
+        self.servers, self.admin, self.written = servers, admin, 0
+        self.rounds: list[tuple[float, float]] = []
+        """Seconds a record: of CPU, and by the clock."""
+        admin.topics.create([NewTopic(name=f"{self.name}-{topic}", partitions=2) for topic in ("in", "table", "out")])
+        self.log = directory / f"{self.name}.log"
+        with self.log.open("wb") as log:
+            self.process = psutil.Popen(
+                [*command, load, servers, self.name, directory / self.name], stdout=log, stderr=log
+            )
+
+    def end(self) -> None:
+        if self.process.poll() is None:
+            self.process.kill()
+        self.process.wait()
+
+    def write(self, topic: str, value: bytes, records: int) -> None:
+        with Producer(self.servers) as producer:
+            producer.send_many(islice(cycle([(key, value) for key in KEYS]), records), topic=f"{self.name}-{topic}")
+
+    def ends(self, topic: str) -> dict[TopicPartition, int]:
+        asked = {TopicPartition(f"{self.name}-{topic}", partition): LATEST for partition in range(2)}
+        return {partition: found.offset for partition, found in self.admin.offsets.list_offsets(asked).items()}
+
+    def wait(self, topic: str, results: int) -> None:
+        ends, until_s = self.ends(topic), time.monotonic() + ROUND_SECONDS_MAX
+        while True:
+            committed = {p: found.offset for p, found in self.admin.offsets.committed(self.name, list(ends)).items()}
+            if committed == ends and sum(self.ends("out").values()) >= results:
+                return
+            if self.process.poll() is not None or time.monotonic() > until_s:
+                raise RuntimeError(f"{self.name} is at {committed} of {ends}: {self.log.read_text()[-2000:]}")
+            time.sleep(0.05)
+
+    def round(self, records: int) -> tuple[float, float]:
+        records = max(1, records // SMALLER[self.library] // len(KEYS)) * len(KEYS)
+        if self.load.startswith("join") and not self.written:
+            self.write("table", ROW, len(KEYS))
+            self.wait("table", 0)
+        self.process.send_signal(signal.SIGSTOP)
+        self.write("in", VALUE, records)
+        self.written += records
+        cpu_s, began_s = sum(self.process.cpu_times()[:2]), time.monotonic()
+        self.process.send_signal(signal.SIGCONT)
+        has_cache = self.load == "count" and self.library in ("ottla", "kafka")
+        self.wait("in", 0 if has_cache else self.written)
+        return (sum(self.process.cpu_times()[:2]) - cpu_s) / records, (time.monotonic() - began_s) / records
+
+    def check(self) -> None:
+        """Raises RuntimeError unless the last result of each partition is right."""
+        results = {"count": b"%d" % (self.written // len(KEYS)), "join": VALUE + ROW}
+        wanted = results.get(self.load.removesuffix("-uncached"), VALUE.upper())
+        with Consumer(self.servers) as consumer:
+            for partition, end in self.ends("out").items():
+                consumer.assign([partition])
+                consumer.seek(partition, end - 1)
+                if (found := consumer.poll(30_000)[0].value) != wanted:
+                    raise RuntimeError(f"{self.name} wrote {found!r}, not {wanted!r}")
+
+    def medians(self) -> tuple[float, float]:
+        return median(cpu for cpu, _ in self.rounds), median(wall for _, wall in self.rounds)
+
+
+def commands(options: argparse.Namespace, directory: Path) -> dict[str, list[str]]:
+    """Install and compile what the chosen libraries need."""
+    python, script = str(options.environment / "bin/python"), str(HERE / "applications.py")
+    if {"quix", "faust"} & set(options.against):
+        if not options.environment.exists():
+            subprocess.run([sys.executable, "-m", "venv", options.environment], check=True)
+        subprocess.run([python, "-m", "pip", "install", "--quiet", "-r", HERE / "requirements.txt"], check=True)
+    if "kafka" in options.against:
+        subprocess.run(
+            ["javac", "-proc:none", "-cp", f"{options.jars}/*", "-d", directory, HERE / "Application.java"], check=True
+        )
+    java = ["java", "-Xmx1G", f"-Djava.io.tmpdir={directory}", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
+    return {
+        "ottla": [sys.executable, script, "ottla"],
+        "kafka": [*java, "-cp", f"{directory}:{options.jars}/*", "Application"],
+        "quix": [python, script, "quix"],
+        "faust": [python, script, "faust"],
+    }
+
+
+def report(ours: Application, others: list[Application]) -> None:
+    our_cpu, our_wall = ours.medians()
+    for each in (ours, *others):
+        cpu, wall = each.medians()
+        line = f"{each.load:15} {each.library:6} {cpu * 1e6:7.2f} µs of CPU a record {1 / wall:9.0f} records/s"
+        if each is not ours:
+            ratio, goal = (
+                (cpu / our_cpu, GOALS[each.load]) if each.library == "kafka" else (wall / our_wall, PYTHON_GOAL)
+            )
+            unit = "a CPU second" if each.library == "kafka" else "a second"
+            line += f"   Ottla: {ratio:.2f} times the records {unit}, goal {goal:g}{'' if ratio >= goal else ' MISSED'}"
+        print(line, flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m bench.streams", description=__doc__)
+    parser.add_argument("--only", nargs="+", choices=GOALS, default=list(GOALS))
+    parser.add_argument("--against", nargs="*", choices=list(SMALLER)[1:], default=list(SMALLER)[1:])
+    parser.add_argument("--records", type=int, default=1_000_000, help="in one round")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--jars", type=Path, default=Path(".tools/java/lib"), help="Kafka's: make compat-tools")
+    parser.add_argument("--environment", type=Path, default=Path(".tools/streams"), help="for Quix Streams and Faust")
+    options = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with tempfile.TemporaryDirectory() as folder:
+        how = commands(options, Path(folder))
+        for load in options.only:
+            with ExitStack() as stack:
+                directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+                servers = stack.enter_context(Ottla(directory / "broker")).bootstrap
+                admin, applications = stack.enter_context(Admin(servers)), []
+                for library in [
+                    "ottla",
+                    *(each for each in options.against if each == "kafka" or load in PYTHON_LOADS),
+                ]:
+                    applications.append(Application(library, load, how[library], servers, admin, directory))
+                    stack.callback(applications[-1].end)
+                    for _ in range(WARM_UPS[library]):
+                        applications[-1].round(options.records if library == "kafka" else 0)
+                for each in applications * options.rounds:
+                    each.rounds.append(each.round(options.records))
+                for each in applications:
+                    each.check()
+                report(applications[0], applications[1:])
+    print(f"load average {os.getloadavg()[1]:.1f} on {os.cpu_count()} cores")
+
+
+if __name__ == "__main__":
+    main()
