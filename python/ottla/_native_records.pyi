@@ -231,3 +231,6 @@ class SourceRecord:
 
 def source_records(records: list[ConsumerRecord]) -> list[list[SourceRecord]]:
     """QUICK. The same records in the same order, cut into runs of one partition each."""
+
+def murmur3_128(data: bytes) -> bytes:
+    """QUICK. The 16 bytes by which Kafka Streams' foreign-key joins know a value."""

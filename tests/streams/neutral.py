@@ -126,11 +126,17 @@ def predicate(name: str) -> Callable[[Any, Any], bool]:
     return lambda _, value: value is not None and text(value)[-1] < name[5]
 
 
+def larger(old: Any, new: Any) -> Any:
+    if old is None or new is None:
+        raise TypeError("null, as in Java")
+    return old if text(old) >= text(new) else new
+
+
 def reducer(name: str) -> Callable[[Any, Any], Any]:
     reducers: dict[str, Callable[[Any, Any], Any]] = {
         "concat": lambda old, new: text(old) + text(new),
         "concat-x-null": lambda old, new: None if new == "x" else text(old) + text(new),
-        "max": lambda old, new: old if text(old) >= text(new) else new,
+        "max": larger,
     }
     return reducers[name]
 
@@ -406,8 +412,8 @@ def function_of_value(name: str) -> Callable[[Any], Any]:
 # ---- running ----
 
 
-def run(case: Case, *, kafka_exact: bool = True) -> Case:
-    """What comes of a case, with the fields that Kafka's has."""
+def run(case: Case, *, kafka_exact: bool = True, internal: bool = False) -> Case:
+    """What comes of a case, with the fields that Kafka's has. `internal`: the bytes of internal topics instead."""
     settings = {"application.id": "app", "statestore.cache.max.bytes": 0, "default.value.serde": ANY}
     settings |= {"__emit.interval.ms.kstreams.windowed.aggregation__": 0}
     settings |= {"__emit.interval.ms.kstreams.outer.join.spurious.results.fix__": 0}
@@ -427,12 +433,12 @@ def run(case: Case, *, kafka_exact: bool = True) -> Case:
         driver = TopologyTestDriver(topology, config)
         for after, event in enumerate(case["input"]):
             feed(driver, case, event)
-            drain(driver, after, output)
+            drain(driver, after, output, internal)
     except Exception as error:
         if driver is not None:
             with suppress(StreamsError):  # only wanted: what had been written before it failed
                 driver.advance_wall_clock_time(0)
-            drain(driver, after, output)
+            drain(driver, after, output, internal)
         result["error"] = {"after": after, "thrown": error, "cause": root(error)}
     if driver is not None and topology is not None:
         result["internalTopics"] = [
@@ -460,12 +466,16 @@ def feed(driver: TopologyTestDriver, case: Case, event: Case) -> None:
     topic.pipe_input(event.get("key"), value, event["ts"], headers)
 
 
-def drain(driver: TopologyTestDriver, after: int, output: list[Case]) -> None:
+def drain(driver: TopologyTestDriver, after: int, output: list[Case], internal: bool) -> None:
     raw: Serde[Any] = serdes.BYTES
     for topic in sorted(driver.produced_topic_names()):
-        if topic.startswith("app-"):
+        if topic.startswith("app-") != internal:
             continue
         for record in driver.create_output_topic(topic, raw, raw).read_records_to_list():
+            if internal:
+                key, value = (None if data is None else data.hex() for data in record[:2])
+                output.append({"topic": topic, "key": key, "value": value})
+                continue
             one = {"after": after, "topic": topic, "key": parse(record.key), "value": parse(record.value)}
             one["ts"] = record.timestamp
             if record.headers:

@@ -20,8 +20,8 @@ from tests.streams.neutral import Case, run
 DIRECTORY = Path(os.environ.get("OTTLA_STREAMS_GOLDEN", Path(__file__).parent))
 
 
-def cases() -> Iterator[Case]:
-    for path in sorted([*DIRECTORY.glob("*.jsonl"), *DIRECTORY.glob("*.jsonl.gz")]):
+def cases(directory: Path = DIRECTORY) -> Iterator[Case]:
+    for path in sorted([*directory.glob("*.jsonl"), *directory.glob("*.jsonl.gz")]):
         with gzip.open(path, "rt", encoding="utf-8") if path.suffix == ".gz" else path.open(encoding="utf-8") as lines:
             yield from (json.loads(line) for line in lines if line.strip())
 

@@ -74,7 +74,8 @@ JSON: Final[Serde[Any]] = Serde(_to_json, json.loads)
 
 _START: Final = Struct(">q")
 _END_AND_START: Final = Struct(">qq")
-_CHANGE: Final = Struct(">?i")
+_OLD, _NEW, _BOTH = 0, 1, 2
+_WITH_IS_LATEST: Final = 3
 _MAX: Final = (1 << 63) - 1
 
 
@@ -109,22 +110,38 @@ def session_windowed(inner: Serde[K]) -> Serde[Windowed[K]]:
 
 
 def changed(inner: Serde[Any]) -> Serde[Change]:
-    """Changes of a table, between its old and its new group."""
+    """Changes of a table, between its old and its new group, in the format of Kafka's ChangedSerializer.
+
+    The values come first; with two of them a varint says how long the new one is. The last byte says which they are.
+    """
 
     def serialize(change: Change) -> bytes:
-        new = None if change.new is None else inner.serialize(change.new)
-        old = None if change.old is None else inner.serialize(change.old)
-        return _CHANGE.pack(change.is_latest, -1 if new is None else len(new)) + (new or b"") + _old_part(old)
+        new = b"" if change.new is None else inner.serialize(change.new)
+        old = b"" if change.old is None else inner.serialize(change.old)
+        if change.new is None and change.old is None:
+            raise SerializationError("a change needs an old or a new value")
+        kind = _OLD if change.new is None else _NEW if change.old is None else _BOTH
+        tail = bytes([kind] if change.is_latest else [False, kind + _WITH_IS_LATEST])
+        if kind != _BOTH:
+            return new + old + tail
+        size, head = len(new) << 1, bytearray()
+        while size > 0x7F:
+            head.append(size & 0x7F | 0x80)
+            size >>= 7
+        return bytes([*head, size]) + new + old + tail
 
     def deserialize(data: bytes) -> Change:
-        is_latest, size = _CHANGE.unpack_from(data)
-        end = _CHANGE.size + max(size, 0)
-        new = None if size < 0 else inner.deserialize(data[_CHANGE.size : end])
-        old = None if data[end : end + 1] == b"\0" else inner.deserialize(data[end + 1 :])
-        return Change(new, old, is_latest)
+        body, is_latest, kind = data[:-1], True, data[-1]
+        if kind >= _WITH_IS_LATEST:
+            body, is_latest, kind = body[:-1], bool(body[-1]), kind - _WITH_IS_LATEST
+        if kind == _OLD:
+            return Change(None, inner.deserialize(body), is_latest)
+        if kind == _NEW:
+            return Change(inner.deserialize(body), None, is_latest)
+        if kind != _BOTH:
+            raise SerializationError(f"a change of kind 0 to 5 expected, got {data[-1]}")
+        start = next(place for place, byte in enumerate(body, 1) if byte < 0x80)
+        end = start + (sum((byte & 0x7F) << 7 * place for place, byte in enumerate(body[:start])) >> 1)
+        return Change(inner.deserialize(body[start:end]), inner.deserialize(body[end:]), is_latest)
 
     return Serde(serialize, deserialize)
-
-
-def _old_part(old: bytes | None) -> bytes:
-    return b"\0" if old is None else b"\1" + old

@@ -64,7 +64,7 @@ mod _native {
     #[pymodule_export]
     use crate::replicated::ReplicatedPlane;
     #[pymodule_export]
-    use crate::source_record::{SourceRecord, source_records};
+    use crate::source_record::{SourceRecord, murmur3_128, source_records};
     #[pymodule_export]
     use crate::tls::{TlsClientSettings, TlsSession, TlsSettings};
 

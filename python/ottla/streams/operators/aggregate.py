@@ -9,14 +9,14 @@ from collections.abc import Callable
 from typing import Any
 
 from ottla.streams.errors import StreamsError
-from ottla.streams.operators.node import StoredTable
+from ottla.streams.operators.node import StoredTable, TaskView
 from ottla.streams.records import Change, Headers
 
 
 class StreamAggregate(StoredTable):
     """Each record changes the aggregate of its key."""
 
-    __slots__ = ("_aggregator", "_initializer")
+    __slots__ = ("_aggregator", "_in_cache", "_initializer")
 
     def __init__(
         self, store_name: str, initializer: Callable[[], Any], aggregator: Callable[[Any, Any, Any], Any]
@@ -25,9 +25,15 @@ class StreamAggregate(StoredTable):
         self._initializer = initializer
         self._aggregator = aggregator
 
+    def open(self, task: TaskView) -> None:
+        super().open(task)
+        self._in_cache = self.store.cached_aggregator(self._aggregator) if self._cached else None
+
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None or value is None:
             self.task.drop(self.name, "null key or value")
+            return
+        if (in_cache := self._in_cache) is not None and in_cache(key, value, timestamp, headers):
             return
         found = self.store.get(key)
         if found is None:

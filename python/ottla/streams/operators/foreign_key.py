@@ -15,15 +15,16 @@ from enum import IntEnum
 from struct import Struct
 from typing import Any, Final, NamedTuple
 
-import xxhash
-
+from ottla._native import murmur3_128
+from ottla.streams.errors import SerializationError
 from ottla.streams.operators.node import Node, TaskView, View
 from ottla.streams.records import Change, Headers
 from ottla.streams.serdes import Serde
 
 _SIZE: Final = Struct(">i")
-_SUBSCRIPTION: Final = Struct(">bi16s")
-_RESPONSE: Final = Struct(">i16s?")
+_WITHOUT_DIGEST: Final = 0x80
+_EMPTY_VALUE: Final = 0x40
+"""Bits of the version byte. The second is not Kafka's, whose format cannot tell an empty value from none."""
 _NO_DIGEST: Final = bytes(16)
 
 
@@ -51,28 +52,41 @@ class Response(NamedTuple):
     foreign_value: bytes | None
 
 
+def _join_head(version: int, between: bytes, digest: bytes) -> bytes:
+    return bytes([version | _WITHOUT_DIGEST]) + between if digest == _NO_DIGEST else bytes([version]) + between + digest
+
+
+def _split_digest(data: bytes, start: int) -> tuple[bytes, bytes]:
+    """The digest, and what follows it."""
+    return (_NO_DIGEST, data[start:]) if data[0] & _WITHOUT_DIGEST else (data[start : start + 16], data[start + 16 :])
+
+
 def _read_subscription(data: bytes) -> Subscription:
-    instruction, partition, digest = _SUBSCRIPTION.unpack_from(data)
-    return Subscription(Instruction(instruction), partition, digest, data[_SUBSCRIPTION.size :])
+    if data[0] & ~_WITHOUT_DIGEST != 1:
+        raise SerializationError(f"a subscription of version 1 expected, got {data[0] & ~_WITHOUT_DIGEST}")
+    digest, rest = _split_digest(data, 2)
+    return Subscription(Instruction(data[1]), _SIZE.unpack(rest[-4:])[0], digest, rest[:-4])
 
 
 def _read_response(data: bytes) -> Response:
-    partition, digest, has_value = _RESPONSE.unpack_from(data)
-    return Response(partition, digest, data[_RESPONSE.size :] if has_value else None)
+    digest, value = _split_digest(data, 1)
+    return Response(-1, digest, value if value or data[0] & _EMPTY_VALUE else None)
 
 
 SUBSCRIPTION: Final[Serde[Subscription]] = Serde(
-    lambda it: _SUBSCRIPTION.pack(it.instruction, it.partition, it.digest) + it.primary_key,
+    lambda it: _join_head(1, bytes([it.instruction]), it.digest) + it.primary_key + _SIZE.pack(it.partition),
     _read_subscription,
 )
+"""Kafka's SubscriptionWrapper."""
 RESPONSE: Final[Serde[Response]] = Serde(
-    lambda it: _RESPONSE.pack(it.partition, it.digest, it.foreign_value is not None) + (it.foreign_value or b""),
+    lambda it: _join_head(_EMPTY_VALUE if it.foreign_value == b"" else 0, b"", it.digest) + (it.foreign_value or b""),
     _read_response,
 )
+"""Kafka's SubscriptionResponseWrapper. The partition only routes it, and is not written."""
 
 
 def digest_of(serde: Serde[Any], value: Any) -> bytes:
-    return _NO_DIGEST if value is None else xxhash.xxh3_128_digest(serde.serialize(value))
+    return _NO_DIGEST if value is None else murmur3_128(serde.serialize(value))
 
 
 class SerdeChoice(NamedTuple):
@@ -123,9 +137,7 @@ class Subscribe(_ForeignKeyNode):
             nonlocal digest
             if digest is None:
                 digest = digest_of(self._value, value.new)
-            subscription = Subscription(
-                instruction, self.task.source.partition, digest, self._primary_key.serialize(key)
-            )
+            subscription = Subscription(instruction, self.task.partition, digest, self._primary_key.serialize(key))
             self.forward(foreign_key, subscription, timestamp, headers)
 
         if self._left:

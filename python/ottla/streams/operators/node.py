@@ -41,6 +41,7 @@ class TaskView(Protocol):
     timestamp: int
     headers: Headers
     source: Any
+    partition: int
     now_ms: int
     background: Any
     """See `operators.batched`."""

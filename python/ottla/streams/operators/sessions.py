@@ -87,7 +87,10 @@ class SessionAggregate(TableNode):
         merged = []
         start = end = timestamp
         aggregate = self._initializer()
-        for session, found in self.store.find_sessions(key, timestamp - self._gap, timestamp + self._gap):
+        earliest_end = timestamp - self._gap
+        if not self._exact:  # a cache may still have a session that has expired
+            earliest_end = max(earliest_end, stream_time - self.store.retention_ms + 1)
+        for session, found in self.store.find_sessions(key, earliest_end, timestamp + self._gap):
             merged.append((session, found))
             aggregate = self._merger(key, aggregate, found)
             start, end = min(start, session.window.start), max(end, session.window.end)

@@ -126,7 +126,8 @@ class StreamJoin(Node):
     def _emit_unmatched(self, unmatched: UnmatchedRecords, headers: Headers) -> None:
         """Forward what has waited until its window closed."""
         clock, grace = self._clock, self._windows.grace_ms
-        close = clock.earliest + self._after + grace
+        ahead = self._after if self._exact else min(self._before, self._after)
+        close = clock.earliest + ahead + grace
         if self._exact and close > MAX_TIME:
             close -= _WRAP  # in Kafka the sum overflows, and it looks although nothing waits
         if close >= clock.stream_time or self.task.now_ms < clock.next_ms:
@@ -134,7 +135,9 @@ class StreamJoin(Node):
         clock.next_ms = self.task.now_ms + self._interval_ms
         clock.earliest = MAX_TIME
         left_open = right_open = False
-        for timestamp, is_left, key, waiting in unmatched.all():
+        for timestamp, is_left, key, waiting in unmatched.all(
+            None if self._exact else clock.stream_time - ahead - grace
+        ):
             clock.earliest = timestamp
             if left_open and right_open:
                 break
@@ -144,6 +147,8 @@ class StreamJoin(Node):
             this, other = (waiting.value, None) if is_left == self._is_left else (None, waiting.value)
             unmatched.remove(timestamp, is_left, key)
             self.forward(key, self._joiner(key, this, other), timestamp, headers if self._exact else waiting.headers)
+        if not self._exact:  # Kafka keeps the time of the last record that it looked at, and so looks again too late
+            unmatched.recall()
 
 
 class SelfJoin(Node):

@@ -20,7 +20,7 @@ class StreamTableJoin(Node):
         buffer_name: The store in which records wait for late changes of a versioned table.
     """
 
-    __slots__ = ("_buffer", "_getter", "_joiner", "_left", "_selector", "_view", "buffer_name")
+    __slots__ = ("_buffer", "_get_value", "_getter", "_joiner", "_left", "_selector", "_view", "buffer_name")
 
     def __init__(
         self,
@@ -40,6 +40,7 @@ class StreamTableJoin(Node):
     def open(self, task: TaskView) -> None:
         super().open(task)
         self._getter = self._view.open(task, self.name)
+        self._get_value = getattr(self._getter, "get_value", None)
         self._buffer: DelayBuffer | None = None
         if self.buffer_name is not None:
             if not self._getter.versioned:
@@ -50,6 +51,10 @@ class StreamTableJoin(Node):
         table_key = key if self._selector is None else self._selector(key, value)
         if value is None or (table_key is None and not self._left):
             self.task.drop(self.name, "null key or value")
+            return
+        if (get_value := self._get_value) is not None and table_key is not None:  # a plain store: the short way
+            if (row := get_value(table_key)) is not None or self._left:
+                self.forward(key, self._joiner(key, value, row), timestamp, headers)
             return
         if self._buffer is not None and (key is not None or self.task.config.kafka_exact):  # which fails on it
             if self._buffer.put(key, value, timestamp, headers):

@@ -138,7 +138,9 @@ class TableFilter(_Derived):
 
     def process(self, key: Any, value: Change, timestamp: int, headers: Headers) -> None:
         new = self._filter(key, value.new)
-        old = self._old(key, self._filter(key, value.old)) if self.sends_old else None
+        old = None
+        if self.sends_old:
+            old = self._filter(key, value.old) if self.store_name is None else self._old(key, None)
         if new is None and old is None and self.sends_old and not self.versioned:
             return  # nothing to delete
         if self.store_name is None:

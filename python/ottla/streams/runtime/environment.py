@@ -37,7 +37,7 @@ class Restoration:
 
     @property
     def remaining_ms(self) -> int | None:
-        """As fast as it went so far; None while nobody can tell."""
+        """As fast as it went so far; None until there is an estimate."""
         if not self.restored_records:
             return None if self.remaining_records else 0
         return self.elapsed_ms * self.remaining_records // self.restored_records

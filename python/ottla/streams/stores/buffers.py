@@ -11,7 +11,14 @@ from ottla.streams.queues import InputRecord, Source
 from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, Change, Headers, ValueAndTimestamp
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.engine import KeyValueEngine
-from ottla.streams.stores.typed import ChangeLog, StoreContext, decode_timestamped, encode_timestamped
+from ottla.streams.stores.typed import (
+    ChangeLog,
+    StoreContext,
+    decode_timestamped,
+    encode_timestamped,
+    join_timestamped,
+    split_timestamped,
+)
 from ottla.streams.windows import MAX_TIME
 
 _TIME_AND_SIDE: Final = Struct(">q?")
@@ -62,13 +69,17 @@ class UnmatchedRecords:
         """There is no cache."""
 
     def restore(self, key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
-        self._engine.put(key, value)
+        entries = []
+        for number, entry in enumerate(_blocks(value[5:]) if value else ()):
+            prefix = f"{number}/"
+            own = tuple((name.removeprefix(prefix), content) for name, content in headers if name.startswith(prefix))
+            entries.append(_block(join_timestamped(entry[1:], _TIME.unpack_from(key)[0], own)))
+        self._engine.put(key, b"".join(entries) or None)
 
     def recall(self) -> None:
-        """Have the clock know what waits since before a restart."""
-        for data, _ in self._engine.range(None, None):
-            self.clock.earliest = min(self.clock.earliest, _TIME.unpack_from(data)[0])
-            break
+        """Tell the clock the time of the earliest record that waits."""
+        first = self._engine.first_key()
+        self.clock.earliest = MAX_TIME if first is None else _TIME.unpack_from(first)[0]
 
     def add(self, timestamp: int, is_left: bool, key: Any, record: ValueAndTimestamp[Any]) -> None:
         data = _TIME_AND_SIDE.pack(timestamp, is_left) + self._key_serde.serialize(key)
@@ -81,26 +92,30 @@ class UnmatchedRecords:
         if self._engine.get(data) is not None:
             self._write(data, None, timestamp)
 
-    def all(self) -> Iterator[tuple[int, bool, Any, ValueAndTimestamp[Any]]]:
+    def all(self, before: int | None = None) -> Iterator[tuple[int, bool, Any, ValueAndTimestamp[Any]]]:
         """By time: (timestamp, is left, key, record). Those of the right side come first within a time."""
-        for data, values in self._engine.range(None, None):
+        for data, values in self._engine.range(None, None if before is None else _TIME.pack(before)):
             timestamp, is_left = _TIME_AND_SIDE.unpack_from(data)
             key = self._key_serde.deserialize(data[9:])
-            place = 0
-            while place < len(values):
-                end = place + 4 + _SIZE.unpack_from(values, place)[0]
-                yield (
-                    timestamp,
-                    is_left,
-                    key,
-                    decode_timestamped(self._value_serdes[is_left], values[place + 4 : end], True),
-                )
-                place = end
+            for entry in _blocks(values):
+                yield timestamp, is_left, key, decode_timestamped(self._value_serdes[is_left], entry, True)
 
     def _write(self, key: bytes, value: bytes | None, timestamp: int) -> None:
+        """The changelog has Kafka's list of values. That has no room for headers: they go into the record's."""
         self._engine.put(key, value)
         if self._log is not None:
-            self._log(key, value, timestamp, NO_HEADERS)
+            entries = [split_timestamped(entry, True) for entry in _blocks(value or b"")]
+            listed = b"\1" + _SIZE.pack(len(entries)) + b"".join(_block(key[8:9] + entry[0]) for entry in entries)
+            headers = [(f"{n}/{name}", content) for n, entry in enumerate(entries) for name, content in entry[2]]
+            self._log(key, listed if entries else None, timestamp, tuple(headers))
+
+
+def _blocks(data: bytes) -> Iterator[bytes]:
+    """The opposite of `_block`, for several in a row."""
+    end = 0
+    while end < len(data):
+        start, end = end + 4, end + 4 + max(0, _SIZE.unpack_from(data, end)[0])
+        yield data[start:end]
 
 
 class Held(NamedTuple):
@@ -300,12 +315,12 @@ class DelayBuffer:
         """There is no cache."""
 
     def restore(self, key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
-        (time,), data, (number,) = _TIME.unpack_from(key), key[8:-4], _SIZE.unpack(key[-4:])
+        (time,), data, (number,) = _TIME.unpack_from(key, 1), key[9:-4], _SIZE.unpack(key[-4:])
         self._number = max(self._number, number)
         if value is not None:
             self._latest = max(self._latest, time)
-            source = Source(None, -1, InputRecord(-1, time, None, None, headers))
-            insort(self._order, (time, data, number, value, headers, source), key=_by_time)
+            held = _decode_held(value)
+            insort(self._order, (time, data, number, held.new or b"", held.headers, held.source), key=_by_time)
             return
         place = bisect_left(self._order, (time, data, number), key=_by_time)
         if place < len(self._order) and _by_time(self._order[place]) == (time, data, number):
@@ -313,14 +328,15 @@ class DelayBuffer:
 
     def put(self, key: Any, value: Any, timestamp: int, headers: Headers) -> bool:
         """False: the record is too late to wait."""
+        data, content = self._key_serde.serialize(key), self._value_serde.serialize(value)
         if timestamp < self._latest - self._grace_ms:
             return False
         self._latest = max(self._latest, timestamp)
-        self._number += 1
-        data, content = self._key_serde.serialize(key), self._value_serde.serialize(value)
+        self._number = (self._number + 1) & 0x7FFFFFFF
         insort(self._order, (timestamp, data, self._number, content, headers, self._context.source), key=_by_time)
         if self._log is not None:
-            self._log(_TIME.pack(timestamp) + data + _SIZE.pack(self._number), content, timestamp, headers)
+            logged = _encode_held(Held(content, None, None, timestamp, headers, self._context.source)) + bytes(8)
+            self._log(_time_first(timestamp, data, self._number), logged, timestamp, NO_HEADERS)
         return True
 
     def evict(self, emit: Callable[[Any, Any, int, Headers], None]) -> None:
@@ -334,9 +350,14 @@ class DelayBuffer:
             finally:
                 context.source = source
             if self._log is not None:
-                self._log(_TIME.pack(timestamp) + data + _SIZE.pack(number), None, timestamp, NO_HEADERS)
+                self._log(_time_first(timestamp, data, number), None, timestamp, NO_HEADERS)
         del self._order[:due]
 
 
 def _by_time(waiting: tuple[Any, ...]) -> tuple[int, bytes, int]:
     return waiting[0], waiting[1], waiting[2]
+
+
+def _time_first(timestamp: int, key: bytes, number: int) -> bytes:
+    """Kafka's TimeFirstWindowKeySchema."""
+    return b"\0" + _TIME.pack(timestamp) + key + _SIZE.pack(number)

@@ -251,16 +251,16 @@ def session_store(
     def build(setup: StoreSetup) -> StateStore:
         exact, in_memory = setup.config.kafka_exact, setup.config.in_memory
         segment_ms = max(retention_ms // 2, _SEGMENT_MS) if exact and by_time and not in_memory else 0
+        kept_ms = retention_ms + (0 if exact else slack_ms)
         return SessionStore(
             name,
-            setup.engines.sessions(
-                name, retention_ms + (0 if exact else slack_ms), ended_by_key=in_memory, segment_ms=segment_ms
-            ),
+            setup.engines.sessions(name, kept_ms, ended_by_key=in_memory, segment_ms=segment_ms),
             setup.key_serde(key_serde),
             setup.value_serde(value_serde),
             context=setup.context,
             log=setup.log,
             budget=setup.budget,
+            retention_ms=kept_ms,
         )
 
     return StoreBuilder(

@@ -297,6 +297,35 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
         found = new_tuple(ValueAndTimestamp, (self.value_serde.deserialize(data[8:]), _unpack_time(data)[0], ()))
         return found
 
+    def get_value(self, key: K) -> V | None:
+        """`get` without the timestamp."""
+        data = self._read(key)
+        if data is None or self.keeps_headers:
+            return None if data is None else self._decode(data).value
+        return self.value_serde.deserialize(data[8:])
+
+    def cached_aggregator(self, aggregator: Callable[[K, Any, V], V]) -> Callable[[K, Any, int, Headers], bool] | None:
+        """A function that does `get`, `aggregator` and `update` for a record in one step.
+
+        It returns False, having done nothing, unless the cache has the key. None: this store has no such short way.
+        """
+        if self._cache is None or self.keeps_headers or self.expiry is not None:
+            return None
+        entries, put, context = self._cache.entries, self._cache.put, self._context
+        write_key, read, write = self.key_serde.serialize, self.value_serde.deserialize, self.value_serde.serialize
+
+        def aggregate(key: K, value: Any, timestamp: int, headers: Headers) -> bool:
+            entry = entries.get(data := write_key(key))
+            if entry is None or (old := entry.value) is None:
+                return False
+            new = aggregator(key, value, read(old[8:]))
+            time = _pack_time(timestamp)  # as bytes, times sort as they do as numbers
+            stored = None if new is None else (time if time > old else old[:8]) + write(new)
+            put(data, len(data), stored, timestamp, headers, context.source)
+            return True
+
+        return aggregate
+
     def put(self, key: K, value: ValueAndTimestamp[V] | None) -> None:
         """None deletes."""
         context = self._context

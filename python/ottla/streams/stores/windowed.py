@@ -241,13 +241,21 @@ class WindowStore(_Windows[K, V]):
 class SessionStore(_Windows[K, V]):
     """Values under a key and a session. A session's time is its end."""
 
-    __slots__ = ("_engine",)
+    __slots__ = ("_engine", "retention_ms")
 
     _window_bytes = 24
 
     def __init__(
-        self, name: str, engine: SessionEngine, key_serde: Serde[K], value_serde: Serde[V], **options: Any
+        self,
+        name: str,
+        engine: SessionEngine,
+        key_serde: Serde[K],
+        value_serde: Serde[V],
+        *,
+        retention_ms: int,
+        **options: Any,
     ) -> None:
+        self.retention_ms = retention_ms
         super().__init__(name, key_serde, value_serde, **options)
         self._engine = engine
 

@@ -1,0 +1,71 @@
+"""Internal topics have Kafka's bytes, and a task that is restored from them goes on as if nothing had happened."""
+
+from __future__ import annotations
+
+import gzip
+import json
+from collections import defaultdict
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ottla.streams import TopologyTestDriver
+from ottla.streams.queues import InputRecord, Source
+from ottla.streams.task import Task
+from tests.streams.neutral import Case, run
+from tests.streams.test_golden import cases
+
+RECORDED = Path(__file__).with_name("internal-topics.json.gz")
+"""Golden case -> topic -> keys and values in hex, as Kafka Streams 4.3.1 wrote them in its TopologyTestDriver."""
+
+
+def by_topic(output: list[Case]) -> dict[str, list[Any]]:
+    found = defaultdict(list)
+    for record in output:
+        found[record["topic"]].append([record["key"], record["value"]])
+    for topic, records in found.items():
+        if "SUPPRESS" in topic:  # Kafka writes the keys of one commit in the order of a hash set
+            records.sort(key=lambda record: record[0])
+    return found
+
+
+def test_changelogs_and_repartition_topics_have_the_bytes_of_kafka_streams() -> None:
+    recorded = json.loads(gzip.decompress(RECORDED.read_bytes()))
+    golden = {case["case"]: case for case in cases(RECORDED.parent)}
+    for name, topics in recorded.items():
+        assert by_topic(run(golden[name], internal=True)["output"]) == topics, name
+
+
+class MovingDriver(TopologyTestDriver):
+    """Before each record the task moves: a new one has only the changelogs and the committed times."""
+
+    def pipe_record(self, *record: Any) -> None:
+        before = self._task
+        if not before.has_records():
+            self._task = Task(
+                self.topology, self.config, now_ms=self._now_ms, global_stores=before._global_stores, opened=False
+            )
+            for topic in self._task.changelogs:
+                logged = [InputRecord(0, r.timestamp, r.key, r.value, r.headers) for r in self._records_of(topic)]
+                self._task.restore(topic, [Source(topic, 0, each) for each in logged])
+            self._task.open()
+            self._task.recall(before.times())
+        super().pipe_record(*record)
+
+
+def moves_freely(case: Case) -> bool:
+    """Schedules and waits begin anew in a new task, and the driver keeps no source topics."""
+    config = case.get("config", {})
+    return (
+        "punctuate" not in str(case["topology"])
+        and "error" not in case
+        and "max.task.idle.ms" not in config
+        and config.get("topology.optimization", "none") == "none"
+    )
+
+
+def test_results_are_the_same_however_often_a_task_moves(monkeypatch: pytest.MonkeyPatch) -> None:
+    staying = [(case, run(case, kafka_exact=False)["output"]) for case in cases() if moves_freely(case)]
+    monkeypatch.setattr("tests.streams.neutral.TopologyTestDriver", MovingDriver)
+    assert [case["case"] for case, output in staying if run(case, kafka_exact=False)["output"] != output] == []
