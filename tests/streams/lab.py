@@ -6,6 +6,7 @@ import socket
 import time
 import uuid
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ from ottla.streams import (
     Topology,
     serdes,
 )
+from tests.kit.waiting import wait_until
 
 TEXT: dict[str, Any] = {"key_serde": serdes.STRING, "value_serde": serdes.STRING}
 TIMEOUT_S = 60
@@ -59,6 +61,9 @@ class Lab:
             "bootstrap.servers": self.servers,
             "state.dir": str(self.directory / "state"),
             "processing.guarantee": "exactly_once_v2",
+            "heartbeat.interval.ms": 100,
+            "session.timeout.ms": 45_000,  # a stall of the machine shall not move tasks
+            "transaction.timeout.ms": 60_000,
         } | {name.replace("_", "."): value for name, value in settings.items()}
 
     def read(self, topic: str, enough: Callable[[list[ConsumerRecord]], bool]) -> list[ConsumerRecord]:
@@ -91,16 +96,13 @@ def word_count(source: str, target: str) -> Topology:
 
 def until(condition: Callable[[], object]) -> None:
     """Wait for a condition. A store that is on its way counts as "not yet"."""
-    until_s = time.monotonic() + TIMEOUT_S
-    while True:
-        try:
-            if condition():
-                return
-        except StreamsError:
-            if time.monotonic() > until_s:
-                raise
-        assert time.monotonic() < until_s
-        time.sleep(0.02)
+
+    def holds() -> object:
+        with suppress(StreamsError):
+            return condition()
+        return False
+
+    wait_until(holds, condition, timeout_s=TIMEOUT_S)
 
 
 def task_states(streams: Streams) -> list[str]:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ottla.client.sync import Producer
+from ottla.client.sync import Admin, Producer
 from ottla.streams import (
     Materialized,
     Restoration,
@@ -101,9 +101,11 @@ def test_a_member_that_was_left_out_does_not_repeat_what_another_did(lab: Lab) -
             asleep.set()
             wake.wait(TIMEOUT_S)
 
-    config = lab.config(max_poll_interval_ms=1_000, heartbeat_interval_ms=100)
+    config = lab.config(max_poll_interval_ms=2_000)
     with Streams(counted(keys, counts), config, state_listener=sleep_once):
         assert asleep.wait(TIMEOUT_S)
+        with Admin(lab.servers) as admin:
+            until(lambda: not admin.groups.describe(lab.name).members)
         with Streams(counted(keys, counts), lab.config()):
             lab.write(keys, ("a", "x"))
             lab.totals(counts, {"a": 1})

@@ -295,3 +295,11 @@ def test_an_instance_stops_while_no_broker_answers(lab: Lab) -> None:
     streams.start()
     until(lambda: streams.status()["threads"][0]["state"] == "rebalancing")
     assert streams.close()
+
+
+def test_a_stopped_application_can_change_its_protocol(lab: Lab) -> None:
+    lines, counts = lab.topic("lines"), lab.topic("counts")
+    for count, protocol in enumerate(("classic", "streams", "classic", "streams"), 1):
+        lab.write(lines, "a")
+        with Streams(word_count(lines, counts), lab.config(group_protocol=protocol)):
+            lab.totals(counts, {"a": count})

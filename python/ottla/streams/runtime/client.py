@@ -4,6 +4,7 @@ heartbeats go on while the thread computes."""
 from __future__ import annotations
 
 import asyncio
+import logging
 import re
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from contextlib import AsyncExitStack, suppress
@@ -32,6 +33,8 @@ and does not wait at the broker for the idle ones alone."""
 BRIEFLY_S: Final = 2.0
 DELETE_RETENTION_MS: Final = 24 * 60 * 60 * 1000
 """Kafka's default, for an application that may not read a topic's configuration."""
+
+logger = logging.getLogger("ottla.streams")
 
 
 class Polled(NamedTuple):
@@ -122,9 +125,11 @@ class ThreadClient:
         self._last_poll_ms = now_ms()
         return joined
 
-    async def briefly(self, function: Callable[..., Awaitable[R]], *arguments: Any) -> R | None:
+    async def briefly(
+        self, function: Callable[..., Awaitable[R]], *arguments: Any, limit_s: float = BRIEFLY_S
+    ) -> R | None:
         """Try something that the thread can do without. Returns None if it fails or takes long."""
-        with suppress(KafkaError), anyio.move_on_after(BRIEFLY_S):
+        with suppress(KafkaError), anyio.move_on_after(limit_s):
             return await function(*arguments)
         return None
 
@@ -256,8 +261,21 @@ class ThreadClient:
         """End the transactions of instances that are gone, instead of waiting until their time is over.
 
         Args: departed: Picks the transactional ids of such instances.
-        Raises: KafkaError.
         """
+        done = anyio.Event()
+
+        async def keep_trying() -> None:
+            try:
+                await self.network.retrying(lambda: self._fence(departed))
+            except KafkaError as error:
+                logger.warning("%s cannot fence, and waits for transactions to time out: %s", self._client_id, error)
+            done.set()
+
+        # Listing transactions takes every broker. While one is down, the thread does not wait for it.
+        self._tasks.start_soon(keep_trying)
+        await self.briefly(done.wait)
+
+    async def _fence(self, departed: Callable[[list[str]], Awaitable[list[str]]]) -> None:
         # Another application's id may begin with this one's and a hyphen.
         own = re.compile(re.escape(self._settings.application_id) + r"-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}-\d+")
         ongoing = await self._transactions.list_transactions(states=["Ongoing"])

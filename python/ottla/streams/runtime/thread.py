@@ -44,6 +44,7 @@ SLICE_RECORDS_MAX: Final = 16_384
 WORK_MS: Final = 100
 """So long records are processed until new ones are asked for."""
 BACKOFF_S: Final = 0.1
+LEAVE_S: Final = 10.0
 
 _BEGIN_ANEW: Final = frozenset(
     {
@@ -289,7 +290,7 @@ class StreamThread:
             with suppress(KafkaError):
                 self._call(self._client.network.retrying, partial(self._group.leave, True))
         else:
-            self._call(self._client.briefly, self._group.leave, False)
+            self._call(partial(self._client.briefly, self._group.leave, False, limit_s=LEAVE_S))
 
     def _member_state(self) -> MemberState:
         state = self._environment.state
@@ -346,8 +347,7 @@ class StreamThread:
         self._manager.release(share)
         self._call(self._group.on_released, share)
         if self._settings.exactly_once and self._manager.starting(share):
-            # If this fails, the restore waits until the coordinator ends the transaction by its time-out.
-            self._call(self._client.briefly, self._client.fence, self._group.departed)
+            self._call(self._client.fence, self._group.departed)
         environment.size_caches(self._manager.budget)
         self._manager.take(share)
 
