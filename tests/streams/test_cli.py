@@ -13,7 +13,7 @@ from ottla.client import TopicPartition
 from ottla.client.sync import Admin
 from ottla.streams import Streams
 from ottla.testing.broker import EmbeddedBroker
-from tests.streams.test_runtime import Lab, word_count
+from tests.streams.lab import Lab, word_count
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 BEFORE = """
@@ -55,15 +55,17 @@ def test_says_what_a_deploy_changes(tmp_path: Path) -> None:
     assert "is no topology" in run("describe", tmp_path / "before.py:Materialized", status=2)
 
 
-def test_resets_an_application(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("protocol", ["classic", "streams"])
+def test_resets_an_application(tmp_path: Path, protocol: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "200")
     with EmbeddedBroker(tmp_path / "broker") as broker:
         lab = Lab(broker.bootstrap_servers, tmp_path)
         lines, counts = lab.topic("lines"), lab.topic("counts")
         lab.write(lines, "a b", "a")
         options = (lab.name, "-b", broker.bootstrap_servers, "--state-dir", tmp_path / "state")
-        with Streams(word_count(lines, counts), lab.config()):
+        with Streams(word_count(lines, counts), lab.config(group_protocol=protocol)):
             lab.totals(counts, {"a": 2, "b": 1})
+            run("reset", *options, status=1)  # not while it runs
         assert "--dry-run" in run("reset", *options, "--dry-run")
         done = run("reset", *options).splitlines()
         assert f"topic {lab.name}-counts-changelog: deleted" in done
@@ -73,5 +75,5 @@ def test_resets_an_application(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
             found = admin.offsets.committed(lab.name, [TopicPartition(lines, 0)])
             assert found[TopicPartition(lines, 0)].offset == 0
         lab.write(lines, "c")
-        with Streams(word_count(lines, counts), lab.config()):
+        with Streams(word_count(lines, counts), lab.config(group_protocol=protocol)):
             lab.totals(counts, {"a": 2, "b": 1, "c": 1})

@@ -29,7 +29,7 @@ from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import LocalCluster
 from tests.kit.waiting import wait_until
 
-WORDS = ("one", "two", "three", "five", "eight")
+WORDS = ("one", "two", "three", "five", "eight", "a", "b", "c", "d")
 TOPICS = ("lines", "counts", "orders", "payments", "paid")
 PARTITIONS = 2
 TIMEOUT_S = 180
@@ -81,7 +81,7 @@ class Work:
 
     def write_until(self, stop: threading.Event) -> None:
         with Producer(self.servers, linger_ms=50, delivery_timeout_ms=600_000) as producer:
-            while not stop.wait(0.01):
+            while not stop.wait(0.02):
                 self._write_one(producer)
 
     def _write_one(self, producer: Producer) -> None:
@@ -195,7 +195,7 @@ def test_results_come_once_through_a_storm(tmp_path: Path, system: str, protocol
 
             def has_caught_up() -> bool:
                 assert all(each.process.poll() is None for each in instances), said()
-                committed = admin.offsets.committed("mortal", None)
+                committed = admin.offsets.committed("mortal", None, require_stable=False)
                 return all(p in committed and committed[p].offset > end.offset for p, end in ends.items())
 
             wait_until(has_caught_up, said, timeout_s=TIMEOUT_S, pause_s=0.2)

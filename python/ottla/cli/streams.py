@@ -145,17 +145,14 @@ async def _reset(
 ) -> list[str]:
     """Raises KafkaError, also while members are there."""
     done = []
-    try:
-        group = await admin.groups.describe(application_id)
-        if group.members:
-            text = f"application {application_id} has {len(group.members)} running members: stop them first"
-            raise KafkaError(ErrorCode.NON_EMPTY_GROUP, text)
-    except KafkaError as error:
-        if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
-            raise
+    groups = await admin.groups.list_groups()
+    if any(g.group_id == application_id and g.state.lower() not in ("empty", "dead") for g in groups):
+        raise KafkaError(
+            ErrorCode.NON_EMPTY_GROUP, f"application {application_id} has running members: stop them first"
+        )
     prefix = f"{application_id}-"
     # Another application's id may begin with this one's and a hyphen.
-    others = tuple(f"{g.group_id}-" for g in await admin.groups.list_groups() if g.group_id.startswith(prefix))
+    others = tuple(f"{g.group_id}-" for g in groups if g.group_id.startswith(prefix))
     own = [
         topic.name
         for topic in await admin.topics.list_topics()
@@ -163,7 +160,7 @@ async def _reset(
         and not topic.name.startswith(others)
         and INTERNAL.fullmatch(topic.name.removeprefix(prefix))
     ]
-    committed = await admin.offsets.committed(application_id, None)
+    committed = await admin.offsets.committed(application_id, None, require_stable=False)
     inputs = {p.topic for p in committed} - set(own)
     wanted = inputs if topics is None else set(topics)
     await admin.network.refresh(wanted)

@@ -101,7 +101,7 @@ class GroupsClient:
         if description.kind == SHARE:
             committed, done = await self._share_offsets(description.group_id)
         else:
-            found = await self._offsets.committed(description.group_id, None)
+            found = await self._offsets.committed(description.group_id, None, require_stable=False)
             committed = {p: at.offset for p, at in found.items()}
         readers: dict[TopicPartition, list[GroupMember]] = {}
         for member in description.members:

@@ -128,9 +128,14 @@ class OffsetsClient:
         return found, failed
 
     async def committed(
-        self, group_id: str, partitions: Collection[TopicPartition] | None
+        self, group_id: str, partitions: Collection[TopicPartition] | None, *, require_stable: bool = True
     ) -> dict[TopicPartition, OffsetAndMetadata]:
-        """A group's committed offsets, of these partitions or of all (None)."""
+        """A group's committed offsets, of these partitions or of all (None).
+
+        Args:
+            require_stable: Wait for transactions that hold newer offsets. A reader that goes on from the offsets needs
+                that. A tool that only looks does not, and a busy application would keep it waiting.
+        """
         topics: tuple[OffsetFetchRequestTopics, ...] | None = None
         if partitions is not None:
             by_topic: dict[str, list[int]] = {}
@@ -138,7 +143,8 @@ class OffsetsClient:
                 by_topic.setdefault(partition.topic, []).append(partition.partition)
             topics = tuple(OffsetFetchRequestTopics(name=t, partition_indexes=tuple(i)) for t, i in by_topic.items())
         request = OffsetFetchRequest(
-            groups=(OffsetFetchRequestGroup(group_id=group_id, topics=topics, member_epoch=-1),), require_stable=True
+            groups=(OffsetFetchRequestGroup(group_id=group_id, topics=topics, member_epoch=-1),),
+            require_stable=require_stable,
         )
 
         async def once() -> dict[TopicPartition, OffsetAndMetadata]:

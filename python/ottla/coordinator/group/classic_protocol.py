@@ -23,6 +23,7 @@ from ottla.coordinator.group.events import (
 )
 from ottla.coordinator.group.group_store import GroupTable
 from ottla.coordinator.group.rebalance import Rebalancing
+from ottla.coordinator.group.streams import streams_tombstones_of
 from ottla.coordinator.shard import CoordinatorRecord, Instant, Outcome, Reply, coordinator_error
 from ottla.coordinator.timers import Deadline, Timers
 from ottla.errors import ErrorCode
@@ -83,12 +84,11 @@ class Membership:
             return _refused(caller, request.member_id, ErrorCode.INVALID_GROUP_ID)
         if not config.group_min_session_timeout_ms <= request.session_timeout_ms <= config.group_max_session_timeout_ms:
             return _refused(caller, request.member_id, ErrorCode.INVALID_SESSION_TIMEOUT)
-        if (
-            self._table.shares.get(request.group_id) is not None
-            or self._table.streams.get(request.group_id) is not None
-        ):
+        streams = self._table.streams.get(request.group_id)
+        if self._table.shares.get(request.group_id) is not None or (streams is not None and len(streams.members)):
             return _refused(caller, "", ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
-        converted: list[CoordinatorRecord] = []
+        # An empty streams group makes way for a classic one, and leaves it its offsets.
+        converted: list[CoordinatorRecord] = [] if streams is None else streams_tombstones_of(streams)
         consumers = self._table.consumers.get(request.group_id)
         if consumers is not None:
             if len(consumers.members):

@@ -18,6 +18,7 @@ from ottla.coordinator.group.consumer import LEAVE_EPOCH, Refused
 from ottla.coordinator.group.events import MembersPutOut, StreamsSessionEnds, TimerEvent
 from ottla.coordinator.group.group_store import GroupTable
 from ottla.coordinator.group.rebalance import Rebalancing
+from ottla.coordinator.group.records import group_metadata_tombstone
 from ottla.coordinator.group.streams import (
     StreamsGroup,
     StreamsGroupState,
@@ -112,6 +113,8 @@ class StreamsHeartbeats:
         if joins:
             member = replace(member, active=frozenset(), standby=frozenset(), revoking=frozenset())
         records: list[CoordinatorRecord] = []
+        if group.group_id in self._table.metadata:  # an empty classic group makes way
+            records.append(group_metadata_tombstone(group.group_id))
         topology = self._topology(group, request, records)
         metadata = _described(member.metadata, request, caller, topology.epoch)
         is_due = metadata != member.metadata

@@ -236,9 +236,15 @@ class ThreadClient:
         end = await self._offsets.list_offsets(dict.fromkeys(partitions, LATEST), read_committed=committed)
         return {partition: Bounds(first[partition].offset, end[partition].offset) for partition in partitions}
 
-    async def committed(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Waits for transactions that have offsets of these partitions. Raises KafkaError."""
-        return await self._offsets.committed(self._settings.application_id, partitions) if partitions else {}
+    async def committed(
+        self, partitions: Collection[TopicPartition], stable: bool = True
+    ) -> dict[TopicPartition, OffsetAndMetadata]:
+        """`stable`: wait for transactions that have offsets of these partitions. Raises KafkaError."""
+        return (
+            await self._offsets.committed(self._settings.application_id, partitions, require_stable=stable)
+            if partitions
+            else {}
+        )
 
     async def commit(
         self, offsets: Mapping[TopicPartition, OffsetAndMetadata], identity: tuple[int, str, str | None]

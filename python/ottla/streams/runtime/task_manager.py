@@ -128,7 +128,9 @@ class TaskManager:
         self._limits_at_ms = wall_ms() + LIMITS_MS
         readers = {p: task for task in self.tasks.values() if task.is_standby for p in task.inputs if p in task.ends}
         if readers:
-            for partition, offset in (self._call(self._client.briefly, self._client.committed, readers) or {}).items():
+            for partition, offset in (
+                self._call(self._client.briefly, self._client.committed, readers, False) or {}
+            ).items():
                 readers[partition].ends[partition] = offset.offset
         return bool(readers)
 
