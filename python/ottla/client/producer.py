@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import random
-import sys
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from types import TracebackType
@@ -20,9 +20,9 @@ from ottla.client.core.security_settings import SecuritySettings
 from ottla.client.network import ClosedClient
 from ottla.client.producer_transaction import ProducerTransactions
 from ottla.client.sender import Sender
-from ottla.client.signal import Event, checkpoint
+from ottla.client.signal import Event, checkpoint, is_blocking
 from ottla.client.thread import call, client_thread
-from ottla.client.tracing import traced
+from ottla.client.tracing import is_tracing, traced
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 
@@ -33,6 +33,8 @@ Compression = Literal["none", "gzip", "snappy", "lz4", "zstd"]
 Row = tuple[str, int | None, bytes | None, bytes | None, int, Headers]
 """A whole record as a plain tuple: topic, partition, key, value, timestamp_ms, headers."""
 
+YIELD_BYTES = 1024 * 1024
+"""With more waiting, a blocking caller lets the client thread run at each checkpoint."""
 ROOM_CHECK_S = 0.05
 """Room may come between a refusal and the wait for it."""
 ABORT_TIMEOUT_MS = 5_000
@@ -139,6 +141,8 @@ class Producer(Client, Generic[K, V]):
         self._transactions: ProducerTransactions | None = None
         self._key_serializer, self._value_serializer = key_serializer, value_serializer
         self._serializes = key_serializer is not None or value_serializer is not None
+        self._is_plain = False
+        """Neither serializers nor tracing. `_send_slowly` checks that again, at least every millisecond."""
         self._acks = -1 if acks == "all" else acks
         self._idempotent = acks == "all" if enable_idempotence is None else enable_idempotence
         self._delivery_timeout_ms = delivery_timeout_ms
@@ -223,19 +227,20 @@ class Producer(Client, Generic[K, V]):
         Records with the same key go to the same partition, as those of Java's producer do. Without `timestamp_ms`
         (Unix time) it is now. Raises: KafkaError, also that of an earlier record whose delivery nobody awaited.
         """
-        if self._serializes:
-            key, value = self._serialize(key, value)
-        if "opentelemetry.trace" in sys.modules:
-            headers = traced(topic, headers)
-        taken = self._append(topic, value, key, partition, headers, timestamp_ms)
+        taken = self._is_plain and self._append(topic, value, key, partition, headers, timestamp_ms)
         if type(taken) is Delivery:
             return taken
-        return await self._append_waiting(topic, value, key, partition, headers, timestamp_ms)
+        return await self._send_slowly(topic, value, key, partition, headers, timestamp_ms)
 
-    async def _append_waiting(
-        self, topic: str, value: object, key: object, partition: int | None, *rest: object
+    async def _send_slowly(
+        self, topic: str, value: object, key: object, partition: int | None, headers: Headers, timestamp_ms: int | None
     ) -> Delivery:
-        while isinstance(taken := self._append(topic, value, key, partition, *rest), str):
+        if self._serializes:
+            key, value = self._serialize(key, value)
+        if traces := is_tracing():
+            headers = traced(topic, headers)
+        self._is_plain = not (traces or self._serializes)
+        while isinstance(taken := self._append(topic, value, key, partition, headers, timestamp_ms), str):
             await self._prepare(taken, topic, partition)
         return taken
 
@@ -381,6 +386,8 @@ class Producer(Client, Generic[K, V]):
             text = "a producer with a transactional_id sends inside of `async with producer.transaction()`"
             raise KafkaError(ErrorCode.INVALID_TXN_STATE, text)
         if refusal == "checkpoint":
+            if is_blocking() and self._accumulator.buffered_bytes > YIELD_BYTES:
+                time.sleep(0)  # noqa: ASYNC251  # there is no event loop that would release the GIL
             await checkpoint()
             self._accumulator.on_checkpoint()
         elif refusal == "failure":

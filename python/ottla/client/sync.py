@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import functools
 import os
-import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
@@ -45,7 +44,6 @@ from ottla.client.signal import block
 from ottla.client.thread import call, client_thread
 from ottla.client.tokens import TokensClient
 from ottla.client.topics import TopicsClient
-from ottla.client.tracing import traced
 from ottla.client.transactions import TransactionsClient
 from ottla.common.topic_partition import TopicPartition
 
@@ -163,14 +161,10 @@ class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
     ) -> Delivery:
         """Hand a record over. `delivery.wait()` blocks until it is written."""
         core = self._core
-        if core._serializes:
-            key, value = core._serialize(key, value)
-        if "opentelemetry.trace" in sys.modules:
-            headers = traced(topic, headers)
-        taken = core._append(topic, value, key, partition, headers, timestamp_ms)
+        taken = core._is_plain and core._append(topic, value, key, partition, headers, timestamp_ms)
         if type(taken) is Delivery:
             return taken
-        return _block(core._append_waiting(topic, value, key, partition, headers, timestamp_ms))
+        return _block(core._send_slowly(topic, value, key, partition, headers, timestamp_ms))
 
     def send_and_wait(
         self,

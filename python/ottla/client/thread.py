@@ -49,6 +49,9 @@ class ClientThread:
         self._selector = _Selector(self.lock)
         self.loop: asyncio.AbstractEventLoop = asyncio.SelectorEventLoop(self._selector)
         self._tasks: set[asyncio.Task[None]] = set()
+        # glibc keeps freed buffers up to the size of the largest it has unmapped. Otherwise the kernel would clear the
+        # pages of each request and response anew. These pages are never touched.
+        bytes(16 * 1024 * 1024)
         thread = threading.Thread(target=Context().run, args=(self._run,), name="ottla-client", daemon=True)
         thread.start()
         self._thread_id = thread.ident

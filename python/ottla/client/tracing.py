@@ -22,6 +22,10 @@ def _tracer() -> Any:
     return None if provider is None or type(provider).__name__ == "ProxyTracerProvider" else trace.get_tracer("ottla")  # type: ignore[union-attr]
 
 
+def is_tracing() -> bool:
+    return _tracer() is not None
+
+
 def _attributes(operation: str, topic: str) -> dict[str, str]:
     """By OpenTelemetry's conventions for messaging."""
     return {"messaging.system": "kafka", "messaging.operation.name": operation, "messaging.destination.name": topic}
