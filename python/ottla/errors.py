@@ -231,7 +231,7 @@ class AuthorizationError(KafkaError):
 
     def __init__(self, code: ErrorCode, message: str | None = None) -> None:
         super().__init__(code, message)
-        self.add_note("This principal needs an ACL that allows it: see `ottla can` and `ottla acls`.")
+        self.add_note("This principal needs an ACL that allows it: see `ottla can` and `ottla acl`.")
 
 
 class FencedError(KafkaError):

@@ -14,6 +14,7 @@ from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, Proto
 from confluent_kafka.serialization import MessageField, SerializationContext
 from google.rpc.status_pb2 import Status
 
+from ottla.client import serializers
 from ottla.testing.broker import EmbeddedBroker
 from tests.integration.test_registry import registry
 
@@ -23,20 +24,27 @@ USER = {"type": "record", "name": "User", "fields": [{"name": "age", "type": "in
 
 
 @pytest.fixture(scope="module")
-def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SchemaRegistryClient]:
+def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     data: Path = tmp_path_factory.mktemp("registry") / "data"
     with EmbeddedBroker(data) as broker, registry(broker.bootstrap_servers) as url:
-        yield SchemaRegistryClient({"url": url})
+        yield url
+
+
+@pytest.fixture(scope="module")
+def client(url: str) -> SchemaRegistryClient:
+    return SchemaRegistryClient({"url": url})
 
 
 def context(topic: str) -> SerializationContext:
     return SerializationContext(topic, MessageField.VALUE)
 
 
-def test_avro(client: SchemaRegistryClient) -> None:
+def test_avro(client: SchemaRegistryClient, url: str) -> None:
     written = AvroSerializer(client, json.dumps(USER))({"age": 7}, context("avro"))
     assert AvroDeserializer(client)(written, context("avro")) == {"age": 7}
     assert json.loads(client.get_latest_version("avro-value").schema.schema_str) == USER
+    ours = serializers.avro(url, USER, subject="avro-value")
+    assert (ours.serialize({"age": 7}), ours.deserialize(written)) == (written, {"age": 7})
 
 
 def test_json_schema(client: SchemaRegistryClient) -> None:

@@ -135,3 +135,16 @@ def test_polars_takes_batches_without_pyarrow(broker: EmbeddedBroker, monkeypatc
         batch = next(consumer.arrow())
     assert isinstance(batch, RecordSlice)
     assert pl.DataFrame(batch).select("key", "offset", "partition").row(0) == (b"k", 0, 1)
+
+
+def test_files_show_neither_open_transactions_nor_deleted_records(tmp_path: Path) -> None:
+    with ottla.embedded(tmp_path / "d") as broker, Producer(broker.bootstrap_servers, transactional_id="t") as producer:
+        with producer.transaction():
+            producer.send_many([b"deleted", b"kept"], topic="t")
+        producer.begin_transaction()
+        producer.send_and_wait("t", b"open")
+        assert ottla.scan(tmp_path / "d/t").to_arrow()["value"].to_pylist() == [b"deleted", b"kept"]
+        broker.admin.topics.delete_records({TopicPartition("t", 0): 1})
+        broker.stop()
+        assert ottla.scan(tmp_path / "d/t").to_arrow()["value"].to_pylist() == [b"kept"]
+        broker.start()

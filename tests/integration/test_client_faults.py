@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import anyio
 import pytest
 
 import ottla
-from ottla.client import Admin, Consumer, Producer, TopicPartition, running, sync
+from ottla.client import Admin, Consumer, Producer, ResourceType, TopicPartition, running, sync
 from ottla.client import producer as producing
-from ottla.errors import FencedError
+from ottla.errors import FencedError, KafkaError
+from ottla.testing.cluster import free_ports
 from ottla.testing.embedded import EmbeddedBroker
 from tests.kit.waiting import wait_until
 
@@ -254,3 +256,45 @@ def test_an_idle_partition_does_not_hold_up_a_busy_one(broker: EmbeddedBroker, t
     with sync.Consumer(broker.bootstrap_servers, **slow) as consumer:
         consumer.assign([TopicPartition(topic, 0), TopicPartition(topic, 1)])
         assert [consumer.poll(30_000, max_records=1)[0].offset for _ in range(4)] == [0, 1, 2, 3]
+
+
+def test_retries_and_the_wait_for_room_have_limits(broker: EmbeddedBroker, topic: str) -> None:
+    fault = broker.faults.fail("Produce", "NOT_ENOUGH_REPLICAS", times=1_000_000)
+    settings = {"bootstrap.servers": broker.bootstrap_servers, "max.in.flight.requests.per.connection": 5}
+    with sync.Producer(settings | {"retries": "2", "retry.backoff.ms": "1"}) as producer:
+        with pytest.raises(KafkaError, match="NOT_ENOUGH_REPLICAS"):
+            producer.send_and_wait(topic, b"x")
+    assert fault.left == 1_000_000 - 3
+    with sync.Producer(settings | {"max.block.ms": 0, "buffer.memory": 1}) as producer:
+        producer.send(topic, b"x")
+        with pytest.raises(KafkaError, match="stayed full"):
+            producer.send(topic, b"x")
+        broker.faults.clear()
+
+
+def test_a_share_consumer_says_when_acknowledgements_were_lost(broker: EmbeddedBroker, topic: str) -> None:
+    broker.admin.configs.alter(ResourceType.GROUP, topic, {"share.auto.offset.reset": "earliest"})
+    with sync.ShareConsumer(broker.bootstrap_servers, group_id=topic, fetch_max_wait_ms=20) as consumer:
+        consumer.subscribe(topic)
+        assert consumer.poll(60_000)
+        broker.faults.drop("ShareAcknowledge", times=1_000_000)
+        fault = broker.faults.drop("ShareFetch", times=1_000_000)
+        wait_until(lambda: not consumer.poll(0) and fault.left < 999_999)
+        with pytest.raises(KafkaError):
+            consumer.commit()
+
+
+def test_clients_follow_a_broker_to_a_new_address_and_to_an_empty_one(tmp_path: Path) -> None:
+    first, second = free_ports(2)
+    servers = f"127.0.0.1:{first},127.0.0.1:{second}"
+    with sync.Producer(servers) as producer, sync.Consumer(servers, group_id="g", **EARLIEST) as consumer:
+        consumer.subscribe("t")
+        for value, directory, port in (
+            (b"a", tmp_path / "d", first),
+            (b"b", tmp_path / "d", second),
+            (b"c", None, first),
+        ):
+            with ottla.embedded(directory, port=port) as broker:
+                producer.send_and_wait("t", value)
+                assert [record.value for record in consumer.poll(60_000)] == [value]
+                broker.assert_records("t", "ab" if value == b"b" else [value])

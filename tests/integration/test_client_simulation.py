@@ -21,7 +21,7 @@ import pytest
 import ottla
 from ottla.client import Consumer, NewTopic, Producer
 from ottla.errors import FencedError, KafkaError
-from ottla.testing.cluster import LocalCluster
+from ottla.testing.cluster import LocalCluster, free_ports
 from ottla.testing.embedded import SETTINGS
 from ottla.testing.faults import Faults
 from ottla.testing.inspector import Inspector
@@ -147,7 +147,7 @@ def add_fault(faults: Faults, chance: random.Random) -> None:
 @pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 40))])
 def test_through_lost_requests_and_restarts(seed: int) -> None:
     chance = random.Random(seed)
-    with ottla.embedded(faults=True, settings=SHORT_SESSIONS) as broker:
+    with ottla.embedded(faults=True, port=free_ports(1)[0], settings=SHORT_SESSIONS) as broker:
         pipeline = Pipeline(broker.bootstrap_servers, seed)
 
         def disturb() -> None:

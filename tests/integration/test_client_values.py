@@ -17,6 +17,7 @@ from ottla.client.sync import Consumer, Producer, ShareConsumer
 from ottla.testing.inspector import Inspector
 from tests.integration.any_broker import any_broker
 from tests.integration.test_registry import registry
+from tests.kit.waiting import wait_until
 
 
 @dataclasses.dataclass
@@ -93,6 +94,7 @@ def test_bad_values_are_passed_over(broker: Inspector, policy: str, kind: str) -
         "dead_letter_topic": None if policy == "skip" else dead,
     }
     broker.admin.configs.alter(ResourceType.GROUP, topic, {"share.auto.offset.reset": "earliest"})
+    wait_until(lambda: "earliest" in [one.value for one in broker.admin.configs.describe(ResourceType.GROUP, topic)])
     with (
         reading(broker, topic, **how)
         if kind == "consumer"

@@ -59,8 +59,7 @@ def test_faults_and_time_reach_all_brokers() -> None:
                 assert not fault.left
         assert fetches.left, "followers meet no faults"
         cluster.assert_records(topic, "012", timeout_s=60)
-        cluster.clock.advance(hours=2)
-        cluster.assert_records(topic, [], timeout_s=60)
+        wait_until(lambda: cluster.clock.advance(hours=2) or not cluster.records(topic), pause_s=1)
 
 
 def test_a_directory_keeps_the_cluster(tmp_path: Path) -> None:

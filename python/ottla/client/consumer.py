@@ -52,6 +52,7 @@ class Consumer(Client, Generic[K, V]):
         client_id: str = "ottla-consumer",
         group_instance_id: str | None = None,
         group_protocol: Literal["auto", "classic", "consumer"] = "auto",
+        group_remote_assignor: str | None = None,
         auto_offset_reset: Literal["earliest", "latest", "none"] = "latest",
         enable_auto_commit: bool = True,
         auto_commit_interval_ms: int = 5_000,
@@ -96,6 +97,7 @@ class Consumer(Client, Generic[K, V]):
             heartbeat_interval_ms=heartbeat_interval_ms,
             max_poll_interval_ms=max_poll_interval_ms,
             rack=client_rack,
+            remote_assignor=group_remote_assignor,
         )
         fetch = FetchOptions(
             max_wait_ms=fetch_max_wait_ms,
@@ -250,8 +252,10 @@ class Consumer(Client, Generic[K, V]):
             records: list[Any] = await self._wait_for(subscription.take, limit, deadline_s) or []
             if not self._decoder.is_needed:
                 return records
-            decoded, error = self._decoder.decode(records)
-            if error is not None:
+            decoded: list[ConsumerRecord[K, V]] = []
+            try:
+                decoded, error = self._decoder.decode(records)
+            finally:
                 with self._lock:
                     subscription.put_back(records[len(decoded) :])
             if decoded or error is None:
@@ -356,7 +360,12 @@ class Consumer(Client, Generic[K, V]):
         async def poll() -> Any:
             if not (raw := await self.poll_raw(max_records=max_records)):
                 return None
-            batch, rest, error = longest_valid(raw, schema)
+            try:
+                batch, rest, error = longest_valid(raw, schema)
+            except BaseException:
+                with self._lock:
+                    self._subscription.put_back(raw.records())
+                raise
             with self._lock:
                 self._subscription.put_back(rest)
             if batch is None and error is not None:

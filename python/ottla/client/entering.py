@@ -32,6 +32,7 @@ class GroupOptions:
     heartbeat_interval_ms: int
     max_poll_interval_ms: int
     rack: str | None
+    remote_assignor: str | None = None
 
 
 def chosen_assignors(assignors: Sequence[Assignor | str] | None) -> tuple[Assignor, ...]:
@@ -66,6 +67,7 @@ async def enter_group(
                 rebalance_timeout_ms=options.max_poll_interval_ms,
                 group_instance_id=options.group_instance_id,
                 rack_id=options.rack,
+                server_assignor=options.remote_assignor,
             ),
             idle_ms=idle_ms,
             max_poll_interval_ms=options.max_poll_interval_ms,
@@ -80,7 +82,9 @@ async def enter_group(
                 await member.leave()
             raise
         except KafkaError as error:
-            if options.protocol != "auto" or error.code is not ErrorCode.UNSUPPORTED_VERSION:
+            # The second one: the group is a classic one that the broker cannot convert.
+            is_classic = error.code in (ErrorCode.UNSUPPORTED_VERSION, ErrorCode.GROUP_ID_NOT_FOUND)
+            if options.protocol != "auto" or not is_classic:
                 raise
         else:
             tasks.start_soon(member.run)

@@ -35,8 +35,6 @@ Row = tuple[str, int | None, bytes | None, bytes | None, int, Headers]
 
 YIELD_BYTES = 1024 * 1024
 """With more waiting, a blocking caller lets the client thread run at each checkpoint."""
-ROOM_CHECK_S = 0.05
-"""Room may come between a refusal and the wait for it."""
 ABORT_TIMEOUT_MS = 5_000
 """How long a caller waits for an abort. The abort goes on after that."""
 CLOSE_TIMEOUT_AFTER_ERROR_S = 1.0
@@ -118,6 +116,10 @@ class Producer(Client, Generic[K, V]):
         max_request_size: int = 64 * 1024 * 1024,
         request_timeout_ms: int = 30_000,
         delivery_timeout_ms: int = 120_000,
+        retries: int = 2**31 - 1,
+        retry_backoff_ms: int = 100,
+        max_block_ms: int | None = None,
+        metadata_max_age_ms: int = 300_000,
         transactional_id: str | None = None,
         transaction_timeout_ms: int = 60_000,
         key_serializer: Callable[[K], bytes | None] | None = None,
@@ -129,6 +131,9 @@ class Producer(Client, Generic[K, V]):
         linger_ms: So long a batch waits for more records, unless `batch_size` bytes are there.
         buffer_memory_bytes: `send` waits while so much is neither acknowledged nor given up.
         max_request_size: Larger records are refused at once. The topic's max.message.bytes decides after that.
+        retries: So often a batch is sent again, within `delivery_timeout_ms`.
+        max_block_ms: So long `send` waits for a topic or for room. None: `request_timeout_ms` for a topic, and for room
+            until earlier records are settled.
         transactional_id: For `transaction`. A newer producer with the same one shuts this one out.
         key_serializer, value_serializer: Turn objects into bytes; see `ottla.client.serializers`. None stays null.
         """
@@ -143,6 +148,15 @@ class Producer(Client, Generic[K, V]):
         self._serializes = key_serializer is not None or value_serializer is not None
         self._is_plain = False
         """Neither serializers nor tracing. `_send_slowly` checks that again, at least every millisecond."""
+        self._max_block_ms = max_block_ms
+        self._tuning = {
+            "retries": retries,
+            "retry_backoff_ms": retry_backoff_ms,
+            "metadata_max_age_ms": metadata_max_age_ms,
+        }
+        self._buffer_memory_bytes = buffer_memory_bytes
+        if buffer_memory_bytes < 1:
+            raise ValueError("buffer_memory_bytes=0: no record would ever fit")
         self._acks = -1 if acks == "all" else acks
         self._idempotent = acks == "all" if enable_idempotence is None else enable_idempotence
         self._delivery_timeout_ms = delivery_timeout_ms
@@ -174,6 +188,7 @@ class Producer(Client, Generic[K, V]):
             idempotent=self._idempotent,
             delivery_timeout_ms=self._delivery_timeout_ms,
             transactional_id=self._transactional_id,
+            **self._tuning,
         )
         if self._transactional_id is not None:
             self._transactions = ProducerTransactions(
@@ -204,6 +219,8 @@ class Producer(Client, Generic[K, V]):
 
     async def _goodbye(self, *, has_failed: bool) -> None:
         with anyio.move_on_after(CLOSE_TIMEOUT_AFTER_ERROR_S):
+            if self._transactions is not None:
+                await self._transactions.abort(timeout_ms=ABORT_TIMEOUT_MS)  # readers would wait for an open one
             await self._sender.flush()
         self._sender.close(KafkaError(ErrorCode.OPERATION_NOT_ATTEMPTED, "the producer was closed before"))
 
@@ -393,13 +410,9 @@ class Producer(Client, Generic[K, V]):
         elif refusal == "failure":
             self._raise_unheard()
         elif refusal == "memory":
-            with client_thread().lock:
-                settled = sender.settled.next() if self._accumulator.buffered_bytes else None
-            if settled is not None:
-                sender.wake()  # lingering is over
-                await settled.wait(ROOM_CHECK_S)
+            await self._wait_for_room(sender)
         elif refusal == "topic":
-            await sender.find_topic(topic, timeout_ms=self._request_timeout_ms)
+            await sender.find_topic(topic, timeout_ms=self._max_block_ms or self._request_timeout_ms)
         elif refusal == "partition":
             await sender.refresh([topic])
             count = self.network.view.partition_count(topic)
@@ -408,6 +421,22 @@ class Producer(Client, Generic[K, V]):
         else:
             text = f"a record for {topic} has more than max_request_size={self._max_request_size} bytes"
             raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, text)
+
+    async def _wait_for_room(self, sender: Sender) -> None:
+        began_s = time.monotonic()
+        sender.wake()  # lingering is over
+        while True:
+            with client_thread().lock:
+                if self._accumulator.buffered_bytes < self._buffer_memory_bytes:
+                    return
+                settled = sender.settled.next()
+            left_s = None if self._max_block_ms is None else began_s + self._max_block_ms / 1000 - time.monotonic()
+            if left_s is not None and left_s <= 0:
+                text = (
+                    f"buffer_memory_bytes stayed full for max_block_ms={self._max_block_ms}: brokers are slow or away"
+                )
+                raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, text)
+            await settled.wait(left_s)
 
     def _raise_unheard(self) -> None:
         """Raise the error of records whose deliveries nobody awaited."""

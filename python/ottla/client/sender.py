@@ -33,7 +33,6 @@ PRODUCE_VERSION_MAX = 11
 """From 12 on a broker adds partitions to transactions by itself (KIP-890); from 13 on topics go by id."""
 REQUEST_BYTES_MAX = 16 * 1024 * 1024
 """A request takes no more batches from here on: brokers refuse more than 100 MiB."""
-METADATA_MAX_AGE_MS = 300_000
 
 _LOST_STATE = frozenset(
     {ErrorCode.UNKNOWN_PRODUCER_ID, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode.INVALID_PRODUCER_EPOCH}
@@ -60,11 +59,16 @@ class Sender:
         idempotent: bool,
         delivery_timeout_ms: int,
         transactional_id: str | None,
+        retries: int,
+        retry_backoff_ms: int,
+        metadata_max_age_ms: int,
     ) -> None:
         self._network, self._tasks, self._accumulator = network, tasks, accumulator
         self._acks, self._idempotent = acks, idempotent
         self._delivery_timeout_ms = delivery_timeout_ms
         self._transactional_id = transactional_id
+        self._retries, self._retry_backoff_ms = retries, retry_backoff_ms
+        self._metadata_max_age_s = metadata_max_age_ms / 1000
         self.producer_id: int = -1
         self.producer_epoch: int = -1
         self._identifying = asyncio.Lock()
@@ -77,7 +81,7 @@ class Sender:
         self._thread = client_thread()
         self._timer: asyncio.TimerHandle | None = None
         self._is_closed = False
-        self._metadata_due_s = self._thread.loop.time() + METADATA_MAX_AGE_MS / 1000
+        self._metadata_due_s = self._thread.loop.time() + self._metadata_max_age_s
         self._last_error: Exception | None = None
         """Why a batch was last sent again."""
         self.may_retry: bool = True
@@ -112,7 +116,7 @@ class Sender:
                 else:
                     self._tasks.start_soon(self._prepare_and_submit, batches)
             if loop.time() >= self._metadata_due_s:
-                self._metadata_due_s = loop.time() + METADATA_MAX_AGE_MS / 1000
+                self._metadata_due_s = loop.time() + self._metadata_max_age_s
                 self._refresh_soon(self._topics)
         if self._timer is not None:
             self._timer.cancel()
@@ -171,7 +175,8 @@ class Sender:
     async def refresh(self, topics: Iterable[str]) -> None:
         """Raises KafkaError."""
         asked = set(topics)
-        await self._network.refresh(asked)
+        # A broker that was replaced may lack a topic for which batches wait.
+        await self._network.refresh(asked, auto_create=asked <= set(self._accumulator.without_leader()))
         self._learn(asked)
 
     def _learn(self, topics: Iterable[str]) -> None:
@@ -325,13 +330,15 @@ class Sender:
 
     def _retry_or_give_up(self, batch: PendingBatch, error: Exception) -> None:
         may_pass = isinstance(error, KafkaError) and error.retriable and self.may_retry
-        if may_pass and self._accumulator.retry(batch, RETRY_BACKOFF_MS):
+        if may_pass and batch.attempts <= self._retries and self._accumulator.retry(batch, self._retry_backoff_ms):
             log.info("a batch for %s is sent again: %s", _name(batch), error)
             self._last_error = error
             self._refresh_soon(self._topics)
             self._under_way.discard(batch)
             self.wake()
             return
+        if may_pass:
+            self._refresh_soon(self._topics)
         self._give_up(batch, error)
 
     def _give_up(self, batch: PendingBatch, error: Exception) -> None:

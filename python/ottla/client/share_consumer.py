@@ -55,6 +55,8 @@ class _Leader:
         self.session = ShareSession(group_id=group_id, member_id=member_id)
         self.turn = asyncio.Lock()
         self.is_fetching = False
+        self.is_telling = False
+        """Whether the fetch under way carries acknowledgements."""
         self.told_s = 0.0
         """When acknowledgements were sent last."""
 
@@ -261,6 +263,7 @@ class ShareConsumer(Client, Generic[K, V]):
         try:
             await self._acknowledge(leader)
         except KafkaError as error:
+            self._refused = self._refused or error
             await self._after_failure(self.network, error)
 
     @on_client_thread
@@ -288,7 +291,7 @@ class ShareConsumer(Client, Generic[K, V]):
         if not self._is_explicit:
             self.accept()
         for leader in list(self._leaders.values()):
-            if leader.session.has_acknowledgements:
+            if leader.session.has_acknowledgements or leader.is_telling or not leader.is_fetching:
                 await self._acknowledge(leader)
         self._raise_refused()
 
@@ -323,6 +326,7 @@ class ShareConsumer(Client, Generic[K, V]):
         max_wait_ms, min_bytes, max_bytes = self._limits
         try:
             async with leader.turn:
+                leader.is_telling = leader.session.has_acknowledgements
                 request = leader.session.fetch_request(
                     wanted, max_wait_ms=max_wait_ms, min_bytes=min_bytes, max_bytes=max_bytes, max_records=max_records
                 )
@@ -343,7 +347,7 @@ class ShareConsumer(Client, Generic[K, V]):
         except KafkaError as error:
             await self._after_failure(network, error)
         finally:
-            leader.is_fetching = False
+            leader.is_fetching = leader.is_telling = False
             self._news.notify()
 
     def _take(self, leader: _Leader, place: Place, topic: str, data: PartitionData, lock_ends_s: float) -> None:
@@ -410,6 +414,9 @@ class ShareConsumer(Client, Generic[K, V]):
             return response
         finally:
             if not is_answered:
+                if leader.is_telling or leader.session.has_acknowledgements:
+                    text = f"the session with broker {leader.node_id} ended with acknowledgements unconfirmed"
+                    self._refused = self._refused or KafkaError(ErrorCode.SHARE_SESSION_NOT_FOUND, text)
                 leader.session.on_lost()
                 self._buffer = [one for one in self._buffer if one.leader is not leader]
                 self._open = {at: one for at, one in self._open.items() if one.leader is not leader}

@@ -142,6 +142,9 @@ class _BlockingProducer(_producer.Producer[Any, Any]):
         return _block(_producer.wait_for(delivery))
 
 
+_BlockingProducer.__name__ = "Producer"  # errors name the class
+
+
 class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
     """`with Producer("localhost:9092") as producer: producer.send("topic", b"value")`; see `ottla.client.Producer`."""
 

@@ -74,6 +74,10 @@ class Producer(Generic[K, V]):
         max_request_size: int = 64 * 1024 * 1024,
         request_timeout_ms: int = 30000,
         delivery_timeout_ms: int = 120000,
+        retries: int = 2**31 - 1,
+        retry_backoff_ms: int = 100,
+        max_block_ms: int | None = None,
+        metadata_max_age_ms: int = 300000,
         transactional_id: str | None = None,
         transaction_timeout_ms: int = 60000,
         key_serializer: Callable[[K], bytes | None] | None = None,
@@ -85,6 +89,9 @@ class Producer(Generic[K, V]):
         linger_ms: So long a batch waits for more records, unless `batch_size` bytes are there.
         buffer_memory_bytes: `send` waits while so much is neither acknowledged nor given up.
         max_request_size: Larger records are refused at once. The topic's max.message.bytes decides after that.
+        retries: So often a batch is sent again, within `delivery_timeout_ms`.
+        max_block_ms: So long `send` waits for a topic or for room. None: `request_timeout_ms` for a topic, and for room
+            until earlier records are settled.
         transactional_id: For `transaction`. A newer producer with the same one shuts this one out.
         key_serializer, value_serializer: Turn objects into bytes; see `ottla.client.serializers`. None stays null.
         """
@@ -177,6 +184,7 @@ class Consumer(Generic[K, V]):
         client_id: str = "ottla-consumer",
         group_instance_id: str | None = None,
         group_protocol: Literal["auto", "classic", "consumer"] = "auto",
+        group_remote_assignor: str | None = None,
         auto_offset_reset: Literal["earliest", "latest", "none"] = "latest",
         enable_auto_commit: bool = True,
         auto_commit_interval_ms: int = 5000,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import struct
+import time
 from collections.abc import Collection, Iterator, Mapping
 from datetime import datetime
 from pathlib import Path
@@ -14,11 +15,21 @@ from ottla.client.arrow import BATCH_RECORDS, load_pyarrow, record_batch
 from ottla.client.offsets import EARLIEST, LATEST
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
-from ottla.offline.index_files import read_offset_index, read_time_index, read_transaction_index
+from ottla.offline.index_files import (
+    read_checkpoint,
+    read_offset_index,
+    read_producer_snapshot,
+    read_time_index,
+    read_transaction_index,
+)
 from ottla.offline.segment import OVERHEAD_BYTES, base_offset_of
 
 META_PROPERTIES: Final = "meta.properties"
 READ_BYTES: Final = 8 * 1024 * 1024
+_HEADER: Final = struct.Struct(">qi4xb4xhi16xq")
+"""Of a batch: base offset, length, magic, attributes, last offset delta, producer id."""
+_TRANSACTIONAL: Final = 0x10
+_CONTROL: Final = 0x20
 Bound = int | datetime | Mapping[int, int] | None
 """An offset, a moment, or offsets by partition."""
 
@@ -105,8 +116,13 @@ class Scan:
             for at in sorted(left):
                 consumer.assign([at])
                 consumer.seek(at, first[at])
-                while (consumer.position(at) or 0) < last[at]:
+                moved_s = time.monotonic()
+                while (position := consumer.position(at) or 0) < last[at]:
                     yield consumer.poll_raw(50, max_records=BATCH_RECORDS).split(offset=last[at])[0]
+                    if consumer.position(at) != position:
+                        moved_s = time.monotonic()
+                    elif time.monotonic() - moved_s > settings.get("request_timeout_ms", 30_000) / 1000:
+                        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{at}: no broker gives offset {position}")
 
     # without a server
 
@@ -121,8 +137,11 @@ class Scan:
         )
         from_ms = _ms(first) if isinstance(first, datetime) else None
         to_ms = _ms(last) if isinstance(last, datetime) else None
-        from_offset = first if isinstance(first, int) else 0
+        from_offset = max(first if isinstance(first, int) else 0, _log_start_offset(at, directory))
         to_offset = last if isinstance(last, int) else None
+        if self._read_committed:
+            stable_offset = _last_stable_offset(directory)
+            to_offset = stable_offset if to_offset is None else min(to_offset, stable_offset)
         has_begun = from_ms is None
         for offset, path in _segments(directory, from_offset, from_ms):
             if to_offset is not None and offset >= to_offset:
@@ -201,6 +220,41 @@ def _segments(directory: Path, from_offset: int, from_ms: int | None) -> list[tu
             break
         found.pop(0)
     return found
+
+
+def _log_start_offset(at: TopicPartition, directory: Path) -> int:
+    """Records below it were deleted, though their segment may still be there."""
+    path = directory.parent / "log-start-offset-checkpoint"
+    rows = read_checkpoint(path) if path.exists() else []
+    return next((int(row[2]) for row in rows if row[:2] == (at.topic, str(at.partition))), 0)
+
+
+def _last_stable_offset(directory: Path) -> int:
+    """Where the first open transaction begins, if one does: from the last snapshot and the headers behind it."""
+    end_offset, begun = 0, {}
+    if snapshot := max(directory.glob("*.snapshot"), default=None):
+        end_offset = int(snapshot.stem)
+        begun = {
+            p.producer_id: p.current_txn_first_offset
+            for p in read_producer_snapshot(snapshot)
+            if p.current_txn_first_offset >= 0
+        }
+    for _, path in _segments(directory, end_offset, None):
+        position = _position(path, end_offset)
+        with path.open("rb") as file:
+            while len(header := os.pread(file.fileno(), _HEADER.size, position)) == _HEADER.size:
+                base_offset, length, magic, attributes, last_delta, producer_id = _HEADER.unpack(header)
+                if length <= 0:
+                    break
+                position += OVERHEAD_BYTES + length
+                if magic != 2 or base_offset < end_offset:
+                    continue
+                end_offset = base_offset + last_delta + 1
+                if attributes & _CONTROL:
+                    begun.pop(producer_id, None)
+                elif attributes & _TRANSACTIONAL:
+                    begun.setdefault(producer_id, base_offset)
+    return min(begun.values(), default=2**63 - 1)
 
 
 def _position(path: Path, offset: int) -> int:

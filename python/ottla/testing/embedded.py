@@ -174,6 +174,8 @@ class EmbeddedBroker(Owner, Inspector):
         outcome = self._outcome.get(timeout=START_TIMEOUT_S)
         if not isinstance(outcome, Ready):
             self._thread = None
+            if self._front is not None:
+                self._front.close()
             raise BrokerFailed(f"the broker did not start: {outcome}") from outcome
         self.ready = outcome
 
@@ -218,14 +220,14 @@ class EmbeddedBroker(Owner, Inspector):
         thread, self._thread = self._thread, None
         if thread is None:
             return
-        if self._front is not None:
-            self._front.close()
         self.thaw()
         self.close_clients()
         with contextlib.suppress(trio.RunFinishedError):
             self._token.run_sync_soon(end)
         outcome = self._outcome.get(timeout=STOP_TIMEOUT_S)
         thread.join()
+        if self._front is not None:
+            self._front.close()  # not earlier: the broker's thread may be accepting on it
         if isinstance(outcome, BaseException):
             raise BrokerFailed("the broker failed") from outcome
 

@@ -51,3 +51,10 @@ def test_what_was_not_meant_is_named(make: Any, message: str) -> None:
 
 def test_keywords_go_beside_a_configuration() -> None:
     Consumer({"bootstrap.servers": "a:1", "auto.offset.reset": "smallest"}, group_id="g")
+
+
+def test_assignors_go_by_the_names_of_java_too() -> None:
+    names = "org.apache.kafka.clients.consumer.CooperativeStickyAssignor, roundrobin"
+    assert translate({"partition.assignment.strategy": names}, CONSUMER) == {
+        "assignors": ["cooperative-sticky", "roundrobin"]
+    }

@@ -43,6 +43,12 @@ def _whole(value: object) -> int:
     return int(str(value))
 
 
+def _assignors(value: object) -> list[str]:
+    """By librdkafka's names, or by those of Java's classes."""
+    names = (name.strip().rpartition(".")[2].removesuffix("Assignor").lower() for name in str(value).split(","))
+    return [name.replace("cooperativesticky", "cooperative-sticky") for name in names]
+
+
 Table = Mapping[str, tuple[str, Callable[[object], object]]]
 """Kafka's name → the keyword, and how a text becomes its value. Without a keyword the value becomes several of them."""
 
@@ -59,6 +65,10 @@ PRODUCER: Final[Table] = {
     "value.serializer": ("value_serializer", lambda value: value),
     "message.timeout.ms": ("delivery_timeout_ms", _whole),
     "compression.codec": ("compression_type", str),
+    "retries": ("retries", _whole),
+    "retry.backoff.ms": ("retry_backoff_ms", _whole),
+    "max.block.ms": ("max_block_ms", _whole),
+    "metadata.max.age.ms": ("metadata_max_age_ms", _whole),
     "acks": ("acks", _acks),
     "enable.idempotence": ("enable_idempotence", _flag),
     "compression.type": ("compression_type", str),
@@ -89,7 +99,8 @@ CONSUMER: Final[Table] = {
     ),
     "enable.auto.commit": ("enable_auto_commit", _flag),
     "auto.commit.interval.ms": ("auto_commit_interval_ms", _whole),
-    "partition.assignment.strategy": ("assignors", lambda value: str(value).split(",")),
+    "partition.assignment.strategy": ("assignors", _assignors),
+    "group.remote.assignor": ("group_remote_assignor", str),
     "session.timeout.ms": ("session_timeout_ms", _whole),
     "heartbeat.interval.ms": ("heartbeat_interval_ms", _whole),
     "max.poll.interval.ms": ("max_poll_interval_ms", _whole),
@@ -112,6 +123,15 @@ SHARE_CONSUMER: Final[Table] = {
 }
 WITHOUT_EFFECT: Final = frozenset({"key.serializer", "value.serializer", "key.deserializer", "value.deserializer"})
 """These count only as callables: the names of Java's classes mean bytes here."""
+TUNING: Final = frozenset(
+    {
+        *("check.crcs", "client.dns.lookup", "connections.max.idle.ms", "enable.metrics.push"),
+        *("max.in.flight", "max.in.flight.requests.per.connection", "metadata.max.age.ms", "metadata.max.idle.ms"),
+        *("receive.buffer.bytes", "send.buffer.bytes", "socket.nagle.disable"),
+        *("reconnect.backoff.max.ms", "reconnect.backoff.ms", "retry.backoff.max.ms", "retry.backoff.ms"),
+    }
+)
+"""A client whose table lacks one of these ignores it. None of them changes what is written or read."""
 
 
 def _shown(name: str, value: object) -> str:
@@ -123,7 +143,7 @@ def translate(config: Mapping[str, object], table: Table) -> dict[str, object]:
     """Keywords for settings by Kafka's names; texts will do. Raises ValueError that names the near miss."""
     keywords: dict[str, object] = {}
     for name, value in config.items():
-        if name in WITHOUT_EFFECT and not callable(value):
+        if (name in WITHOUT_EFFECT and not callable(value)) or (name in TUNING and name not in table):
             continue
         if name not in table:
             raise ValueError(f"this client has no setting {name!r}{_near(name, table)}")

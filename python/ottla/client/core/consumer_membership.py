@@ -94,7 +94,7 @@ class ConsumerMembership:
     ) -> None:
         """Take an answer in. Raises: KafkaError, retriable if the coordinator has moved or is loading."""
         code = response.error_code
-        if code in _FENCED:
+        if code in _FENCED or (code is ErrorCode.GROUP_ID_NOT_FOUND and request.member_epoch > 0):
             if request.member_epoch == self.member_epoch:
                 self.on_lost()
             return

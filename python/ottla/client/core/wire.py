@@ -59,7 +59,8 @@ class Wire:
     def room(self, bytes_min: int = ROOM_BYTES_MIN) -> memoryview:
         """Where the socket shall put the next bytes. The buffer grows with what arrives, not with what is claimed."""
         if len(self._buffer) - self._filled < bytes_min:
-            larger = bytearray(4 * self._filled + bytes_min)
+            claimed = 4 + int.from_bytes(self._buffer[:4], "big") if self._filled >= 4 else 0
+            larger = bytearray(max(min(32 * self._filled, claimed + claimed // 8), self._filled) + bytes_min)
             larger[: self._filled] = memoryview(self._buffer)[: self._filled]
             self._buffer = larger
         return memoryview(self._buffer)[self._filled :]
