@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.scenarios import Goal, Scenario
+from bench.scenarios.model import ClusterScenario, Goal, Scenario
 
 Figures = dict[str, dict[str, float]]
 """scenario -> figure -> value"""
@@ -37,7 +37,7 @@ class Row:
         return None if self.share is None else self.share <= 1
 
 
-def rows(scenarios: Iterable[Scenario], kafka: Figures, ottla: Figures) -> list[Row]:
+def rows(scenarios: Iterable[Scenario | ClusterScenario], kafka: Figures, ottla: Figures) -> list[Row]:
     out = []
     for scenario in scenarios:
         goals = {g.figure: g for g in scenario.goals}

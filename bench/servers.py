@@ -43,6 +43,8 @@ class Server(ABC):
     """One broker on loopback. Use as a context manager; `restart` keeps the data."""
 
     name: str
+    settings = ""
+    """Further lines of server.properties."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -124,6 +126,7 @@ class Ottla(Server):
         ottla = Path(sys.executable).with_name("ottla")
         data = str(self.directory / "data")
         command = [str(ottla), "serve", "--host", "127.0.0.1", "--port", str(self.port), "--data-dir", data]
+        command += [f"--set={line}" for line in self.settings.splitlines()]
         return command + [f"--set={key}={value}" for key, value in BOTH.items()]
 
 

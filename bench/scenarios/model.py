@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from bench.load import Tools
@@ -34,6 +34,15 @@ class Scenario:
     rounds: int = 1
     unhindered: Callable[[Server, Tools], dict[str, float]] | None = None
     """The figures that are the load's own, of a server that keeps nothing: no broker can reach better ones."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterScenario:
+    """A load for the nodes of a cluster, which lasts about so many seconds."""
+
+    name: str
+    run: Callable[[Sequence[Server], float], dict[str, float]]
+    goals: tuple[Goal, ...]
 
 
 def no_worse(*figures: str) -> tuple[Goal, ...]:

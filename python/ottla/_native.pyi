@@ -264,6 +264,9 @@ class DataPlane(ReplicatedPlane):
     def log_dirs(self) -> list[LogDirInfo]:
         """The log directories that could be opened, in the order of the constructor. QUICK."""
 
+    def full_log_dirs(self) -> list[Path]:
+        """The log directories that refuse appends for want of space. QUICK."""
+
     def offline_log_dirs(self) -> list[tuple[str, str]]:
         """(path as it was given, reason) of those that their disks do not give. QUICK."""
 

@@ -50,6 +50,7 @@ class Quorum:
         directory: str,
         *,
         node_id: int,
+        directory_id: bytes,
         voters: Sequence[int],
         seed: int,
         election_ticks: int,
@@ -60,6 +61,7 @@ class Quorum:
     ) -> tuple[Quorum, QuorumLog, tuple[int, list[str], int]]:
         """Open or create a log directory (`__cluster_metadata-0`), recover it and start. SLOW.
 
+        `voters` hold until the log names some. With an all-zero `directory_id` they are fixed.
         A lone voter campaigns at once. The last item reports (bytes of a torn tail cut off, damaged snapshots that were
         not needed, batches read).
         Raises: QuorumDamagedError, ValueError (configuration), OSError, QuorumNoSpaceError.
@@ -79,6 +81,23 @@ class Quorum:
 
         Raises: QuorumNotLeaderError; ValueError (no records, or more than a batch of 8 MiB holds); QuorumFailedError.
         """
+
+    def voters(self) -> list[tuple[int, bytes, list[tuple[str, str, int]]]]:
+        """The latest voters as (node id, directory id or zeros, [(listener, host, port)]). QUICK."""
+
+    def set_peer(self, node_id: int, directory_id: bytes | None) -> None:
+        """Another controller connected with this directory, or (None) disconnected. QUICK."""
+
+    def propose_voters(
+        self, voters: Sequence[tuple[int, bytes, list[tuple[str, str, int]]]], wall_ms: int
+    ) -> tuple[int, int]:
+        """Propose a VotersRecord; returns (offset, epoch). QUICK.
+
+        Raises: QuorumNotLeaderError; ValueError (more than one voter changes, or the last change is not committed).
+        """
+
+    def force_sole_voter(self) -> None:
+        """Disaster recovery: campaign as the only voter, whatever the log says. QUICK."""
 
     def create_snapshot(self, end_offset: int, last_contained_log_timestamp_ms: int, records: Sequence[bytes]) -> bool:
         """Ask for a snapshot of everything below `end_offset`; False: one is still being written. QUICK.
@@ -114,4 +133,5 @@ class Quorum:
         """Return (leader_id, epoch, is_active, high_watermark, log_end_offset, snapshot_end_offset, voters). QUICK.
 
         `leader_id` is -1 if unknown; `voters` are (node_id, log_end_offset as acknowledged, -1 where unknown).
+        Connected observers follow the voters in that list.
         """

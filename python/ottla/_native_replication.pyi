@@ -1,6 +1,7 @@
 """The part of `ottla._native.DataPlane` that knows of other brokers."""
 
 from collections.abc import Mapping, Sequence
+from typing import final
 
 from ottla._native_tls import TlsSession
 
@@ -88,6 +89,9 @@ class ReplicatedPlane:
         `racks` are those of all brokers by node id; empty, as at the start: everybody reads from the leader.
         """
 
+    def set_throttle(self, bytes_per_second: float, replicas: Sequence[tuple[bytes, int]], *, is_leader: bool) -> None:
+        """Limit what is sent or fetched for these (topic id, partition) while a replica is out of sync. QUICK."""
+
     def replication_fileno(self) -> int:
         """A descriptor that is readable when `take_isr_changes` has something; closed with the data plane. QUICK."""
 
@@ -112,3 +116,16 @@ class ReplicatedPlane:
         Returns (node id, log end offset or -1 before its first fetch, when it was last caught up in monotonic ms,
         whether it is in the ISR). Raises: KeyError.
         """
+
+@final
+class LogMove:
+    """A partition on its way to another log directory. The caller removes the future directory if it gives up."""
+
+    def __new__(cls, plane: ReplicatedPlane, topic: str, partition: int, log_dir: int, future_name: str) -> LogMove:
+        """QUICK. Raises: KeyError, IndexError."""
+
+    def copy(self, bytes_max: int) -> tuple[int, int]:
+        """Copy more; returns (bytes copied, size of the copy). SLOW. Raises: KafkaError, OSError."""
+
+    def finish(self, now_ms: int, wall_ms: int) -> None:
+        """Pause the partition, copy the rest and serve from the copy. SLOW. Raises: KafkaError, OSError."""

@@ -95,7 +95,12 @@ QuorumResignedEvent: TypeAlias = tuple[Literal["resigned"], int]
 may or may not be committed yet."""
 
 QuorumEvent: TypeAlias = (
-    QuorumSnapshotEvent | QuorumCommittedEvent | QuorumLeaderEvent | QuorumClaimedEvent | QuorumResignedEvent
+    tuple[Literal["voters"]]
+    | QuorumSnapshotEvent
+    | QuorumCommittedEvent
+    | QuorumLeaderEvent
+    | QuorumClaimedEvent
+    | QuorumResignedEvent
 )
 
 NewRecord: TypeAlias = tuple[bytes | None, bytes | None, int, Sequence[tuple[str, bytes | None]]]

@@ -7,6 +7,7 @@ A listener that says SSL must never speak plain text, and a node of a larger quo
 from __future__ import annotations
 
 import re
+import socket
 from collections.abc import Iterable, Mapping
 from typing import Final
 
@@ -84,13 +85,15 @@ class Membership:
     node_id: int
     is_broker: bool
     voters: Mapping[int, tuple[str, int]]
-    """Where each controller listens, by node id."""
+    """The configured controllers, by node id: the first voters of a new cluster, and the way into an existing one."""
     listener: Endpoint | None
     """Where this node listens as a controller; None: it is none."""
+    endpoints: tuple[Endpoint, ...] = ()
+    """Where other nodes reach that listener."""
 
     @property
     def is_controller(self) -> bool:
-        return self.node_id in self.voters
+        return self.listener is not None
 
     def listeners(self, config: BrokerConfig) -> list[Endpoint]:
         """All listeners of this node's controller: a cluster that changes its protocol has two for a while."""
@@ -116,16 +119,25 @@ def membership(config: BrokerConfig, *, node_id: int) -> Membership | None:
         if len(config.names("controller.quorum.bootstrap.servers")) > 1 or not (is_broker and is_controller):
             raise InvalidConfig("controller.quorum.voters is missing: it names all controllers, as id@host:port.")
         return None
-    if is_controller != (node_id in voters):
-        named = f"controller.quorum.voters names {', '.join(map(str, voters))}"
-        is_one = "has" if is_controller else "lacks"
-        raise InvalidConfig(f"{named}, and process.roles of node {node_id} {is_one} the controller.")
+    named = f"controller.quorum.voters names {', '.join(map(str, voters))}"
+    if not is_controller and node_id in voters:
+        raise InvalidConfig(f"{named}, and process.roles of node {node_id} lacks the controller.")
+    if is_controller and node_id not in voters and listener is None:
+        raise InvalidConfig(
+            f"{named}, and process.roles of node {node_id} has the controller. "
+            "Give it --roles broker, or a --controller-port to join as a new controller."
+        )
     if is_controller and listener is None:
         if len(voters) == 1 and is_broker:
             return None
         listener = Endpoint(name=names[0] if names else "CONTROLLER", host="", port=voters[node_id][1])
     controller_security(config)
-    return Membership(node_id=node_id, is_broker=is_broker, voters=voters, listener=listener if is_controller else None)
+    if not is_controller or listener is None:
+        return Membership(node_id=node_id, is_broker=is_broker, voters=voters, listener=None)
+    advertised = advertised_listeners(config).get(listener.name, listener)
+    host, port = voters.get(node_id, (advertised.host, advertised.port))
+    endpoint = Endpoint(name=listener.name, host=socket.getfqdn() if host in ("", "0.0.0.0", "::") else host, port=port)
+    return Membership(node_id=node_id, is_broker=is_broker, voters=voters, listener=listener, endpoints=(endpoint,))
 
 
 def _voters(texts: Iterable[str]) -> dict[int, tuple[str, int]]:

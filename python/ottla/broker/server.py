@@ -10,7 +10,7 @@ import contextlib
 import random
 import socket
 import uuid
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -40,13 +40,23 @@ from ottla.broker.network.dispatch import Dispatcher
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.exposition import families
 from ottla.broker.observability.http import Page, serve_pages
-from ottla.broker.observability.metrics import Metrics, render
-from ottla.broker.replicas.data_dirs import DataDirs, known_identity, lock_directory, open_data_dirs, same_directory
+from ottla.broker.observability.metrics import Family, Metrics, render
+from ottla.broker.observability.replication import count_changes
+from ottla.broker.replicas.data_dirs import (
+    DataDirs,
+    known_identity,
+    lock_directory,
+    metadata_directory_id,
+    open_data_dirs,
+    same_directory,
+)
 from ottla.broker.replicas.directories import DirectoryAssignments, OfflineReplicas
 from ottla.broker.replicas.held_partitions import HeldPartitions
 from ottla.broker.replicas.leaders import PartitionLeaders
 from ottla.broker.replicas.log_maintenance import MaintenanceSettings, log_warnings, maintain_logs, tell_of_recoveries
-from ottla.broker.replicas.plane_lifecycle import close_plane, open_plane
+from ottla.broker.replicas.log_moves import LogMoves
+from ottla.broker.replicas.plane_lifecycle import close_plane, drain_plane, open_plane
+from ottla.broker.replicas.replication_settings import configure_replication
 from ottla.broker.replicas.strays import set_strays_aside
 from ottla.broker.roles import Membership, advertised_listeners, client_listeners, membership
 from ottla.broker.security.access_control import AccessControl
@@ -73,9 +83,6 @@ LOADING_PATIENCE_S: Final = 1
 """How long opening the listeners may wait for groups and transactions to be loaded."""
 LEAVING_S: Final = 10.0
 """How long a stop waits for other brokers to take over."""
-ACKNOWLEDGING_S: Final = 2.0
-"""How long a stop waits for producers to be told of what is written; a disk may stall."""
-ACKNOWLEDGED_CHECK_S: Final = 0.002
 DISK_THREADS: Final = 4
 """For each log directory, of those that read in it for Python."""
 SWITCH_INTERVAL_S: Final = 0.0005
@@ -201,6 +208,7 @@ class Server:
             config=self.config,
             metadata_log=str(Path(metadata_dir) / METADATA_PARTITION),
             cluster_id=cluster_id,
+            directory_id=await in_thread(partial(metadata_directory_id, metadata_dir)),
             security=await in_thread(partial(ClusterSecurity, self.config, member, listening, self._metrics)),
         )
         async with trio.open_nursery() as quorum:
@@ -222,8 +230,10 @@ class Server:
             else:
                 assert member.listener is not None
                 of_controller = {member.listener.name: member.listener}
+                http = self._open_http(partial(node.families, self.config), quorum, resources)
+                self._is_ready = True
                 task_status.started(
-                    Ready(node_id=member.node_id, cluster_id=identity.cluster_id, listeners=of_controller, http=None)
+                    Ready(node_id=member.node_id, cluster_id=identity.cluster_id, listeners=of_controller, http=http)
                 )
                 await self._stop.wait()
             quorum.cancel_scope.cancel()
@@ -322,6 +332,7 @@ class Server:
         others = None
         if cluster is not None:
             others = cluster.neighbours(plane, publisher, lifecycle)
+            publisher.follow(partial(configure_replication, plane, identity.node_id))
 
         def is_alone() -> bool:
             return cluster is None or cluster.is_alone(publisher.image)
@@ -332,6 +343,9 @@ class Server:
             node_id=identity.node_id,
             directory_ids=identity.directory_ids,
         )
+        log_dirs = tuple(identity.directory_ids)
+        log_moves = LogMoves(plane, log_dirs, config=lambda: publisher.broker_config, on_moved=assignments.on_moved)
+        await in_thread(log_moves.recover)
         together = Together()
         coordinator = GroupCoordinator(
             plane,
@@ -427,6 +441,7 @@ class Server:
         publisher.follow(access.on_published)
         quotas = ClientQuotas(plane, config)
         publisher.follow(quotas.on_published)
+        publisher.follow(partial(count_changes, metrics.replication, identity.node_id))
         publisher.follow(assignments.on_published)
         publisher.follow(coordinator.on_published)
         publisher.follow(transactions.on_published)
@@ -441,7 +456,7 @@ class Server:
             node_id=identity.node_id,
             cluster_id=identity.cluster_id,
             plane=plane,
-            log_dirs=tuple(identity.directory_ids),
+            log_dirs=log_dirs,
             offline_log_dirs=tuple(identity.offline),
             disk_threads=disk_threads,
             space_threads=[trio.CapacityLimiter(1) for _ in identity.directory_ids],
@@ -449,7 +464,8 @@ class Server:
             access=access,
             quotas=quotas,
             controller=controller,
-            quorum_status=controller.quorum_status,
+            controller_id=lambda: controller.leader_id,
+            log_moves=log_moves,
             coordinator=coordinator,
             producer_ids=producer_ids,
             transactions=transactions,
@@ -474,7 +490,7 @@ class Server:
                 await services.start(share_partitions.run)
                 await services.start(follow_metadata)
                 # All of the metadata log is known now, so what it does not name is not merely unread.
-                await in_thread(partial(set_strays_aside, plane, publisher.topic, held))
+                await in_thread(partial(set_strays_aside, plane, publisher.topic, held, identity.node_id))
                 services.start_soon(publisher.run)
                 await services.start(verifier.run)
                 await lifecycle.start()
@@ -483,6 +499,7 @@ class Server:
                     await in_thread(partial(cluster.last_registration.write, lifecycle.broker_epoch, is_clean=False))
                 services.start_soon(lifecycle.run)
                 services.start_soon(assignments.run)
+                services.start_soon(log_moves.run)
                 # Clients that find their coordinator loading sleep before they ask again: most are loaded in no time.
                 with trio.move_on_after(LOADING_PATIENCE_S):
                     await coordinator.wait_loaded()
@@ -495,7 +512,7 @@ class Server:
                     share_partitions.on_log_start,
                     on_high_watermark,
                 )
-                http = self._open_http(broker, services, resources)
+                http = self._open_http(lambda: families(broker, connections=len(self.connections)), services, resources)
                 opened = await services.start(
                     partial(
                         entrances.run,
@@ -523,7 +540,7 @@ class Server:
                     if cluster is not None:
                         with trio.move_on_after(LEAVING_S):
                             await cluster.leave(lifecycle)
-                    await _acknowledge(plane)
+                    await drain_plane(plane)
                     handlers.cancel_scope.cancel()
                 services.cancel_scope.cancel()
         finally:
@@ -558,9 +575,11 @@ class Server:
         if not handlers.cancel_scope.cancel_called:
             handlers.start_soon(handle, *arguments)
 
-    def _open_http(self, broker: Broker, nursery: trio.Nursery, resources: contextlib.ExitStack) -> Endpoint | None:
+    def _open_http(
+        self, gather: Callable[[], Iterable[Family]], nursery: trio.Nursery, resources: contextlib.ExitStack
+    ) -> Endpoint | None:
         pages: dict[str, Page] = {
-            "/metrics": lambda: (200, render(families(broker, connections=len(self.connections)))),
+            "/metrics": lambda: (200, render(gather())),
             "/livez": lambda: (200, "ok\n"),
             "/readyz": lambda: (200, "ok\n") if self._is_ready else (503, "not ready\n"),
         }
@@ -572,14 +591,3 @@ class Server:
             nursery.start_soon(serve_pages, sock, pages)
             opened.append(bound)
         return opened[0] if opened else None
-
-
-async def _acknowledge(plane: DataPlane) -> None:
-    """Take nothing more in, and have producers told of what was taken, unless a disk stalls.
-
-    An idempotent producer that is not told sends its batches again, and a start after a clean stop knows only the last
-    one of each producer, as in Kafka: the others would be out of order, which is the end of the producer.
-    """
-    with trio.move_on_after(ACKNOWLEDGING_S):
-        while plane.stop_receiving():  # noqa: ASYNC110  # the data plane wakes nobody for that
-            await trio.sleep(ACKNOWLEDGED_CHECK_S)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -9,10 +10,11 @@ import typer
 
 from ottla.cli.clients import open_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
-from ottla.cli.output import print_json, print_rows, run
+from ottla.cli.output import print_done, print_json, print_rows, run
+from ottla.errors import ErrorCode, KafkaError
 
 app = typer.Typer(
-    add_completion=False, no_args_is_help=True, help="Start a cluster here; show brokers and log directories."
+    add_completion=False, no_args_is_help=True, help="Start a cluster here; show its nodes; add and remove controllers."
 )
 
 
@@ -80,3 +82,109 @@ def log_dirs(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = 
 
     columns = ["broker", "path", "error", "partitions", "partitions_bytes", "total_bytes", "usable_bytes"]
     print_rows(run(main), columns, as_json=as_json, empty="There are no log directories.")
+
+
+NodeId = Annotated[int, typer.Argument(help="The node's id.")]
+
+
+@app.command()
+def quorum(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = False) -> None:
+    """Show the active controller, the other voters, and how far each node lags behind the metadata.
+
+    Example: ottla cluster quorum
+    """
+
+    async def main() -> list[dict[str, Any]]:
+        async with open_admin(bootstrap_server) as admin:
+            found = await admin.cluster.describe_quorum()
+        status = {voter.node_id: "follower" for voter in found.voters} | {found.leader_id: "leader"}
+        return [
+            {
+                "id": node.node_id,
+                "status": status.get(node.node_id, "observer"),
+                "lag": max(0, found.high_watermark - max(node.log_end_offset, 0)),
+                "directory_id": base64.urlsafe_b64encode(found.directory_id(node.node_id).bytes).decode().rstrip("="),
+                "endpoints": ",".join(
+                    f"{host}:{port}" for host, port in found.listeners.get(node.node_id, {}).values()
+                ),
+            }
+            for node in found.voters + found.observers
+        ]
+
+    columns = ["id", "status", "lag", "directory_id", "endpoints"]
+    print_rows(run(main), columns, as_json=as_json, empty="There are no controllers.")
+
+
+@app.command("add-controller")
+def add_controller(node_id: NodeId, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = False) -> None:
+    """Make a running controller a voter.
+
+    Example: ottla cluster add-controller 4
+    """
+
+    async def main() -> None:
+        async with open_admin(bootstrap_server) as admin:
+            found = await admin.cluster.describe_quorum()
+            if node_id not in found.listeners:
+                raise KafkaError(
+                    ErrorCode.INVALID_REQUEST, f"node {node_id} does not run as a controller of this cluster"
+                )
+            await admin.cluster.add_voter(node_id, found.directory_id(node_id), found.listeners[node_id])
+
+    run(main)
+    print_done(f"Node {node_id} is a voter.", as_json=as_json, node_id=node_id)
+
+
+@app.command("remove-controller")
+def remove_controller(
+    node_id: NodeId, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = False
+) -> None:
+    """Take a controller out of the voters.
+
+    Example: ottla cluster remove-controller 4
+    """
+
+    async def main() -> None:
+        async with open_admin(bootstrap_server) as admin:
+            found = await admin.cluster.describe_quorum()
+            await admin.cluster.remove_voter(node_id, found.directory_id(node_id))
+
+    run(main)
+    print_done(f"Node {node_id} is no longer a voter.", as_json=as_json, node_id=node_id)
+
+
+@app.command("unregister")
+def unregister(node_id: NodeId, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_json: AsJson = False) -> None:
+    """Forget a broker that was stopped for good. Reassign its partitions first.
+
+    Example: ottla cluster unregister 4
+    """
+
+    async def main() -> None:
+        async with open_admin(bootstrap_server) as admin:
+            await admin.cluster.unregister_broker(node_id)
+
+    run(main)
+    print_done(f"Broker {node_id} is unregistered.", as_json=as_json, node_id=node_id)
+
+
+@app.command()
+def recover(
+    data_dir: Annotated[Path, typer.Argument(help="The metadata directory of a stopped controller.")],
+    execute: Annotated[bool, typer.Option("--execute", help="Do it. Without this, only show the log's end.")] = False,
+) -> None:
+    """Make one controller the only voter, after most voters were lost for good. Metadata that it lacks is lost.
+
+    Example: ottla cluster recover /var/lib/ottla --execute
+    """
+    from ottla._native import QuorumDamagedError
+    from ottla.broker.replicas.data_dirs import InvalidDataDirectory
+    from ottla.offline.recover_quorum import recover_quorum
+
+    try:
+        found = recover_quorum(data_dir, execute=execute)
+    except (InvalidDataDirectory, QuorumDamagedError) as error:
+        raise typer.BadParameter(str(error)) from error
+    voters = ", ".join(map(str, found.voters))
+    print(f"node {found.node_id}: voters {voters}; epoch {found.epoch}; the log ends at offset {found.log_end_offset}")
+    print(f"Node {found.node_id} is now the only voter." if execute else "Add --execute to make it the only voter.")

@@ -48,6 +48,13 @@ class QuorumDescription:
     high_watermark: int
     voters: tuple[QuorumReplica, ...]
     observers: tuple[QuorumReplica, ...]
+    listeners: Mapping[int, Mapping[str, tuple[str, int]]]
+    """Host and port of the controllers, by node id and listener name. Apache Kafka names none for observers."""
+
+    def directory_id(self, node_id: int) -> uuid.UUID:
+        """The directory id that `add_voter` and `remove_voter` need; all zero if it is not known."""
+        known = (replica.directory_id for replica in self.voters + self.observers if replica.node_id == node_id)
+        return next(known, None) or uuid.UUID(int=0)
 
 
 class ClusterClient:
@@ -103,6 +110,9 @@ class ClusterClient:
                 high_watermark=found.high_watermark,
                 voters=_replicas(found.current_voters),
                 observers=_replicas(found.observers),
+                listeners={
+                    node.node_id: {at.name: (at.host, at.port) for at in node.listeners} for node in response.nodes
+                },
             )
 
         return await self._network.retrying(once)

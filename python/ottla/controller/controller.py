@@ -190,7 +190,11 @@ class Controller:
         records: list[MetadataRecord] = [record]
         records += self.directories.on_broker_registered(request.broker_id, request.log_dirs)
         if known is None or known.incarnation_id != request.incarnation_id:
-            was_clean = known is not None and known.broker_epoch == request.previous_broker_epoch
+            was_clean = (
+                known is not None
+                and known.broker_epoch == request.previous_broker_epoch
+                and set(known.log_dirs) <= set(request.log_dirs)
+            )
             records += self.partitions.on_broker_restarted(request.broker_id, was_clean=was_clean)
         return ControllerResult(response=BrokerRegistrationResponse(broker_epoch=record.broker_epoch), records=records)
 

@@ -5,6 +5,8 @@ A level is taken only if every registered broker and controller can run at it.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
+
 from ottla.common.config import BrokerConfig, ResourceType
 from ottla.controller.configuration_control import MIN_ISR
 from ottla.controller.result import ControllerResult, Refused
@@ -59,11 +61,15 @@ class FeatureControl:
     def __init__(self, metadata: MetadataDelta, config: BrokerConfig) -> None:
         self._metadata = metadata
         self._config = config
+        self.connected: Callable[[], Mapping[int, tuple[FeatureRange, ...]]] = dict
+        """What the other running controllers support, by node id."""
 
     def update_features(self, request: UpdateFeaturesRequest) -> ControllerResult[UpdateFeaturesResponse]:
         records: dict[str, FeatureLevelRecord] = {}
         preparations: list[MetadataRecord] = []
         for update in request.feature_updates:
+            if (update.feature, update.max_version_level) == ("kraft.version", 1):
+                continue  # voters can always change here; `kafka-features --release-version` asks for it
             try:
                 self._check(update)
             except Refused as refused:
@@ -145,6 +151,7 @@ class FeatureControl:
         nodes: list[tuple[str, tuple[FeatureRange, ...]]] = [
             *((f"broker {broker.broker_id}", broker.features) for broker in self._metadata.brokers.values()),
             *((f"controller {node.controller_id}", node.features) for node in self._metadata.controllers.values()),
+            *((f"controller {node_id}", features) for node_id, features in self.connected().items()),
         ]
         for node, features in nodes:
             known = next(

@@ -51,7 +51,7 @@ def decode_request_frame(frame: bytes) -> RequestFrame:
     api, position = ApiKey(key), _HEAD.size + max(length, 0)
     client_id = None if length < 0 else frame[_HEAD.size : position].decode(errors="replace")
     if is_flexible(api, version):
-        position = _skip_tags(frame, position)
+        position = skip_tags(frame, position)
     return RequestFrame(
         api=api, version=version, correlation_id=correlation_id, client_id=client_id, body=frame[position:]
     )
@@ -89,7 +89,7 @@ def decode_response_frame(api: ApiKey, version: int, frame: bytes) -> ResponseFr
     (correlation_id,) = _CORRELATION_ID.unpack_from(frame)
     position = _CORRELATION_ID.size
     if api is not ApiKey.API_VERSIONS and is_flexible(api, version):
-        position = _skip_tags(frame, position)
+        position = skip_tags(frame, position)
     return ResponseFrame(correlation_id=correlation_id, message=decode_response(api, version, frame[position:]))
 
 
@@ -106,7 +106,8 @@ def _uvarint(frame: bytes, position: int) -> tuple[int, int]:
     raise MalformedMessage("tagged fields of a header are broken")
 
 
-def _skip_tags(frame: bytes, position: int) -> int:
+def skip_tags(frame: bytes, position: int) -> int:
+    """Return the position behind the tagged fields of a header. Raises: MalformedMessage."""
     count, position = _uvarint(frame, position)
     for _ in range(count):
         _, position = _uvarint(frame, position)

@@ -30,6 +30,8 @@ class Caller:
         self.principal = ANONYMOUS
         self.node_id = -1
         """Who it says it is; -1 before it did."""
+        self.answered: trio.Event | None = None
+        """Set when its latest request of Kafka's protocol has been answered."""
         self.close: Callable[[str], None] = frames.close
 
 

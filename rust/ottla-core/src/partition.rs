@@ -10,6 +10,7 @@ mod latest;
 mod lifecycle;
 mod lookup;
 mod maintenance;
+mod moving;
 mod read;
 mod role;
 mod transactions;
@@ -23,6 +24,7 @@ pub use batches::{BatchExtent, BatchesRead};
 pub use follower::{FollowerPosition, LeaderOffsets};
 pub use followers::{BrokerEpochs, Follower, IsrChange, LeaderContext};
 pub(crate) use maintenance::CleanCandidate;
+pub use moving::{LogMove, MOVED_IN};
 pub use role::{FollowerFetch, FollowerRole, LeaderRole};
 pub use transactions::ActiveProducer;
 pub use types::{
@@ -32,6 +34,7 @@ pub use types::{
 };
 
 use self::followers::Followers;
+use self::moving::Replaceable;
 use self::role::Leadership;
 use crate::error::{Error, Result};
 use crate::record::validate::ValidatedBatch;
@@ -64,8 +67,8 @@ pub struct Partition {
     id: PartitionId,
     topic_partition: TopicPartition,
     topic_id: TopicId,
-    dir: Arc<LogDir>,
-    path: Arc<Path>,
+    dir: Replaceable<Arc<LogDir>>,
+    path: Replaceable<Arc<Path>>,
     /// Its records are the broker's own (commits, metadata): it may use the space kept back on a full disk.
     is_internal: bool,
     state: Mutex<State>,
@@ -104,7 +107,7 @@ struct State {
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Status {
     Online,
-    /// A follower drops what its leader does not have.
+    /// A follower drops what its leader does not have, or the log changes its directory.
     Truncating,
     Offline(String),
     Closed,
@@ -445,6 +448,12 @@ impl Partition {
                         ..state.told()
                     };
                 }
+            }
+            Outcome::Offline => {
+                return Progress {
+                    went_offline: true,
+                    ..state.told()
+                };
             }
             // Of a generation that ended: told already.
             _ => {}

@@ -77,7 +77,10 @@ impl Link {
             decrypt(tls, &self.encrypted[..read], &mut self.received)?;
             read
         } else {
-            self.received.resize(start + wanted.max(READ_BYTES), 0);
+            // Zero only what one read is likely to fill: a large frame takes many.
+            self.received.reserve(wanted + READ_BYTES / 4);
+            let room = wanted.clamp(READ_BYTES / 4, 4 * READ_BYTES);
+            self.received.resize(start + room, 0);
             let read = self.socket.read(&mut self.received[start..]);
             self.received.truncate(start + *read.as_ref().unwrap_or(&0));
             read?

@@ -99,7 +99,8 @@ impl Shared {
 /// The threads that follow other brokers, by leader.
 #[derive(Debug)]
 pub struct ReplicaFetchers {
-    options: FetcherOptions,
+    /// What all fetchers share, the throttle among it.
+    pub options: FetcherOptions,
     broker_epochs: Arc<BrokerEpochs>,
     state: Mutex<State>,
     link_requests: OnceLock<Arc<LinkRequests>>,
@@ -225,6 +226,9 @@ impl Drop for ReplicaFetchers {
     }
 }
 
+/// All fetchers count time from here, because they share a throttle.
+static STARTED: std::sync::LazyLock<Instant> = std::sync::LazyLock::new(Instant::now);
+
 struct FetcherThread {
     shared: Arc<Shared>,
     fetcher: Fetcher,
@@ -248,7 +252,7 @@ impl FetcherThread {
             address: None,
             connection: None,
             requested: None,
-            started: Instant::now(),
+            started: *STARTED,
             last_active: Instant::now(),
             has_failed: false,
         }

@@ -318,7 +318,10 @@ impl DataPlane {
             config: log_config,
         };
         let opened = py.detach(|| {
-            let partition_count = |dir| self.plane.lock().core.partition_count(dir);
+            let partition_count = |dir| match self.log_dirs.len() {
+                1 => 0, // nothing to compare, and counting takes the lock for long
+                _ => self.plane.lock().core.partition_count(dir),
+            };
             let (opened, log_dir) = self
                 .placement
                 .open(&self.log_dirs, &options, wall_ms, partition_count)?;
@@ -431,6 +434,11 @@ impl DataPlane {
             dirs.append(description)?;
         }
         Ok(dirs)
+    }
+
+    fn full_log_dirs(&self) -> Vec<PathBuf> {
+        let full = self.log_dirs.iter().filter(|dir| dir.is_full());
+        full.map(|dir| dir.path().to_path_buf()).collect()
     }
 
     fn offline_log_dirs(&self) -> Vec<(String, String)> {

@@ -13,6 +13,7 @@ mod locked;
 mod maintenance;
 mod messages;
 mod metrics;
+mod moving;
 mod options;
 mod partition;
 mod permissions;
@@ -48,6 +49,8 @@ mod _native {
     use crate::maintenance::LogMaintenance;
     #[pymodule_export]
     use crate::messages::MessageCodec;
+    #[pymodule_export]
+    use crate::moving::LogMove;
     #[pymodule_export]
     use crate::partition::{Partition, PartitionOffsets, PendingAppend};
     #[pymodule_export]

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use ottla_core::quorum::{Event, JobDone, LogWriter, PersistJob, Quorum, QuorumConfig, QuorumError};
+use ottla_core::quorum::{Event, JobDone, LogWriter, PersistJob, Quorum, QuorumConfig, QuorumError, Voter};
 use ottla_core::storage::real_fs::RealFs;
 use pyo3::create_exception;
 use pyo3::exceptions::{PyException, PyOSError, PyRuntimeError, PyValueError};
@@ -69,6 +69,7 @@ fn event_tuple<'py>(py: Python<'py>, event: &Event) -> PyResult<Bound<'py, PyTup
         )
             .into_pyobject(py),
         Event::LeaderChanged { leader_id, epoch } => ("leader", *leader_id, *epoch).into_pyobject(py),
+        Event::VotersChanged => ("voters",).into_pyobject(py),
         Event::Claimed { epoch } => ("claimed", *epoch).into_pyobject(py),
         Event::Resigned { epoch } => ("resigned", *epoch).into_pyobject(py),
     }
@@ -116,18 +117,20 @@ type Work<'py> = (
     Vec<Bound<'py, PyTuple>>,
     Option<QuorumJob>,
 );
+type VoterTuple = (i32, [u8; 16], Vec<(String, String, u16)>);
 type Report = (u64, Vec<String>, usize);
 type Status = (i32, i32, bool, i64, i64, i64, Vec<(i32, i64)>);
 
 #[pymethods]
 impl PyQuorum {
     #[staticmethod]
-    #[pyo3(signature = (directory, *, node_id, voters, seed, election_ticks, heartbeat_ticks, segment_bytes, snapshots_kept, wall_ms))]
+    #[pyo3(signature = (directory, *, node_id, directory_id, voters, seed, election_ticks, heartbeat_ticks, segment_bytes, snapshots_kept, wall_ms))]
     #[allow(clippy::too_many_arguments)] // keyword-only in Python
     fn open(
         py: Python<'_>,
         directory: &str,
         node_id: i32,
+        directory_id: [u8; 16],
         voters: Vec<i32>,
         seed: u64,
         election_ticks: usize,
@@ -137,6 +140,7 @@ impl PyQuorum {
         wall_ms: i64,
     ) -> PyResult<(Self, QuorumLog, Report)> {
         let config = QuorumConfig {
+            directory_id,
             seed,
             election_ticks,
             heartbeat_ticks,
@@ -174,6 +178,34 @@ impl PyQuorum {
             .propose(&copied(&records), wall_ms)
             .map_err(|error| into_py(&error))?;
         Ok((proposed.base_offset, proposed.last_offset, proposed.epoch))
+    }
+
+    fn voters(&self) -> Vec<VoterTuple> {
+        let voters = lock(&self.quorum).voters().to_vec().into_iter();
+        voters
+            .map(|voter| (voter.node_id, voter.directory_id, voter.endpoints))
+            .collect()
+    }
+
+    fn set_peer(&self, node_id: i32, directory_id: Option<[u8; 16]>) {
+        lock(&self.quorum).set_peer(node_id, directory_id);
+    }
+
+    fn propose_voters(&self, voters: Vec<VoterTuple>, wall_ms: i64) -> PyResult<(i64, i32)> {
+        let voter = |(node_id, directory_id, endpoints)| Voter {
+            node_id,
+            directory_id,
+            endpoints,
+        };
+        let voters: Vec<_> = voters.into_iter().map(voter).collect();
+        let proposed = lock(&self.quorum)
+            .propose_voters(&voters, wall_ms)
+            .map_err(|error| into_py(&error))?;
+        Ok((proposed.last_offset, proposed.epoch))
+    }
+
+    fn force_sole_voter(&self) -> PyResult<()> {
+        lock(&self.quorum).force_sole_voter().map_err(|error| into_py(&error))
     }
 
     fn create_snapshot(
@@ -235,6 +267,7 @@ impl PyQuorum {
             status
                 .voters
                 .iter()
+                .chain(&status.observers)
                 .map(|voter| (voter.node_id, voter.log_end_offset))
                 .collect(),
         )

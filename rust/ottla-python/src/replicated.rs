@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use ottla_core::error::Error;
 use ottla_core::partition::{FollowerRole, LeaderRole};
+use ottla_core::types::TopicId;
 use ottla_io::Plane;
 use ottla_io::link::Link;
 use ottla_io::replication::{ReplicaFetchers, Signal};
@@ -185,6 +186,18 @@ impl ReplicatedPlane {
 
     fn set_racks(&self, py: Python<'_>, racks: HashMap<i32, String>) {
         locked(py, &self.plane, |all| all.core.set_racks(racks));
+    }
+
+    #[pyo3(signature = (bytes_per_second, replicas, *, is_leader))]
+    fn set_throttle(&self, py: Python<'_>, bytes_per_second: f64, replicas: Vec<([u8; 16], i32)>, is_leader: bool) {
+        let replicas = replicas.into_iter().map(|(id, index)| (TopicId(id), index)).collect();
+        if is_leader {
+            locked(py, &self.plane, |all| {
+                all.core.leader_throttle().set(bytes_per_second, replicas);
+            });
+        } else {
+            self.fetchers.options.throttle.set(bytes_per_second, replicas);
+        }
     }
 
     fn replication_fileno(&self) -> RawFd {

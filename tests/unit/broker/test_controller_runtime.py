@@ -328,3 +328,14 @@ def test_batches_of_another_leader_are_decoded_where_own_ones_were_expected(tmp_
         assert follower.delta.topic_ids.keys() == {"won"}
 
     with_runtime(runtime, work)
+
+
+def test_metadata_of_a_newer_feature_level_stops_the_controller(tmp_path: Path) -> None:
+    async def work(runtime: ControllerRuntime) -> None:
+        runtime.quorum.propose_nowait([encode_record(FeatureLevelRecord(name="metadata.version", feature_level=99))])
+        await trio.sleep_forever()
+
+    for _ in ("while it runs", "at its next start"):
+        with pytest.raises(BaseExceptionGroup) as failed:
+            with_runtime(make_runtime(tmp_path, Follower()), work)
+        assert failed.group_contains(InconsistentMetadata, match=r"level 99 of metadata.version.*newer release")

@@ -51,10 +51,10 @@ FAMILIES: Final[Mapping[str, tuple[ApiKey, ...]]] = {
         ApiKey.LIST_GROUPS,
         ApiKey.DELETE_GROUPS,
     ),
-    "logs": (ApiKey.DELETE_RECORDS, ApiKey.DESCRIBE_LOG_DIRS),
+    "logs": (ApiKey.DELETE_RECORDS, ApiKey.DESCRIBE_LOG_DIRS, ApiKey.ALTER_REPLICA_LOG_DIRS),
     "offsets": (ApiKey.LIST_OFFSETS, ApiKey.OFFSET_FOR_LEADER_EPOCH),
     "producer_ids": (ApiKey.INIT_PRODUCER_ID,),
-    "quorum": (ApiKey.DESCRIBE_QUORUM, ApiKey.UNREGISTER_CONTROLLER),
+    "quorum": (ApiKey.DESCRIBE_QUORUM, ApiKey.ADD_RAFT_VOTER, ApiKey.REMOVE_RAFT_VOTER, ApiKey.UNREGISTER_CONTROLLER),
     "share_fetch": (ApiKey.SHARE_FETCH, ApiKey.SHARE_ACKNOWLEDGE),
     "share_group": (
         ApiKey.SHARE_GROUP_HEARTBEAT,

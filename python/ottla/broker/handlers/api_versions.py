@@ -13,6 +13,7 @@ from typing import Final
 from ottla.broker.network.context import RequestContext
 from ottla.errors import ErrorCode
 from ottla.metadata.features import SUPPORTED_FEATURES
+from ottla.metadata.image import MetadataImage
 from ottla.protocol.messages.api_versions import (
     ApiVersion,
     ApiVersionsRequest,
@@ -47,13 +48,17 @@ def handle_api_versions(context: RequestContext, request: ApiVersionsRequest) ->
     error = _address_error(context, request)
     if error is not ErrorCode.NONE:
         return ApiVersionsResponse(error_code=error)
-    image = context.broker.metadata.image
+    return with_features(_api_keys(), context.broker.metadata.image, context.version)
+
+
+def with_features(api_keys: tuple[ApiVersion, ...], image: MetadataImage, version: int) -> ApiVersionsResponse:
+    """The response that names these APIs, the supported features and the finalised ones."""
     return ApiVersionsResponse(
-        api_keys=_api_keys(),
+        api_keys=api_keys,
         supported_features=tuple(
             SupportedFeatureKey(name=name, min_version=low, max_version=high)
             for name, (low, high) in SUPPORTED_FEATURES.items()
-            if low > 0 or context.version >= _ZERO_MINIMUM_FROM_VERSION
+            if low > 0 or version >= _ZERO_MINIMUM_FROM_VERSION
         ),
         finalized_features_epoch=image.offset,
         finalized_features=tuple(

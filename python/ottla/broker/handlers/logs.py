@@ -1,4 +1,4 @@
-"""DeleteRecords and DescribeLogDirs: the logs themselves."""
+"""DeleteRecords, DescribeLogDirs and AlterReplicaLogDirs: the logs themselves."""
 
 from __future__ import annotations
 
@@ -12,9 +12,16 @@ from typing import Final
 import trio
 
 from ottla.broker.network.context import RequestContext
+from ottla.broker.replicas.data_dirs import same_directory
 from ottla.broker.worker import in_thread
 from ottla.common.topics import is_internal
 from ottla.errors import ErrorCode, KafkaError, code_of
+from ottla.protocol.messages.alter_replica_log_dirs import (
+    AlterReplicaLogDirPartitionResult,
+    AlterReplicaLogDirsRequest,
+    AlterReplicaLogDirsResponse,
+    AlterReplicaLogDirTopicResult,
+)
 from ottla.protocol.messages.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsPartitionResult,
@@ -109,6 +116,13 @@ async def handle_describe_log_dirs(context: RequestContext, request: DescribeLog
             if partition is not None:
                 size = DescribeLogDirsPartition(partition_index=index, partition_size=partition.size_bytes())
                 found[broker.log_dirs[partition.log_dir]].setdefault(name, []).append(size)
+                future = broker.log_moves.futures.get((name, index))
+                if future is not None and future.log_dir != partition.log_dir:
+                    # The copy goes by bytes, so its lag in records is an estimate.
+                    offsets, left = partition.offsets(), max(0, 1 - future.size_bytes / max(size.partition_size, 1))
+                    lag = round(left * (offsets.log_end_offset - offsets.log_start_offset))
+                    copy = replace(size, partition_size=future.size_bytes, offset_lag=lag, is_future_key=True)
+                    found[broker.log_dirs[future.log_dir]].setdefault(name, []).append(copy)
     described: dict[str, DescribeLogDirsResult] = {}
 
     async def describe(log_dir: str, threads: trio.CapacityLimiter) -> None:
@@ -141,7 +155,34 @@ def _describe(log_dir: str, topics: Mapping[str, list[DescribeLogDirsPartition]]
     )
 
 
+async def handle_alter_replica_log_dirs(
+    context: RequestContext, request: AlterReplicaLogDirsRequest
+) -> AlterReplicaLogDirsResponse:
+    """Begin moves between this broker's log directories. DescribeLogDirs shows their progress."""
+    wanted = {(t.name, index): to.path for to in request.dirs for t in to.topics for index in t.partitions}
+    results: dict[str, list[AlterReplicaLogDirPartitionResult]] = {}
+    for (name, index), path in wanted.items():
+        code = await _move(context, name, index, path)
+        results.setdefault(name, []).append(AlterReplicaLogDirPartitionResult(partition_index=index, error_code=code))
+    return AlterReplicaLogDirsResponse(
+        results=tuple(
+            AlterReplicaLogDirTopicResult(topic_name=name, partitions=tuple(of)) for name, of in results.items()
+        )
+    )
+
+
+async def _move(context: RequestContext, topic: str, index: int, path: str) -> ErrorCode:
+    broker = context.broker
+    log_dir = same_directory(path, (*broker.log_dirs, *broker.offline_log_dirs))
+    if log_dir in broker.offline_log_dirs:
+        return ErrorCode.KAFKA_STORAGE_ERROR
+    if log_dir not in broker.log_dirs:
+        return ErrorCode.LOG_DIR_NOT_FOUND
+    return await broker.log_moves.request(topic, index, broker.log_dirs.index(log_dir))
+
+
 HANDLERS: Final = {
+    ApiKey.ALTER_REPLICA_LOG_DIRS: handle_alter_replica_log_dirs,
     ApiKey.DELETE_RECORDS: handle_delete_records,
     ApiKey.DESCRIBE_LOG_DIRS: handle_describe_log_dirs,
 }

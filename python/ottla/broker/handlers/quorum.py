@@ -1,12 +1,10 @@
-"""DescribeQuorum and UnregisterController: who decides about metadata (KIP-595, KIP-836)."""
+"""The metadata quorum and its voters (KIP-595, KIP-836, KIP-853). The active controller answers."""
 
 from __future__ import annotations
 
-from inspect import isawaitable
-from typing import Final
+from typing import Any, Final
 
-from ottla.broker.metadata.quorum_runtime import QuorumStatus
-from ottla.broker.network.context import RequestContext
+from ottla.broker.network.context import Controller, RequestContext
 from ottla.common.topics import METADATA_TOPIC
 from ottla.errors import ErrorCode
 from ottla.protocol.messages.describe_quorum import (
@@ -15,47 +13,28 @@ from ottla.protocol.messages.describe_quorum import (
     DescribeQuorumResponse,
     DescribeQuorumResponsePartitionData,
     DescribeQuorumResponseTopicData,
-    Node,
-    ReplicaState,
 )
 from ottla.protocol.messages.unregister_controller import UnregisterControllerRequest, UnregisterControllerResponse
 from ottla.protocol.versions import ApiKey
 
 
-async def _status(context: RequestContext) -> QuorumStatus:
-    found = context.broker.quorum_status()
-    return await found if isawaitable(found) else found
+async def handle_voter_change(context: RequestContext, request: Any) -> Any:
+    return await context.broker.controller.handle(request)
 
 
 async def handle_describe_quorum(context: RequestContext, request: DescribeQuorumRequest) -> DescribeQuorumResponse:
+    return await describe_quorum(context.broker.controller, request)
+
+
+async def describe_quorum(controller: Controller, request: DescribeQuorumRequest) -> DescribeQuorumResponse:
     """Describe `__cluster_metadata-0`. As in Kafka a request for anything beside it finds nothing at all."""
     wanted = [
         (topic.topic_name, partition.partition_index) for topic in request.topics for partition in topic.partitions
     ]
     if wanted != [(METADATA_TOPIC, 0)]:
         return DescribeQuorumResponse(error_message="", topics=tuple(map(_unknown, request.topics)))
-    status = await _status(context)
-    voters = tuple(
-        ReplicaState(
-            replica_id=voter,
-            log_end_offset=end_offset,
-            last_fetch_timestamp=context.now.wall_ms if voter == status.leader_id else -1,
-            last_caught_up_timestamp=context.now.wall_ms if voter == status.leader_id else -1,
-        )
-        for voter, end_offset in status.voter_end_offsets.items()
-    )
-    partition = DescribeQuorumResponsePartitionData(
-        leader_id=status.leader_id,
-        leader_epoch=status.epoch,
-        high_watermark=status.high_watermark,
-        current_voters=voters,
-        error_message="",
-    )
-    return DescribeQuorumResponse(
-        error_message="",
-        topics=(DescribeQuorumResponseTopicData(topic_name=METADATA_TOPIC, partitions=(partition,)),),
-        nodes=tuple(Node(node_id=voter) for voter in status.voter_end_offsets),
-    )
+    response: DescribeQuorumResponse = await controller.handle(request)
+    return response
 
 
 def _unknown(topic: DescribeQuorumRequestTopicData) -> DescribeQuorumResponseTopicData:
@@ -76,8 +55,8 @@ def _unknown(topic: DescribeQuorumRequestTopicData) -> DescribeQuorumResponseTop
 async def handle_unregister_controller(
     context: RequestContext, request: UnregisterControllerRequest
 ) -> UnregisterControllerResponse:
-    """There is one controller, and it is active: it cannot be taken out, and no other can."""
-    if request.controller_id == (await _status(context)).leader_id:
+    """Controllers are known by their connections and do not register, so there is none to unregister."""
+    if request.controller_id == context.broker.controller_id():
         error, why = ErrorCode.INVALID_REQUEST, "is the active one and cannot be unregistered"
     else:
         error, why = ErrorCode.CONTROLLER_ID_NOT_REGISTERED, "is not registered"
@@ -85,6 +64,8 @@ async def handle_unregister_controller(
 
 
 HANDLERS: Final = {
+    ApiKey.ADD_RAFT_VOTER: handle_voter_change,
+    ApiKey.REMOVE_RAFT_VOTER: handle_voter_change,
     ApiKey.DESCRIBE_QUORUM: handle_describe_quorum,
     ApiKey.UNREGISTER_CONTROLLER: handle_unregister_controller,
 }

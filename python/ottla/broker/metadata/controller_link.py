@@ -12,7 +12,6 @@ from ottla.broker.metadata import messages
 from ottla.broker.metadata.controller_runtime import ControllerRuntime
 from ottla.broker.metadata.leader import KnownLeader
 from ottla.broker.metadata.messages import Refusal, decode_outcome
-from ottla.broker.metadata.quorum_runtime import QuorumStatus
 from ottla.broker.security.forwarding import requester_of
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.errors import MalformedMessage
@@ -74,20 +73,6 @@ class ControllerLink:
 
         async def there(peer: Peer) -> int:
             return decode_outcome(await peer.call(messages.COMMITTED, b"", timeout_s=PATIENCE_S))[0]
-
-        return await self._wherever(here, there)
-
-    async def quorum_status(self) -> QuorumStatus:
-        """The quorum as its leader sees it. Raises: KafkaError."""
-        runtime = self._runtime
-
-        async def here() -> QuorumStatus:
-            assert runtime is not None
-            return runtime.quorum_status()
-
-        async def there(peer: Peer) -> QuorumStatus:
-            answer = await peer.call(messages.QUORUM, b"", timeout_s=PATIENCE_S)
-            return decode_value(QuorumStatus, decode_outcome(answer)[1])
 
         return await self._wherever(here, there)
 

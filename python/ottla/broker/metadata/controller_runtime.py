@@ -28,6 +28,7 @@ from ottla.broker.metadata.quorum_runtime import (
     Snapshot,
     fits_batch,
 )
+from ottla.broker.metadata.voters import VOTER_REQUESTS, VoterControl
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.replicas.data_dirs import kafka_uuid
 from ottla.common.config import BrokerConfig
@@ -35,9 +36,9 @@ from ottla.controller.controller import Controller
 from ottla.controller.feature_control import bootstrap_records
 from ottla.controller.result import RandomSource, random_topic_id
 from ottla.errors import ErrorCode, KafkaError
-from ottla.metadata.delta import MetadataDelta
+from ottla.metadata.delta import InconsistentMetadata, MetadataDelta
 from ottla.metadata.difference import records_between
-from ottla.metadata.features import kept_features
+from ottla.metadata.features import kept_features, openable_levels
 from ottla.metadata.image import BrokerRegistration, MetadataImage
 from ottla.metadata.records import (
     METADATA_VERSION_FEATURE,
@@ -77,6 +78,9 @@ class Observer(Protocol):
     def on_leader(self, leader_id: int) -> None:
         """Somebody else leads the quorum, or nobody (-1)."""
 
+    def on_voters(self) -> None:
+        """The voters have changed."""
+
     def on_active(self) -> None:
         """This node is the active controller from now on."""
 
@@ -106,7 +110,9 @@ class ControllerRuntime:
         observer: None where this node is all there is: then nobody asks the metadata which cluster it is of, either.
         send: Takes (voter, message), as in `QuorumRuntime`.
         """
-        self.quorum: Final = QuorumRuntime(settings, self, send=send, wall_clock=wall_clock)
+        on_voters = (lambda: None) if observer is None else observer.on_voters
+        self.quorum: Final = QuorumRuntime(settings, self, send=send, on_voters=on_voters, wall_clock=wall_clock)
+        self.voters: Final = VoterControl(self.quorum, wall_clock)
         self._publisher = publisher
         self._config = config
         self._cluster_id = cluster_id
@@ -134,7 +140,7 @@ class ControllerRuntime:
         """
         async with trio.open_nursery() as nursery:
             await nursery.start(self.quorum.run)
-            if len(self.quorum.settings.voters) == 1:
+            if self.quorum.is_sole_voter:
                 await self._wait_decided()
             nursery.start_soon(self._watch_sessions)
             if self._config.boolean("auto.leader.rebalance.enable"):
@@ -145,6 +151,11 @@ class ControllerRuntime:
     def is_active(self) -> bool:
         """Whether this node decides."""
         return self._controller is not None
+
+    @property
+    def leader_id(self) -> int:
+        """The active controller; -1 if none is known."""
+        return self.quorum.status().leader_id
 
     def quorum_status(self) -> QuorumStatus:
         """The quorum as this node knows it (DescribeQuorum). Raises: QuorumNotLeaderError if it is not running."""
@@ -173,6 +184,9 @@ class ControllerRuntime:
         if controller is None:
             raise self._not_controller()
         try:
+            if isinstance(request, VOTER_REQUESTS):
+                cluster_id = controller.metadata.cluster_id or self._cluster_id
+                return await self.voters.handle(request, cluster_id=cluster_id), -1
             result = controller.handle(
                 request,
                 now_ms=self._monotonic_ms(),
@@ -318,6 +332,7 @@ class ControllerRuntime:
 
     def _take_in(self, records: Sequence[MetadataRecord], *, last_offset: int, epoch: int) -> None:
         self._committed.replay_all(records)
+        _check_feature_levels(self._committed)
         self._offset, self._epoch = last_offset, epoch
         self._publisher.on_committed(records, last_offset=last_offset, epoch=epoch)
 
@@ -337,6 +352,7 @@ class ControllerRuntime:
             random=self._random,
             now_ms=self._monotonic_ms(),
         )
+        controller.features.connected = lambda: {i: h.features for i, h in self.voters.connected.items() if h.endpoints}
         self._controller = controller
         self._claimed.set()
         records: list[MetadataRecord] = []
@@ -367,6 +383,17 @@ class ControllerRuntime:
             self._image = self._committed.image(offset=self._offset, epoch=self._epoch)
             self._committed = MetadataDelta(self._image)
         return self._image
+
+
+def _check_feature_levels(metadata: MetadataDelta) -> None:
+    """A controller must not decide by rules that it does not know. Raises: InconsistentMetadata."""
+    supported = openable_levels()
+    for name, level in metadata.features.items():
+        if level > (highest := supported.get(name, (0, 0))[1]):
+            raise InconsistentMetadata(
+                f"The cluster runs at level {level} of {name}, and this release knows levels up to {highest}: "
+                "install a newer release of Ottla."
+            )
 
 
 def _say_what_is_kept(metadata: MetadataDelta) -> None:

@@ -6,7 +6,7 @@ would take seconds to expire; whether the process has died or only the connectio
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final
 
 import trio
@@ -15,6 +15,7 @@ from ottla.broker.metadata import messages
 from ottla.broker.metadata.controller_runtime import ControllerRuntime
 from ottla.broker.metadata.messages import Hello, MetadataRequest, Welcome, encode_failure, encode_outcome, encode_part
 from ottla.broker.metadata.tail import MetadataTail
+from ottla.broker.metadata.voters import VOTER_REQUESTS
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.security.controller_entrance import ControllerEntrance
 from ottla.broker.security.forwarding import Requester
@@ -28,6 +29,7 @@ from ottla.transport.values import decode_value, encode_value
 
 log = EventLog("controller_service")
 
+_REQUESTS: Final = {**REQUESTS, **{cls.__name__: cls for cls in VOTER_REQUESTS}}
 PROBES_S: Final = (0.0, 0.05, 0.25)
 """When a broker's port is tried after its connection ended: a process that dies does not close all in one moment."""
 PROBE_TIMEOUT_S: Final = 1.0
@@ -47,6 +49,8 @@ class ControllerService:
         node_id: int,
         cluster_id: Callable[[], str | None],
         leader_id: Callable[[], int],
+        on_nodes_changed: Callable[[], None],
+        serve_admin: Callable[[Caller, RequestFrame], Awaitable[bytes]],
     ) -> None:
         self._entrance = entrance
         self._runtime = runtime
@@ -54,6 +58,8 @@ class ControllerService:
         self._node_id = node_id
         self._cluster_id = cluster_id
         self._leader_id = leader_id
+        self._serve_admin = serve_admin
+        self._on_nodes_changed = on_nodes_changed
         self._callers: dict[int, tuple[str, set[Caller]]] = {}
         """By node id: the incarnation that speaks, and its connections."""
         self._nursery: trio.Nursery | None = None
@@ -61,6 +67,7 @@ class ControllerService:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled."""
         async with trio.open_nursery() as self._nursery:
+            self.on_active()  # a sole voter is active before it listens
             task_status.started()
             await self._entrance.run(self._serve, self._on_closed)
 
@@ -70,11 +77,28 @@ class ControllerService:
                 self._runtime.quorum.receive(request.body)
             except ValueError as error:
                 raise MalformedMessage(f"raft: {error}") from error
+            if self._runtime.is_active:
+                self._runtime.voters.on_heard(caller.node_id)
             return None
+        if request.key < messages.HELLO:
+            before, caller.answered = caller.answered, trio.Event()
+            return self._answer_in_order(caller, request, before, caller.answered)
         return self._answer(caller, request)
+
+    async def _answer_in_order(
+        self, caller: Caller, request: RequestFrame, before: trio.Event | None, answered: trio.Event
+    ) -> bytes | None:
+        """Kafka's clients expect responses in the order of their requests."""
+        if before is not None:
+            await before.wait()
+        response = await self._answer(caller, request)
+        answered.set()
+        return response
 
     async def _answer(self, caller: Caller, request: RequestFrame) -> bytes | None:
         try:
+            if request.key < messages.HELLO:
+                return await self._serve_admin(caller, request)
             body = await self._body(caller, request)
         except MalformedMessage as error:
             log.warning("malformed_request", peer=caller.peer, key=request.key, reason=str(error))
@@ -87,16 +111,15 @@ class ControllerService:
             return encode_value(self._welcome(caller, decode_value(Hello, request.body)))
         if caller.node_id < 0:
             raise MalformedMessage(f"request {request.key} of a node that has not said who it is")
+        if request.key == messages.VOTERS:
+            return encode_value(Welcome(node_id=self._node_id, voters=self._runtime.quorum.voters()))
         if request.key == messages.METADATA:
             wanted = decode_value(MetadataRequest, request.body)
+            self._runtime.voters.on_heard(caller.node_id, wanted.offset + 1)
             return encode_part(await self._tail.read(wanted.offset, wait_max_ms=min(wanted.wait_max_ms, WAIT_MAX_MS)))
         try:
             if request.key == messages.COMMITTED:
                 return encode_outcome(await self._runtime.committed_offset(), b"")
-            if request.key == messages.QUORUM:
-                if not self._runtime.is_active:
-                    raise KafkaError(ErrorCode.NOT_CONTROLLER)
-                return encode_outcome(-1, encode_value(self._runtime.quorum_status()))
             if request.key == messages.CONTROLLER:
                 return await self._decide(caller, request.body)
         except KafkaError as error:
@@ -107,7 +130,7 @@ class ControllerService:
         """Raises: KafkaError, MalformedMessage."""
         name, _, value = body.partition(b"\n")
         value, _, client = value.partition(b"\n")
-        cls = REQUESTS.get(name.decode(errors="replace"))
+        cls = _REQUESTS.get(name.decode(errors="replace"))
         if cls is None:
             raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"{name!r} is nothing that this controller serves.")
         request: Any = decode_value(cls, value)
@@ -134,12 +157,15 @@ class ControllerService:
     def _welcome(self, caller: Caller, hello: Hello) -> Welcome:
         own_id, refusal, may_pass = self._cluster_id(), None, False
         incarnation, others = self._callers.get(hello.node_id, ("", set()))
+        if not 0 <= hello.node_id < 2**31 - 1:
+            raise MalformedMessage(f"{hello.node_id} is no node id")
         if hello.asks_for != self._node_id:
             refusal = f"this is node {self._node_id}, not {hello.asks_for}: controller.quorum.voters differ"
         elif None not in (own_id, hello.cluster_id) and own_id != hello.cluster_id:
             refusal = f"this is cluster {own_id}, the log directories of node {hello.node_id} are of {hello.cluster_id}"
+            refusal += ": correct log.dirs or controller.quorum.voters"
         elif hello.node_id == self._node_id or (others and incarnation != hello.incarnation_id):
-            refusal = f"another node with id {hello.node_id} is running"
+            refusal = f"another node with id {hello.node_id} is running: give each node a node.id of its own"
             may_pass = hello.node_id != self._node_id  # it may have been killed a moment ago
         if refusal is not None:
             log.warning("node_refused", peer=caller.peer, node=hello.node_id, reason=refusal)
@@ -147,12 +173,15 @@ class ControllerService:
             caller.node_id = hello.node_id
             others.add(caller)
             self._callers[hello.node_id] = hello.incarnation_id, others
+            self._runtime.voters.on_connected(hello)
+            self._on_nodes_changed()
         return Welcome(
             node_id=self._node_id,
             cluster_id=own_id,
             leader_id=self._leader_id(),
             refusal=refusal,
             may_pass=may_pass,
+            voters=self._runtime.quorum.voters(),
         )
 
     def _on_closed(self, caller: Caller) -> None:
@@ -163,6 +192,8 @@ class ControllerService:
         if callers or self._nursery is None:
             return
         self._runtime.on_connection_lost(caller.node_id)
+        self._runtime.voters.on_disconnected(caller.node_id)
+        self._on_nodes_changed()
         for broker in self._runtime.live_brokers():
             if broker.broker_id == caller.node_id:
                 self._nursery.start_soon(self._probe, broker)

@@ -7,11 +7,15 @@ as `ottla.transport.values`, committed metadata as the records are in the log.
 from __future__ import annotations
 
 import struct
+import uuid
 from collections.abc import Sequence
 from typing import Final
 
+from ottla.broker.metadata.quorum_runtime import Voter
+from ottla.common.endpoints import Endpoint
 from ottla.common.frozen import frozen
 from ottla.errors import ErrorCode, KafkaError
+from ottla.metadata.records import FeatureRange
 from ottla.protocol.errors import MalformedMessage
 
 HELLO: Final = 20_000
@@ -24,9 +28,8 @@ METADATA: Final = 20_003
 """Committed metadata behind an offset."""
 COMMITTED: Final = 20_004
 """How far the metadata is committed, all that was decided before the question included."""
-
-QUORUM: Final = 20_005
-"""The quorum as its leader sees it."""
+VOTERS: Final = 20_006
+"""The voters as a controller knows them, in a `Welcome`."""
 
 
 @frozen
@@ -40,6 +43,12 @@ class Hello:
     """None: it is new, and does not know yet."""
     incarnation_id: str = ""
     """Of the process."""
+    directory_id: uuid.UUID | None = None
+    """Of its metadata directory."""
+    endpoints: tuple[Endpoint, ...] = ()
+    """Where it listens as a controller; a node that is only a broker has none."""
+    features: tuple[FeatureRange, ...] = ()
+    """The feature levels that its release supports."""
 
 
 @frozen
@@ -53,6 +62,7 @@ class Welcome:
     """Why it does not speak with this node."""
     may_pass: bool = False
     """Asking again can help."""
+    voters: tuple[Voter, ...] = ()
 
 
 @frozen

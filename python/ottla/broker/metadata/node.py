@@ -6,11 +6,13 @@ the first controller that is elected decides on an id and commits it, and nobody
 
 from __future__ import annotations
 
+import itertools
 import math
 import random
 import socket
 import uuid
-from collections.abc import Iterable, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -18,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from ottla.broker.metadata import messages
+from ottla.broker.metadata.admin_api import AdminApi
 from ottla.broker.metadata.controller_link import ControllerLink
 from ottla.broker.metadata.controller_runtime import ControllerRuntime, MetadataFollower
 from ottla.broker.metadata.controller_service import ControllerService
@@ -25,19 +28,22 @@ from ottla.broker.metadata.last_registration import LastRegistration
 from ottla.broker.metadata.leader import KnownLeader
 from ottla.broker.metadata.messages import Hello, Welcome
 from ottla.broker.metadata.puller import MetadataPuller
-from ottla.broker.metadata.quorum_runtime import CommittedBatch, QuorumSettings, QuorumStatus
+from ottla.broker.metadata.quorum_runtime import CommittedBatch, QuorumSettings, Voter
 from ottla.broker.metadata.tail import MetadataTail
 from ottla.broker.network.neighbours import Neighbours
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.replicas.data_dirs import InvalidDataDirectory
+from ottla.broker.observability.metrics import Family
+from ottla.broker.observability.replication import controller_families, replication_families
+from ottla.broker.replicas.data_dirs import InvalidDataDirectory, kafka_uuid
 from ottla.broker.roles import Membership
 from ottla.broker.security.cluster_security import ClusterSecurity
 from ottla.common.config import BrokerConfig
+from ottla.controller.feature_control import supported_feature_ranges
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.image import MetadataImage
 from ottla.metadata.records import MetadataRecord, NoOpRecord
 from ottla.protocol.messages.broker_heartbeat import BrokerHeartbeatRequest
-from ottla.transport.peer import Connection, Peer
+from ottla.transport.peer import Address, Connection, Peer
 from ottla.transport.values import decode_value, encode_value
 
 if TYPE_CHECKING:
@@ -58,6 +64,8 @@ CAMPAIGNS_MAX: Final = 10
 """After these raft's own time-outs see to it."""
 LEADERLESS_S: Final = 1.5
 """How long a broker that stops waits for a controller."""
+DUPLICATE_SESSIONS: Final = 4
+"""A starting node waits this many broker sessions for another process to give up its id."""
 STARTING_PAUSE_S: Final = 0.3
 """How long a voter that starts listens for a leader before it asks for votes."""
 
@@ -65,7 +73,8 @@ STARTING_PAUSE_S: Final = 0.3
 class MetadataRelay:
     """Keeps committed metadata until there is a publisher that takes it."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_broker: bool) -> None:
+        self._is_broker = is_broker
         self.cluster_id: str | None = None
         self.has_cluster_id = trio.Event()
         self._last_offset = -1
@@ -79,10 +88,10 @@ class MetadataRelay:
             self.cluster_id = next((r.cluster_id for r in records if isinstance(r, NoOpRecord) and r.cluster_id), None)
             if self.cluster_id is not None:
                 self.has_cluster_id.set()
-        if self._publisher is None:
-            self._kept.append((records, last_offset, epoch))
-        else:
+        if self._publisher is not None:
             self._publisher.on_committed(records, last_offset=last_offset, epoch=epoch)
+        elif self._is_broker:
+            self._kept.append((records, last_offset, epoch))
         self._last_offset = last_offset
         self._moved.set()
         self._moved = trio.Event()
@@ -114,12 +123,14 @@ class ClusterNode:
         config: BrokerConfig,
         metadata_log: str,
         cluster_id: str | None,
+        directory_id: uuid.UUID,
         security: ClusterSecurity,
     ) -> None:
         """
         Args:
             metadata_log: The directory `__cluster_metadata-0`.
             cluster_id: What the log directories say; None where they are fresh.
+            directory_id: Of the directory that holds the metadata log.
             security: The controller's listeners, if the node is one, and its credentials.
         """
         self._membership = membership
@@ -128,23 +139,21 @@ class ClusterNode:
         self.last_registration = LastRegistration(str(Path(metadata_log).parent))
         self._incarnation_id = uuid.uuid4().hex
         self._leader = KnownLeader()
-        self._relay = MetadataRelay()
+        self._relay = MetadataRelay(is_broker=membership.is_broker)
         self._nursery: trio.Nursery | None = None
         self._is_seeking = False
         self._refusals: dict[int, str] = {}
         """Why other voters do not speak with this node."""
-        self._peers = {
-            voter: Peer(
-                voter,
-                partial(membership.voters.get, voter),
-                credentials=security.to_controllers,
-                greet=partial(self._greet, voter),
-                on_lost=partial(self._on_lost, voter),
-                keeps_connected=True,
-            )
-            for voter in membership.voters
-            if voter != membership.node_id
-        }
+        self._directory_id = directory_id
+        self._listener_name = next(iter(config.names("controller.listener.names")), "CONTROLLER").upper()
+        self._duplicate_until_s = (
+            trio.current_time() + DUPLICATE_SESSIONS * config.integer("broker.session.timeout.ms") / 1000
+        )
+        """Infinite once a controller has welcomed this node."""
+        self._peers: dict[int, Peer] = {}
+        self._peer_scopes: dict[int, trio.CancelScope] = {}
+        self._reported_voters: Sequence[Voter] = ()
+        """The voters as another controller last named them."""
         self._runtime: ControllerRuntime | None = None
         self._service: ControllerService | None = None
         if security.entrance is not None:
@@ -157,6 +166,8 @@ class ClusterNode:
                 node_id=membership.node_id,
                 cluster_id=lambda: self.cluster_id,
                 leader_id=lambda: self._leader.node_id,
+                on_nodes_changed=self.on_voters,
+                serve_admin=AdminApi(self, self._runtime, security.entrance, config).answer,
             )
         self._link = ControllerLink(self._peers, self._leader, node_id=membership.node_id, runtime=self._runtime)
 
@@ -165,6 +176,8 @@ class ClusterNode:
             directory=metadata_log,
             node_id=self._membership.node_id,
             voters=sorted(self._membership.voters),
+            directory_id=self._directory_id,
+            endpoints=self._membership.endpoints,
             tick_ms=TICK_MS,
             election_ticks=ELECTION_TICKS,
             heartbeat_ticks=HEARTBEAT_TICKS,
@@ -183,6 +196,11 @@ class ClusterNode:
         )
 
     @property
+    def leader_id(self) -> int:
+        """The active controller; -1 if none is known."""
+        return self._leader.node_id
+
+    @property
     def cluster_id(self) -> str | None:
         """The cluster's id as far as it is known here."""
         return self._relay.cluster_id or self._known_cluster_id
@@ -193,15 +211,14 @@ class ClusterNode:
         Raises: as `ControllerRuntime.run`; InvalidDataDirectory (the log directories are another cluster's).
         """
         async with trio.open_nursery() as self._nursery:
-            for peer in self._peers.values():
-                self._nursery.start_soon(peer.run)
             if self._runtime is None or self._service is None:
-                self._nursery.start_soon(MetadataPuller(self._peers, self._leader, self._relay).run)
+                self._nursery.start_soon(MetadataPuller(self._peers, self._leader, self._relay, self._learn_voters).run)
             else:
-                await self._nursery.start(self._service.run)
                 await self._nursery.start(self._runtime.run)
+                await self._nursery.start(self._service.run)
                 self._nursery.start_soon(self._load_acls, self._runtime)
                 self._nursery.start_soon(self._seek_leader, -1, STARTING_PAUSE_S)
+            self.on_voters()
             self._nursery.start_soon(self._check_cluster_id)
             task_status.started()
 
@@ -230,6 +247,13 @@ class ClusterNode:
             await self._relay.has_cluster_id.wait()
         assert self.cluster_id is not None
         return self.cluster_id
+
+    def families(self, config: BrokerConfig) -> Iterator[Family]:
+        """The metrics of a node that is only a controller."""
+        assert self._runtime is not None
+        image, node_id = self._runtime.committed_image(), self._membership.node_id
+        yield from replication_families(image, config, node_id, Counter())
+        yield from controller_families(image, node_id, self.leader_id)
 
     # For the broker
 
@@ -285,8 +309,7 @@ class ClusterNode:
     @property
     def host(self) -> str:
         """Where others reach this machine, if no listener says it."""
-        own = self._membership.voters.get(self._membership.node_id)
-        return socket.getfqdn() if own is None else own[0]
+        return next((endpoint.host for endpoint in self._membership.endpoints), None) or socket.getfqdn()
 
     def is_alone(self, image: MetadataImage) -> bool:
         """Whether the node decides alone and there is no other broker: then one replica is all there can be."""
@@ -302,14 +325,55 @@ class ClusterNode:
             await self._relay.wait_published(offset)
         return response
 
-    async def quorum_status(self) -> QuorumStatus:
-        """The quorum as its leader sees it. Raises: KafkaError."""
-        return await self._link.quorum_status()
-
     # The quorum
 
     def _send(self, voter: int, message: bytes) -> None:
-        self._peers[voter].send_nowait(messages.RAFT, message)
+        if voter in self._peers:
+            self._peers[voter].send_nowait(messages.RAFT, message)
+
+    def _addresses(self) -> dict[int, list[Address]]:
+        """Where the other controllers may be, by the configuration, by their own word and by the log."""
+        known = list(self._reported_voters)
+        if self._runtime is not None:
+            known[:0] = *self._runtime.voters.controllers().values(), *self._runtime.quorum.voters()
+        found = {node_id: [address] for node_id, address in self._membership.voters.items()}
+        for voter in known:
+            same = [endpoint for endpoint in voter.endpoints if endpoint.name == self._listener_name]
+            for endpoint in same or (() if voter.node_id in found else voter.endpoints[:1]):
+                found.setdefault(voter.node_id, []).append((endpoint.host, endpoint.port))
+        found.pop(self._membership.node_id, None)
+        return found
+
+    def _next_address(self, node_id: int, attempts: Iterator[int]) -> Address | None:
+        """Each attempt takes the next address: a controller may have moved since the configuration was written."""
+        addresses = list(dict.fromkeys(self._addresses().get(node_id, ())))
+        return addresses[next(attempts) % len(addresses)] if addresses else None
+
+    def _learn_voters(self, voters: Sequence[Voter]) -> None:
+        self._reported_voters = voters
+        self.on_voters()
+
+    def on_voters(self) -> None:
+        """Keep a connection to every known controller, and to no other."""
+        assert self._nursery is not None
+        wanted = self._addresses().keys()
+        for node_id in self._peers.keys() - wanted:
+            del self._peers[node_id]
+            self._peer_scopes.pop(node_id).cancel()
+        for node_id in sorted(wanted - self._peers.keys()):
+            self._peers[node_id] = Peer(
+                node_id,
+                partial(self._next_address, node_id, itertools.count()),
+                credentials=self._security.to_controllers,
+                greet=partial(self._greet, node_id),
+                on_lost=partial(self._on_lost, node_id),
+                keeps_connected=True,
+            )
+            self._peer_scopes[node_id] = trio.CancelScope()
+            self._nursery.start_soon(_run_peer, self._peers[node_id], self._peer_scopes[node_id])
+        if self._runtime is not None:
+            self._runtime.voters.on_voters()
+            self._nursery.start_soon(self._runtime.voters.record_directory_ids)
 
     async def _greet(self, voter: int, connection: Connection) -> None:
         hello = Hello(
@@ -317,6 +381,9 @@ class ClusterNode:
             asks_for=voter,
             cluster_id=self.cluster_id,
             incarnation_id=self._incarnation_id,
+            directory_id=self._directory_id,
+            endpoints=self._membership.endpoints,
+            features=supported_feature_ranges(),
         )
         welcome = decode_value(Welcome, await connection.call(messages.HELLO, encode_value(hello)))
         if welcome.refusal is not None:
@@ -324,13 +391,35 @@ class ClusterNode:
                 log.error("refused_by_controller", controller=voter, reason=welcome.refusal)
             self._refusals[voter] = welcome.refusal
             if welcome.may_pass:
+                if welcome.node_id >= 0 and trio.current_time() > self._duplicate_until_s:
+                    raise InvalidDataDirectory(f"the controllers refuse this node: {welcome.refusal}")
                 raise KafkaError(ErrorCode.DUPLICATE_BROKER_REGISTRATION, welcome.refusal)
             if len(self._refusals) > len(self._membership.voters) // 2 and not self._relay.has_cluster_id.is_set():
                 raise InvalidDataDirectory(f"the controllers refuse this node: {welcome.refusal}")
             raise KafkaError(ErrorCode.INVALID_REQUEST, welcome.refusal)
         self._refusals.pop(voter, None)
+        self._duplicate_until_s = math.inf
         if self._runtime is None:
             self._leader.set(welcome.leader_id)
+        else:
+            self._check_own_disk(welcome, has_log=self._runtime.quorum_status().log_end_offset > 0)
+        if welcome.leader_id >= 0 or not self._reported_voters:
+            self._learn_voters(welcome.voters)
+
+    def _check_own_disk(self, welcome: Welcome, *, has_log: bool) -> None:
+        """A voter that forgot its votes and its log could help to elect a leader that lacks committed metadata.
+
+        Raises: InvalidDataDirectory.
+        """
+        own_id = self._membership.node_id
+        recorded = next((voter.directory_id for voter in welcome.voters if voter.node_id == own_id), None)
+        is_current = welcome.leader_id == welcome.node_id  # a follower's voters may be out of date
+        if recorded is not None and (not has_log or (is_current and recorded != self._directory_id)):
+            raise InvalidDataDirectory(
+                f"voter {own_id} had its metadata log in directory {kafka_uuid(recorded)}, and that log is not here. "
+                f"Mount its disk. If the disk is lost, run `ottla cluster remove-controller {own_id}`, start this node "
+                f"again, and run `ottla cluster add-controller {own_id}`."
+            )
 
     def _on_lost(self, voter: int) -> None:
         log.info("controller_connection_lost", controller=voter)
@@ -346,8 +435,8 @@ class ClusterNode:
             return
         self._is_seeking = True
         try:
-            voters = [voter for voter in sorted(self._membership.voters) if voter != lost]
-            turn_s = voters.index(self._membership.node_id) * CAMPAIGN_PAUSE_S
+            before_this = [v for v in self._runtime.quorum.voters() if lost != v.node_id < self._membership.node_id]
+            turn_s = len(before_this) * CAMPAIGN_PAUSE_S
             epoch = self._runtime.quorum_status().epoch
             pause_s += turn_s
             for _ in range(CAMPAIGNS_MAX):
@@ -376,3 +465,9 @@ class ClusterNode:
     def on_active(self) -> None:
         if self._service is not None:
             self._service.on_active()
+        self.on_voters()
+
+
+async def _run_peer(peer: Peer, scope: trio.CancelScope) -> None:
+    with scope:
+        await peer.run()

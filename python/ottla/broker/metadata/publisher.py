@@ -506,6 +506,8 @@ class MetadataPublisher:
         """A partition was opened that may have been made anew."""
         if self._held.holds(opening.topic, opening.partition, opening.topic_id):
             return
+        if not isinstance(opening.role, Leader):
+            return  # a new replica, which its leader fills
         at: dict[str, Any] = {"topic": opening.topic, "partition": opening.partition}
         # Every start raises the epoch: above 0 it was led before, and whatever it held was in a directory.
         if opening.leader_epoch > 0 or (self._was_clean and not self._is_started):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 import trio
@@ -11,7 +11,8 @@ import trio
 from ottla.broker.metadata import messages
 from ottla.broker.metadata.controller_runtime import MetadataFollower
 from ottla.broker.metadata.leader import KnownLeader
-from ottla.broker.metadata.messages import MetadataRequest, decode_part
+from ottla.broker.metadata.messages import MetadataRequest, Welcome, decode_part
+from ottla.broker.metadata.quorum_runtime import Voter
 from ottla.broker.observability.event_log import EventLog
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.delta import MetadataDelta
@@ -20,7 +21,7 @@ from ottla.metadata.image import MetadataImage
 from ottla.metadata.records import decode_record
 from ottla.protocol.errors import MalformedMessage
 from ottla.transport.peer import Peer
-from ottla.transport.values import encode_value
+from ottla.transport.values import decode_value, encode_value
 
 log = EventLog("metadata_puller")
 
@@ -32,7 +33,14 @@ RETRY_S: Final = 0.05
 class MetadataPuller:
     """Follows the log of the controllers and tells a follower of it."""
 
-    def __init__(self, peers: Mapping[int, Peer], leader: KnownLeader, follower: MetadataFollower) -> None:
+    def __init__(
+        self,
+        peers: Mapping[int, Peer],
+        leader: KnownLeader,
+        follower: MetadataFollower,
+        on_voters: Callable[[Sequence[Voter]], None],
+    ) -> None:
+        self._on_voters = on_voters
         self._peers = peers
         self._leader = leader
         self._follower = follower
@@ -40,13 +48,17 @@ class MetadataPuller:
 
     async def run(self) -> None:
         """Pull until cancelled. Raises: InconsistentMetadata, MalformedRecord."""
-        others = itertools.cycle(self._peers.values())
+        turns = itertools.count()
         is_lost, timeout_s = False, ANSWER_TIMEOUT_S
         while True:
-            peer = self._peers.get(self._leader.node_id) or next(others)
+            peer = self._peers.get(self._leader.node_id) or list(self._peers.values())[next(turns) % len(self._peers)]
             request = MetadataRequest(offset=self._image.offset, wait_max_ms=WAIT_MS)
             try:
                 part = decode_part(await peer.call(messages.METADATA, encode_value(request), timeout_s=timeout_s))
+                # Offsets without a record are the quorum's control records, which may name other voters.
+                if part.is_snapshot or part.last_offset - request.offset > len(part.records):
+                    answer = await peer.call(messages.VOTERS, b"", timeout_s=timeout_s)
+                    self._on_voters(decode_value(Welcome, answer).voters)
             except (KafkaError, MalformedMessage) as error:
                 if isinstance(error, KafkaError) and error.code is ErrorCode.REQUEST_TIMED_OUT:
                     timeout_s = min(2 * timeout_s, 30.0)  # a large snapshot takes its time

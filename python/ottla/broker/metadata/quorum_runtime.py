@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import uuid
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -31,6 +32,8 @@ from ottla._native import (
 from ottla.broker.clock import wall_ms
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.worker import close_in_thread, in_thread
+from ottla.common.config import InvalidConfig
+from ottla.common.endpoints import Endpoint
 from ottla.common.frozen import frozen
 
 if TYPE_CHECKING:
@@ -49,6 +52,15 @@ REPLAYED_BYTES_MIN: Final = 1 << 20
 
 
 @frozen
+class Voter:
+    """A controller as a VotersRecord names it. One that only the configuration names has an id and nothing else."""
+
+    node_id: int
+    directory_id: uuid.UUID | None = None
+    endpoints: tuple[Endpoint, ...] = ()
+
+
+@frozen
 class QuorumSettings:
     """How a voter runs."""
 
@@ -56,7 +68,11 @@ class QuorumSettings:
     """The directory `__cluster_metadata-0`."""
     node_id: int
     voters: Sequence[int]
-    """Node ids of all voters, this one included."""
+    """Node ids of the voters until the log names some."""
+    directory_id: uuid.UUID | None = None
+    """Of the metadata directory. None: the voters are fixed."""
+    endpoints: tuple[Endpoint, ...] = ()
+    """Where other nodes reach this controller."""
     tick_ms: int = 100
     election_ticks: int = 10
     """A follower that hears nothing for one to two times this many ticks campaigns."""
@@ -109,7 +125,7 @@ class QuorumStatus:
     log_end_offset: int
     snapshot_end_offset: int
     voter_end_offsets: dict[int, int]
-    """How far each voter has acknowledged the log; -1 where unknown, as on any but the leader."""
+    """How far each voter or observer has acknowledged the log; -1 where unknown, as on any but the leader."""
 
 
 def fits_batch(records: Sequence[bytes]) -> bool:
@@ -157,12 +173,14 @@ class QuorumRuntime:
         listener: MetadataLog,
         *,
         send: Callable[[int, bytes], None] | None = None,
+        on_voters: Callable[[], None] = lambda: None,
         wall_clock: Callable[[], int] = wall_ms,
     ) -> None:
         """Args: send: Takes (voter, message) without waiting, and may lose it. None for a lone voter."""
         self.settings = settings
         self._listener = listener
         self._send = send
+        self._on_voters = on_voters
         self._wall_ms = wall_clock
         self._quorum: Quorum | None = None
         self._job: QuorumJob | None = None
@@ -191,7 +209,7 @@ class QuorumRuntime:
         self._quorum = quorum
         try:
             self._pump()
-            if len(self.settings.voters) == 1:
+            if self.is_sole_voter:
                 while not quorum.status()[2] and self._fault is None:
                     await self._persist_next(writer)
             if self._fault is not None:
@@ -201,7 +219,7 @@ class QuorumRuntime:
                 nursery.start_soon(self._persist, writer)
                 nursery.start_soon(self._make_snapshots)
                 nursery.start_soon(self._fail_on_fault)
-                if len(self.settings.voters) > 1:
+                if self._send is not None:
                     nursery.start_soon(self._tick)
         finally:
             self._fail_waiters("the quorum was stopped")
@@ -218,6 +236,7 @@ class QuorumRuntime:
             return Quorum.open(
                 settings.directory,
                 node_id=settings.node_id,
+                directory_id=_bytes_of(settings.directory_id),
                 voters=list(settings.voters),
                 seed=settings.seed,
                 election_ticks=settings.election_ticks,
@@ -227,7 +246,10 @@ class QuorumRuntime:
                 wall_ms=wall,
             )
 
-        quorum, writer, (torn_bytes, damaged_snapshots, batches) = await in_thread(opened)
+        try:
+            quorum, writer, (torn_bytes, damaged_snapshots, batches) = await in_thread(opened)
+        except ValueError as error:
+            raise InvalidConfig(str(error)) from error
         if torn_bytes:
             log.warning("metadata_log_tail_cut", bytes=torn_bytes)
         for reason in damaged_snapshots:
@@ -252,6 +274,45 @@ class QuorumRuntime:
             snapshot_end_offset=snapshot_end,
             voter_end_offsets=dict(voters),
         )
+
+    def voters(self) -> tuple[Voter, ...]:
+        """The latest voters in the log, committed or not; none if the quorum is not running."""
+        return tuple(
+            Voter(
+                node_id=node_id,
+                directory_id=uuid.UUID(bytes=directory_id) if any(directory_id) else None,
+                endpoints=tuple(Endpoint(name=name, host=host, port=port) for name, host, port in endpoints),
+            )
+            for node_id, directory_id, endpoints in ([] if self._quorum is None else self._quorum.voters())
+        )
+
+    @property
+    def is_sole_voter(self) -> bool:
+        own_id, directory_id = self.settings.node_id, self.settings.directory_id
+        return all(
+            voter.node_id == own_id and (directory_id is None or voter.directory_id in (None, directory_id))
+            for voter in self.voters()
+        )
+
+    def is_caught_up(self, node_id: int, end_offset: int | None = None) -> bool:
+        """Whether a node has all that is committed. Args: end_offset: Of a broker, which raft does not track."""
+        if self._quorum is None:
+            return False
+        status = self._quorum.status()
+        return (dict(status[6]).get(node_id, -1) if end_offset is None else end_offset) >= status[3]
+
+    def set_peer(self, node_id: int, directory_id: uuid.UUID | None) -> None:
+        """Another controller connected with this directory, or (None) disconnected."""
+        if self._quorum is not None:
+            self._quorum.set_peer(node_id, None if directory_id is None else directory_id.bytes)
+            self._pump()
+
+    def propose_voters(self, voters: Sequence[Voter]) -> tuple[int, int]:
+        """Propose the next voters; return what `wait_committed` takes. Raises: as `Quorum.propose_voters`."""
+        rows = [(v.node_id, _bytes_of(v.directory_id), [(e.name, e.host, e.port) for e in v.endpoints]) for v in voters]
+        proposed = self._running().propose_voters(rows, self._wall_ms())
+        self._pump()
+        return proposed
 
     def propose_nowait(self, records: Sequence[bytes]) -> tuple[int, int]:
         """Propose one batch, committed whole or not at all; return (base_offset, epoch) that it has if it is.
@@ -394,6 +455,8 @@ class QuorumRuntime:
         elif event[0] == "leader":
             log.info("metadata_leader", leader=event[1], epoch=event[2])
             self._listener.on_leader(event[1], event[2])
+        elif event[0] == "voters":
+            self._on_voters()
         elif event[0] == "claimed":
             log.info("metadata_leadership_claimed", epoch=event[1])
             self._listener.on_claimed(event[1])
@@ -484,3 +547,7 @@ class QuorumRuntime:
             started = quorum.create_snapshot(end_offset, timestamp_ms, records)
             log.info("metadata_snapshot", end_offset=end_offset, records=len(records), started=started)
             self._pump()
+
+
+def _bytes_of(directory_id: uuid.UUID | None) -> bytes:
+    return bytes(16) if directory_id is None else directory_id.bytes

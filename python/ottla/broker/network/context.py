@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from ottla.broker.coordinators.transaction_verifier import AddPartitions
     from ottla.broker.metadata.producer_ids import ProducerIds
     from ottla.broker.metadata.publisher import MetadataPublisher
-    from ottla.broker.metadata.quorum_runtime import QuorumStatus
     from ottla.broker.network.connection import Connection
     from ottla.broker.observability.metrics import Metrics
+    from ottla.broker.replicas.log_moves import LogMoves
     from ottla.broker.security.access_control import AccessControl
     from ottla.broker.security.client_quotas import ClientQuotas
     from ottla.common.endpoints import Endpoint
@@ -62,7 +62,9 @@ class Broker:
     access: AccessControl
     quotas: ClientQuotas
     controller: Controller
-    quorum_status: Callable[[], QuorumStatus | Awaitable[QuorumStatus]]
+    controller_id: Callable[[], int]
+    """The active controller; -1 if none is known."""
+    log_moves: LogMoves
     coordinator: Any
     producer_ids: ProducerIds
     transactions: TransactionCoordinator

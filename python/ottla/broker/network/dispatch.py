@@ -106,7 +106,7 @@ class Dispatcher:
             return Refuse(f"API key {key} is unknown")
         api, low, high = route
         if not low <= version <= high:
-            return _unsupported(api, version, correlation_id)
+            return unsupported(api, version, correlation_id)
         try:
             message = await self._aside(body, partial(decode_request, api, version, body))
         except MalformedMessage as error:
@@ -216,7 +216,7 @@ def _finished(verdict: Verdict, response: Any) -> Any:
     return response if isinstance(response, Refuse) else verdict.finish(response)
 
 
-def _unsupported(api: ApiKey, version: int, correlation_id: int) -> Answer:
+def unsupported(api: ApiKey, version: int, correlation_id: int) -> Answer:
     """ApiVersions is answered in version 0, with the range of itself: all that any client can read (KIP-511)."""
     if api is not ApiKey.API_VERSIONS:
         return Refuse(f"{api.name} version {version} is not supported")

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from ottla.broker.clock import wall_ms
 from ottla.broker.network.context import Broker
 from ottla.broker.observability.metrics import LATENCY_BUCKETS_US, Family
+from ottla.broker.observability.replication import controller_families, replication_families
 from ottla.errors import KafkaError
 from ottla.protocol.versions import ApiKey
 from ottla.share.acknowledgement import AcknowledgeType
@@ -195,6 +196,8 @@ def _share_groups(broker: Broker) -> Iterator[Family]:
 
 def _metadata(broker: Broker) -> Iterator[Family]:
     image = broker.metadata.image
+    yield from replication_families(image, broker.metadata.broker_config, broker.node_id, broker.metrics.replication)
+    yield from controller_families(image, broker.node_id, broker.controller_id())
     partitions = sum(len(topic.partitions) for topic in image.topics.values())
     yield Family("ottla_topics", "gauge", "Topics.").add(len(image.topics))
     yield Family("ottla_partitions", "gauge", "Partitions of all topics.").add(partitions)

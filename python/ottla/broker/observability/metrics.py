@@ -60,6 +60,8 @@ class Metrics:
 
     def __init__(self) -> None:
         self.share = ShareCounters()
+        self.replication: Counter[str] = Counter()
+        """See `replication.count_changes`."""
         self.apis: dict[ApiKey, ApiCounters] = {}
         self.connections_accepted = 0
         self.malformed_requests = 0

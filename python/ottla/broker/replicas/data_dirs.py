@@ -24,6 +24,8 @@ from ottla.common.topics import METADATA_PARTITION
 META_PROPERTIES: Final = "meta.properties"
 VERSIONS: Final = ("0", "1")
 """Those of `meta.properties`: Kafka's before and since KRaft."""
+EARLY_DIRECTORY_ID: Final = Path(METADATA_PARTITION) / "directory-id"
+"""Holds the id of a fresh metadata directory until `meta.properties` can be written."""
 LOCK: Final = ".lock"
 SECURITY: Final = "security"
 """Keys and passwords of `ottla serve --secure` lie there before there is anything else."""
@@ -112,6 +114,27 @@ def known_identity(
     return _agreed(read, "cluster.id"), _node_id(_agreed(read, "node.id", "broker.id"), node_id, node_id_default)
 
 
+def metadata_directory_id(metadata_dir: str) -> uuid.UUID:
+    """The directory id under which a node takes part in the quorum, chosen durably if the directory is fresh.
+
+    A voter needs it before the cluster has an id. SLOW. Raises: InvalidDataDirectory, OSError.
+    """
+    path, early = Path(metadata_dir) / META_PROPERTIES, Path(metadata_dir) / EARLY_DIRECTORY_ID
+    values = _read(path, others=(METADATA_PARTITION,)) or {}
+    directory_id = _directory_id(path, values)
+    if "directory.id" not in values:
+        early.parent.mkdir(exist_ok=True)
+        _replace(early, kafka_uuid(directory_id))
+    return directory_id
+
+
+def _directory_id(path: Path, values: Mapping[str, str]) -> uuid.UUID:
+    if "directory.id" in values:
+        return _parse_directory_id(path, values["directory.id"])
+    early = path.parent / EARLY_DIRECTORY_ID
+    return _parse_directory_id(early, early.read_text()) if os.path.exists(early) else _new_uuid()
+
+
 def open_data_dirs(
     paths: Sequence[str],
     *,
@@ -157,7 +180,7 @@ def open_data_dirs(
     ids: dict[str, uuid.UUID] = {}
     for text in (text for text in wanted if text not in failed):
         path, values = Path(text) / META_PROPERTIES, read.get(text, {})
-        directory_id = _parse_directory_id(path, values["directory.id"]) if "directory.id" in values else _new_uuid()
+        directory_id = _directory_id(path, values)
         if directory_id in ids.values():
             raise InvalidDataDirectory(f"{path}: another data directory has the same directory.id: is it a copy?")
         properties = {
@@ -201,7 +224,8 @@ def _node_id(stored: str | None, configured: int | None, default: int) -> int:
     if not stored.isdecimal():
         raise InvalidDataDirectory(f"the data directories' node.id {stored!r} is no number")
     if configured is not None and int(stored) != configured:
-        raise InvalidDataDirectory(f"the data belongs to node {stored}, the configuration says node {configured}")
+        said = f"the data belongs to node {stored}, the configuration says node {configured}"
+        raise InvalidDataDirectory(f"{said}: correct node.id or log.dirs")
     return int(stored)
 
 
@@ -249,7 +273,12 @@ def _replace(path: Path, text: str) -> None:
         file.flush()
         os.fsync(file.fileno())
     temporary.replace(path)
-    directory = os.open(path.parent, os.O_RDONLY)
+    sync_directory(path.parent)
+
+
+def sync_directory(path: Path) -> None:
+    """Make the names in a directory durable. SLOW. Raises: OSError."""
+    directory = os.open(path, os.O_RDONLY)
     try:
         os.fsync(directory)
     finally:

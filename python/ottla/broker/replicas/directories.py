@@ -2,7 +2,8 @@
 
 The metadata names a directory for each replica. A broker with one directory is given it; where there are several the
 broker chooses, and says so afterwards. So a start knows what lies on a disk that is dead, not mounted or gone: such
-partitions are not made anew, empty, in a directory that works.
+partitions are not made anew, empty, in a directory that works. The exception is a replaced disk: a replica that is
+out of sync and has a leader is copied again.
 """
 
 from __future__ import annotations
@@ -72,10 +73,18 @@ class OfflineReplicas:
             return False
         if directory in _NOT_TOLD and self._uncertain.get(at) != topic_id:
             return False
+        if self._can_be_copied(topic.partitions[index]):
+            self._found.pop(at, None)
+            return False
         if self._found.get(at) != topic_id:
             self._found[at] = topic_id
             self._news.append(f"{topic.name}-{index}")
         return True
+
+    def _can_be_copied(self, partition: PartitionRegistration) -> bool:
+        """Whether an empty log does no harm. A directory that is offline may come back with the replica."""
+        counted_on = (partition.leader, *partition.isr, *partition.eligible_leader_replicas)
+        return not self._is_any_offline and partition.leader >= 0 and self._node_id not in counted_on
 
     def take_news(self) -> list[str]:
         """What was found since the last call."""
@@ -125,6 +134,12 @@ class DirectoryAssignments:
                 if directory is not None:
                     self._pending[topic_id, index] = directory
         if self._pending:
+            self._woken.set()
+
+    def on_moved(self, topic: str, index: int) -> None:
+        """A replica may be in another log directory now."""
+        if (partition := self._plane.partition(topic, index)) is not None:
+            self._pending[uuid.UUID(bytes=partition.topic_id), index] = self._directory_ids[partition.log_dir]
             self._woken.set()
 
     def _moved_to(self, topic: TopicImage, index: int, registration: PartitionRegistration) -> uuid.UUID | None:

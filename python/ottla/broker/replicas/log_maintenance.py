@@ -103,7 +103,7 @@ async def _tick(plane: DataPlane, nursery: trio.Nursery, on_log_back: Callable[[
     while True:
         await trio.sleep(TICK_S)
         plane.tick(now_ms(), wall_ms())
-        full_before, full = full, {info["path"] for info in plane.log_dirs() if info["is_full"]}
+        full_before, full = full, set(map(str, plane.full_log_dirs()))
         for path in sorted(full - full_before):
             log.error("log_dir_full", log_dir=path)
         for path in sorted(full_before - full):

@@ -14,6 +14,9 @@ from ottla.broker.replicas.data_dirs import DataDirs
 from ottla.broker.worker import close_in_thread, in_thread
 from ottla.common.config import BrokerConfig
 
+ACKNOWLEDGING_S: Final = 2.0
+"""How long a stop waits for producers to be told of what is written; a disk may stall."""
+ACKNOWLEDGED_CHECK_S: Final = 0.002
 CLOSING_S: Final = 15.0
 """How long a stop waits for a log directory: much may have to be synced."""
 
@@ -48,3 +51,14 @@ async def close_plane(plane: DataPlane, log_dirs: Sequence[str]) -> None:
             nursery.start_soon(close, index)
     if errors:
         raise errors[0]
+
+
+async def drain_plane(plane: DataPlane) -> None:
+    """Take nothing more in, and have producers told of what was taken, unless a disk stalls.
+
+    An idempotent producer that is not told sends its batches again, and a start after a clean stop knows only the last
+    one of each producer, as in Kafka: the others would be out of order, which is the end of the producer.
+    """
+    with trio.move_on_after(ACKNOWLEDGING_S):
+        while plane.stop_receiving():  # noqa: ASYNC110  # the data plane wakes nobody for that
+            await trio.sleep(ACKNOWLEDGED_CHECK_S)

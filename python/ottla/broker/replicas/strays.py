@@ -24,8 +24,10 @@ log = EventLog("logs")
 Find = Callable[[str], TopicImage | None]
 
 
-def set_strays_aside(plane: DataPlane, find: Find, held: HeldPartitions) -> None:
+def set_strays_aside(plane: DataPlane, find: Find, held: HeldPartitions, node_id: int) -> None:
     """Rename what is no partition of a topic that `find` finds. SLOW; before anything is served.
+
+    Replicas that were reassigned to other brokers while this one was down are deleted.
 
     Raises: OSError; InvalidDataDirectory (a partition is in two directories).
     """
@@ -42,6 +44,9 @@ def set_strays_aside(plane: DataPlane, find: Find, held: HeldPartitions) -> None
                 or not held.is_of(topic.topic_id.bytes, path, name, index)
             ):
                 _set_aside(plane, log_dir, name, index)
+            elif node_id not in topic.partitions[index].replicas:
+                log.info("reassigned_partition_deleted", topic=name, partition=index)
+                plane.discard_partition(log_dir, name, index)
             elif other := holders.get((name, index)):
                 said = f"{name}-{index} is in two log directories, {other} and {path}: take one away"
                 raise InvalidDataDirectory(said)

@@ -164,8 +164,8 @@ class ControllerEntrance:
             return self._log_in(session, session.gate, request, serve)
         if caller in self._unauthenticated:
             self._identify(security, caller)
-        if request.key == ApiKey.API_VERSIONS:
-            return serve(caller, request)
+        if request.key == ApiKey.API_VERSIONS or (request.key < messages.HELLO and self.is_caught_up):
+            return serve(caller, request)  # `AdminApi` applies the ACLs of each API
         if not self.acls.may_act_for_cluster(caller.principal, caller.address[0]):
             self._refuse(caller, request)
             return None

@@ -110,6 +110,11 @@ class BrokerConfig:
         text = self.text(name)
         return None if text is None else BROKER_KEYS[name].parse(text)
 
+    def throttle(self, name: str) -> int | None:
+        """Bytes a second for one of the rates that tools set while partitions move; None where it is not set."""
+        text = next((layer[name].strip() for _, layer in self.layers() if name in layer), "")
+        return int(text) if text.isdecimal() else None
+
     def integer(self, name: str) -> int:
         value = self.value(name)
         assert isinstance(value, int), name

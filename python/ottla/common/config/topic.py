@@ -161,7 +161,6 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "",
             "Replicas whose fetching as a follower is throttled, each as partition:broker, or * for all.",
             valid=_THROTTLE,
-            honoured=False,
         ),
         _key(
             "index.interval.bytes",
@@ -177,7 +176,6 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "",
             "Replicas whose leader throttles what they fetch, each as partition:broker, or * for all.",
             valid=_THROTTLE,
-            honoured=False,
         ),
         _key(
             "local.retention.bytes",

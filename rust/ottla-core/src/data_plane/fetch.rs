@@ -174,12 +174,13 @@ impl DataPlane {
         fetch: Fetch,
         now: Now,
     ) {
-        let look = self.look(&fetch.wanted, limits, &mut HashMap::new());
+        let look = self.look(&fetch.wanted, limits, &mut HashMap::new(), now);
         let is_cold = !look.cold.is_empty();
         let has_left = self.sessions.get(&session_id).is_none_or(Session::input_ended);
         let has_enough = look.is_urgent || look.bytes >= limits.min_bytes.max(u64::from(is_cold));
         let waits = is_cold || (max_wait_ms > 0 && !fetch.wanted.is_empty() && !has_enough);
         if !waits || has_left {
+            self.record_replicated(&fetch, &look.responses, limits.replica_id, now);
             let response = self.fetch_sessions.finish(fetch, look.responses, now.now_ms);
             self.answer_fetch(session_id, slot_id, call, response, now);
             return;
@@ -200,6 +201,7 @@ impl DataPlane {
         wanted: &[(TopicKey, FetchPartition)],
         limits: FetchLimits,
         found: &mut HashMap<usize, LookedUp>,
+        now: Now,
     ) -> Look {
         let mut look = Look {
             responses: Vec::with_capacity(wanted.len()),
@@ -219,6 +221,13 @@ impl DataPlane {
             let min_one = look.bytes == 0;
             let response = match id {
                 Err(code) => PartitionResponse::error(partition.partition, code),
+                Ok(id) if self.is_throttled(id, limits.replica_id, now) => {
+                    // The follower still learns of errors and of a diverging epoch.
+                    match self.read_one(id, partition, 0, false, limits, None) {
+                        Some((response, _)) => response,
+                        None => self.read_nothing(id, partition, limits.isolation),
+                    }
+                }
                 Ok(id) => {
                     let found = found.remove(&place);
                     let read = self.read_one(id, partition, left_bytes, min_one, limits, found);
@@ -357,10 +366,11 @@ impl DataPlane {
             let Ok(partition_id) = self.table.resolve(topic, wanted.partition) else {
                 continue;
             };
+            let is_throttled = self.is_throttled(partition_id, parked.limits.replica_id, now);
             let Some(entry) = self.table.get_mut(partition_id) else {
                 continue;
             };
-            let max_bytes = u64::try_from(wanted.max_bytes).unwrap_or(0);
+            let max_bytes = if is_throttled { 0 } else { wanted_bytes(wanted) as u64 };
             let is_cold = cold.iter().any(|cold| cold.place == place);
             let available_bytes = if is_cold {
                 0
@@ -488,7 +498,8 @@ impl DataPlane {
             mut found,
             ..
         } = *parked;
-        let look = self.look(&fetch.wanted, limits, &mut found);
+        let look = self.look(&fetch.wanted, limits, &mut found, now);
+        self.record_replicated(&fetch, &look.responses, limits.replica_id, now);
         let response = self.fetch_sessions.finish(fetch, look.responses, now.now_ms);
         self.answer_fetch(session_id, slot_id, call, response, now);
         self.touch(session_id);

@@ -367,6 +367,17 @@ impl DataPlane {
         self.table.set_partition_count(topic, id, count);
     }
 
+    /// A `LogMove` has ended, well or not.
+    pub fn on_moved(&mut self, id: PartitionId, now: Now) {
+        let Some(entry) = self.table.get_mut(id) else { return };
+        let holder = self
+            .log_dirs
+            .iter()
+            .position(|dir| Arc::ptr_eq(dir, entry.partition.log_dir()));
+        entry.attached.log_dir = holder.unwrap_or(entry.attached.log_dir);
+        self.on_progress(id, true, now);
+    }
+
     /// The partition of a name.
     pub fn find(&self, topic: &str, partition: i32) -> Option<(PartitionId, &Entry<ServedPartition>)> {
         let id = self.table.find(topic, partition)?;

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use super::{DataPlane, Now};
 use crate::error::Result;
 use crate::partition::{BrokerEpochs, FollowerFetch, FollowerRole, IsrChange, LeaderContext, LeaderRole};
+use crate::replication::Throttle;
+use crate::session::fetch::PartitionResponse;
 use crate::session::fetch_session::Fetch;
 use crate::session::waiting::FetchLimits;
 use crate::storage::log_dir::PartitionId;
@@ -25,6 +27,8 @@ pub(super) struct Replication {
     waker: Option<Waker>,
     /// Brokers by rack, where consumers are sent to the nearest replica.
     racks: Vec<(String, Vec<i32>)>,
+    /// `leader.replication.throttled.rate`.
+    throttle: Throttle,
 }
 
 impl fmt::Debug for Replication {
@@ -48,6 +52,7 @@ impl Replication {
             changing: BTreeSet::new(),
             waker: None,
             racks: Vec::new(),
+            throttle: Throttle::default(),
         }
     }
 
@@ -167,6 +172,44 @@ impl DataPlane {
             .collect();
         for id in behind {
             self.replication.note_change(id);
+        }
+    }
+
+    /// The quota for what this broker sends to followers.
+    pub fn leader_throttle(&self) -> &Throttle {
+        &self.replication.throttle
+    }
+
+    /// Whether a follower gets no records of a partition now: it is out of sync, and the quota is used up.
+    pub(super) fn is_throttled(&self, id: PartitionId, replica_id: i32, now: Now) -> bool {
+        let throttle = &self.replication.throttle;
+        replica_id >= 0
+            && throttle.is_on()
+            && self.table.get(id).is_some_and(|entry| {
+                throttle.is_exceeded((entry.topic_id, entry.topic_partition.partition), now.now_ms)
+                    && entry
+                        .partition
+                        .followers()
+                        .iter()
+                        .any(|follower| follower.node_id == replica_id && !follower.is_in_isr)
+            })
+    }
+
+    /// Counts an answer to a follower against the quota.
+    pub(super) fn record_replicated(&self, fetch: &Fetch, read: &[PartitionResponse], replica_id: i32, now: Now) {
+        let throttle = &self.replication.throttle;
+        if replica_id < 0 || !throttle.is_on() {
+            return;
+        }
+        for ((topic, wanted), response) in fetch.wanted.iter().zip(read) {
+            if let Some(entry) = self
+                .table
+                .resolve(topic, wanted.partition)
+                .ok()
+                .and_then(|id| self.table.get(id))
+            {
+                throttle.record((entry.topic_id, wanted.partition), response.records_bytes(), now.now_ms);
+            }
         }
     }
 

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
-use super::{Leadership, Partition, PartitionOptions, State, Status};
+use super::{Leadership, Partition, PartitionOptions, Replaceable, State, Status};
 use crate::error::{Error, Result};
 use crate::storage::cache::lock;
 use crate::storage::log::{Log, LogParts, LogPosition};
-use crate::storage::log_dir::{LastStop, LogDir};
+use crate::storage::log_dir::{Completion, LastStop, LogDir, Outcome};
 use crate::storage::meta::{self, PARTITION_METADATA};
 use crate::storage::recovery::{self, LoadContext};
 use crate::storage::repair;
@@ -111,13 +111,12 @@ impl Partition {
             producers_checked_ms: None,
             report,
         };
-        let dir = Arc::clone(dir);
         Ok(Arc::new(Self {
             id,
             topic_partition,
             topic_id,
-            dir,
-            path,
+            dir: Replaceable::new(Arc::clone(dir)),
+            path: Replaceable::new(path),
             is_internal,
             state: Mutex::new(state),
             maintenance: Mutex::default(),
@@ -215,7 +214,7 @@ impl Partition {
             )
         };
         self.dir.wait_written(&io);
-        self.go_online_after(|| {
+        self.change_files(|| {
             if io.cell.recovery_point() > offset {
                 io.cell.set_recovery_point(offset);
                 self.dir.write_checkpoints()?;
@@ -225,8 +224,18 @@ impl Partition {
         })
     }
 
+    /// As `go_online_after`, for a log that was online: a failure is reported, so that the broker recovers the log.
+    pub(super) fn change_files(&self, change: impl FnOnce() -> Result<()>) -> Result<()> {
+        self.go_online_after(change).inspect_err(|_| {
+            self.dir.queue.tell(Completion {
+                partition: self.id,
+                outcome: Outcome::Offline,
+            });
+        })
+    }
+
     /// The log serves again once its files are changed; if that fails, it is offline until it is recovered.
-    pub(super) fn go_online_after(&self, change: impl FnOnce() -> Result<()>) -> Result<()> {
+    fn go_online_after(&self, change: impl FnOnce() -> Result<()>) -> Result<()> {
         let changed = change();
         let mut state = lock(&self.state);
         state.status = match &changed {

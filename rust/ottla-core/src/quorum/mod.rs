@@ -18,11 +18,12 @@
 //!
 //! Files: [`entry`] batches, [`message`] the wire between voters, [`snapshot`] and [`state`] the files beside the log,
 //! `store` and `table` what raft sees of the log, [`log`] the writer, [`recovery`] opening, [`node`] the machine,
-//! `ready` what it makes of raft's wishes.
+//! `ready` what it makes of raft's wishes, [`voters`] and `membership` who votes.
 
 pub mod entry;
 pub mod error;
 pub mod log;
+mod membership;
 pub mod message;
 pub mod node;
 mod ready;
@@ -32,6 +33,7 @@ pub mod state;
 mod store;
 mod table;
 pub mod types;
+pub mod voters;
 
 #[cfg(test)]
 mod tests;
@@ -42,3 +44,4 @@ pub use node::Quorum;
 pub use recovery::RecoveryReport;
 pub use snapshot::{SnapshotId, SnapshotMeta};
 pub use types::{CommittedBatch, Event, Outgoing, Proposed, QuorumConfig, QuorumStatus, VoterProgress, Work};
+pub use voters::{DirectoryId, Voter};

@@ -1,31 +1,34 @@
 //! [`Quorum`]: the consensus as a sans-I/O machine.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
-use raft::{RaftState, RawNode, SnapshotStatus};
+use raft::{RawNode, SnapshotStatus};
 
 use super::entry::{self, MAX_BATCH_BYTES, RECORD_OVERHEAD_MAX};
 use super::error::QuorumError;
 use super::log::{JobDone, LogWriter, Op, PersistJob};
 use super::message::{self, node_id, raft_id};
 use super::recovery::{RecoveryReport, recover};
-use super::snapshot::{SnapshotId, SnapshotMeta};
+use super::snapshot::{KraftRecords, SnapshotId, SnapshotMeta};
 use super::state::VoterState;
 use super::store::{Store, StoreLimits};
 use super::types::{Event, Outgoing, Proposed, QuorumConfig, QuorumStatus, VoterProgress, Work};
+use super::voters::{self, DirectoryId, Voter};
 use crate::record::batch::BATCH_OVERHEAD;
 use crate::storage::fs::LogFs;
+
+pub(super) const MESSAGES_IN_FLIGHT_MAX: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Batch {
     pub(super) ops: Vec<Op>,
     pub(super) messages: Vec<Outgoing>,
     pub(super) number: u64,
+    pub(super) term: u64,
     pub(super) last_index: u64,
     pub(super) installed: Option<SnapshotMeta>,
     pub(super) written: Option<SnapshotMeta>,
@@ -55,9 +58,16 @@ pub struct Quorum {
     pub(super) known_leader: (i32, i32),
     pub(super) high_watermark: i64,
     pub(super) vote: (u64, u64),
+    /// The epoch that `quorum-state` holds on disk.
+    pub(super) durable_term: u64,
     pub(super) snapshot_records: VecDeque<(SnapshotId, Vec<Bytes>)>,
     pub(super) writing_snapshot: bool,
-    pub(super) election_ticks: usize,
+    pub(super) config: QuorumConfig,
+    /// The connected controllers.
+    pub(super) peers: BTreeMap<i32, DirectoryId>,
+    /// The disk that raft's progress of each node describes.
+    pub(super) tracked_directories: BTreeMap<i32, DirectoryId>,
+    pub(super) reported_voters: Vec<Voter>,
     pub(super) snapshot_patience: BTreeMap<u64, SnapshotPatience>,
     pub(super) failed: Option<String>,
 }
@@ -77,6 +87,7 @@ impl Quorum {
     ///
     /// # Errors
     /// `InvalidConfig`; `Damaged` if synced data is missing or changed; `Storage`, `NoSpace`.
+    #[allow(clippy::too_many_lines)] // one field after the other
     pub fn open(
         fs: Arc<dyn LogFs>,
         dir: &Path,
@@ -84,8 +95,9 @@ impl Quorum {
         wall_ms: i64,
     ) -> Result<(Self, LogWriter, RecoveryReport), QuorumError> {
         config.validate()?;
-        let found = recover(&*fs, dir, config.cached_bytes)?.of_quorum(config.voters.len())?;
-        let lone = config.voters.len() == 1;
+        let found = recover(&*fs, dir, config.cached_bytes)?.of_quorum(config)?;
+        let reported_voters = found.history.latest().to_vec();
+        let lone = voters::node_ids(&reported_voters) == [config.node_id];
         let end_offset = found.table.end_offset();
         let last_epoch = found.table.epoch(found.table.last_index()).unwrap_or(0);
         let state = match found.state {
@@ -131,22 +143,18 @@ impl Quorum {
             snapshots_kept: config.snapshots_kept,
         };
         let high_watermark = found.table.end_offset_of(applied).unwrap_or(0);
-        let raft_state = RaftState {
-            hard_state: hard_state.clone(),
-            conf_state: message::conf_state(&config.voters),
-        };
-        let mut store = Store::new(fs, dir, limits, found.table, raft_state);
-        store.set_snapshots(found.snapshots, newest.clone(), found.kraft);
-        let ticks = config.own_election_ticks();
+        let mut store = Store::new(fs, dir, limits, found.table, hard_state.clone(), found.history);
+        store.set_snapshots(found.snapshots, newest.clone());
+        let ticks = config.election_ticks;
         let raft_config = raft::Config {
             id: raft_id(config.node_id),
             election_tick: ticks,
             min_election_tick: ticks,
-            max_election_tick: ticks + 1,
+            max_election_tick: 2 * ticks + 1,
             heartbeat_tick: config.heartbeat_ticks,
             applied,
             max_size_per_msg: config.message_bytes,
-            max_inflight_msgs: 64,
+            max_inflight_msgs: MESSAGES_IN_FLIGHT_MAX,
             check_quorum: true,
             pre_vote: true,
             max_committed_size_per_ready: 4 << 20,
@@ -171,17 +179,22 @@ impl Quorum {
             known_leader: (-1, state.epoch),
             high_watermark,
             vote: (hard_state.term, hard_state.vote),
+            durable_term: hard_state.term,
             snapshot_records: VecDeque::new(),
             writing_snapshot: false,
-            election_ticks: config.election_ticks,
+            config: config.clone(),
+            peers: BTreeMap::new(),
+            tracked_directories: BTreeMap::new(),
+            reported_voters,
             snapshot_patience: BTreeMap::new(),
             failed: None,
         };
         if let Some(meta) = newest {
             quorum.out.events.push(Event::Snapshot { meta, records });
         }
+        quorum.apply_membership()?;
         if lone {
-            quorum.drive(RawNode::campaign)?;
+            quorum.campaign()?;
         }
         Ok((quorum, writer, found.report))
     }
@@ -196,6 +209,9 @@ impl Quorum {
             // raft would look for the entries that the snapshot replaces if it campaigned now
             return Ok(());
         }
+        if self.leads.is_none() && !(self.is_voter() && self.may_campaign()) {
+            return self.tick_observer();
+        }
         self.give_up_lost_snapshots()?;
         self.drive(|raft| {
             raft.tick();
@@ -209,10 +225,17 @@ impl Quorum {
     /// `MalformedMessage`; `Failed`.
     pub fn step(&mut self, bytes: &Bytes, wall_ms: i64) -> Result<(), QuorumError> {
         self.wall_ms = wall_ms;
-        let message = message::decode(bytes)?;
+        let mut message = message::decode(bytes)?;
         self.check_sender(&message)?;
-        if self.is_installing() && message.get_msg_type() == MessageType::MsgTimeoutNow {
+        if self.ignores(&message) {
             return Ok(());
+        }
+        if message.get_msg_type() == MessageType::MsgSnapshot {
+            // raft refuses a snapshot whose configuration lacks the receiver
+            let members = message.mut_snapshot().mut_metadata().mut_conf_state();
+            if !members.voters.contains(&raft_id(self.own_id)) {
+                members.learners.push(raft_id(self.own_id));
+            }
         }
         self.drive(|raft| match raft.step(message) {
             Err(raft::Error::StepPeerNotFound | raft::Error::StepLocalMsg) => Ok(()),
@@ -222,9 +245,7 @@ impl Quorum {
 
     /// What raft takes on trust and would answer with a panic.
     fn check_sender(&self, message: &Message) -> Result<(), QuorumError> {
-        let voters = self.raft.store().voters();
-        if message.to != raft_id(self.own_id) || message.from == message.to || !voters.contains(&node_id(message.from))
-        {
+        if message.to != raft_id(self.own_id) || message.from == message.to {
             return Err(QuorumError::malformed(format!(
                 "from node {} to node {}, this is node {}",
                 node_id(message.from),
@@ -251,15 +272,7 @@ impl Quorum {
     /// `NotLeader` unless this node has claimed leadership ([`Event::Claimed`]); `ProposalSize`; `Failed`.
     pub fn propose(&mut self, records: &[Bytes], wall_ms: i64) -> Result<Proposed, QuorumError> {
         self.wall_ms = wall_ms;
-        self.check_failed()?;
-        let Some(epoch) = self.leads.filter(|_| self.claimed) else {
-            let (leader_id, epoch) = self.known_leader;
-            return Err(QuorumError::NotLeader {
-                node_id: self.own_id,
-                leader_id,
-                epoch,
-            });
-        };
+        let epoch = self.active_epoch()?;
         let size_bytes = BATCH_OVERHEAD
             + records
                 .iter()
@@ -272,20 +285,35 @@ impl Quorum {
                 limit_bytes: MAX_BATCH_BYTES,
             });
         }
+        let batch = entry::data_batch(self.next_offset, epoch, wall_ms, records);
+        self.propose_batch(batch, records.len() as i64, epoch)
+    }
+
+    pub(super) fn active_epoch(&self) -> Result<i32, QuorumError> {
+        self.check_failed()?;
+        let (leader_id, epoch) = self.known_leader;
+        self.leads.filter(|_| self.claimed).ok_or(QuorumError::NotLeader {
+            node_id: self.own_id,
+            leader_id,
+            epoch,
+        })
+    }
+
+    pub(super) fn propose_batch(&mut self, data: Bytes, count: i64, epoch: i32) -> Result<Proposed, QuorumError> {
         let base_offset = self.next_offset;
         let mut proposal = Message::default();
         proposal.set_msg_type(MessageType::MsgPropose);
         proposal.from = raft_id(self.own_id);
         let entry = Entry {
-            data: entry::data_batch(base_offset, epoch, wall_ms, records),
+            data,
             ..Entry::default()
         };
         proposal.mut_entries().push(entry);
-        self.next_offset += records.len() as i64;
+        self.next_offset += count;
         self.drive(|raft| raft.step(proposal))?;
         Ok(Proposed {
             base_offset,
-            last_offset: base_offset + records.len() as i64 - 1,
+            last_offset: base_offset + count - 1,
             epoch,
         })
     }
@@ -325,9 +353,9 @@ impl Quorum {
         let meta = SnapshotMeta {
             id: SnapshotId { end_offset, epoch },
             index,
-            voters: store.voters().to_vec(),
+            voters: voters::node_ids(store.history.at(end_offset)),
             last_contained_log_timestamp_ms,
-            kraft: store.kraft().clone(),
+            kraft: KraftRecords::of(store.history.recorded_at(end_offset)),
         };
         self.raft.mut_store().roll_before_next();
         self.next.ops.push(Op::WriteSnapshot {
@@ -345,9 +373,7 @@ impl Quorum {
     /// # Errors
     /// `Failed`.
     pub fn take_work(&mut self) -> Result<Work, QuorumError> {
-        self.check_failed()?;
-        let result = catch_unwind(AssertUnwindSafe(|| self.collect()));
-        self.judge(result)?;
+        self.collect_guarded()?;
         if self.in_flight.is_none() && !self.next.ops.is_empty() {
             let batch = std::mem::take(&mut self.next);
             self.out.job = Some(PersistJob { ops: batch.ops.clone() });
@@ -410,7 +436,7 @@ impl Quorum {
     /// # Errors
     /// `Failed`.
     pub fn campaign(&mut self) -> Result<(), QuorumError> {
-        if self.raft.raft.leader_id != 0 || self.is_installing() {
+        if self.raft.raft.leader_id != 0 || !self.may_campaign() {
             return Ok(());
         }
         self.drive(RawNode::campaign)
@@ -442,6 +468,12 @@ impl Quorum {
             },
             snapshot_end_offset: store.newest_snapshot().map_or(0, |meta| meta.id.end_offset),
             voters: store.voters().iter().map(progress).collect(),
+            observers: self
+                .peers
+                .keys()
+                .filter(|id| !store.voters().contains(id))
+                .map(progress)
+                .collect(),
         }
     }
 }

@@ -38,7 +38,7 @@ impl Quorum {
             }
             let patience = self.snapshot_patience.entry(*peer).or_default();
             patience.waited_ticks += 1;
-            if patience.waited_ticks >= (3 * self.election_ticks) << patience.failures {
+            if patience.waited_ticks >= (3 * self.config.election_ticks) << patience.failures {
                 patience.waited_ticks = 0;
                 patience.failures = (patience.failures + 1).min(SNAPSHOT_FAILURES_COUNTED_MAX);
                 lost.push(*peer);
@@ -123,7 +123,7 @@ impl Quorum {
             if now_leads.is_some() {
                 let store = self.raft.store();
                 let base_offset = store.table().end_offset();
-                let batch = entry::leader_change_batch(base_offset, epoch, self.wall_ms, self.own_id, store.voters());
+                let batch = entry::leader_change_batch(base_offset, epoch, self.wall_ms, self.own_id, &store.voters());
                 self.noop = Some((raft.raft_log.last_index(), batch));
                 self.next_offset = base_offset + 1;
                 self.leads = now_leads;
@@ -139,12 +139,20 @@ impl Quorum {
         }
     }
 
-    pub(super) fn collect(&mut self) -> Result<(), QuorumError> {
+    pub(super) fn collect_guarded(&mut self) -> Result<(), QuorumError> {
+        self.check_failed()?;
+        let result = catch_unwind(AssertUnwindSafe(|| self.collect()));
+        self.judge(result)
+    }
+
+    fn collect(&mut self) -> Result<(), QuorumError> {
+        self.apply_membership()?;
         loop {
             while self.raft.has_ready() {
                 let ready = self.raft.ready();
                 self.handle(ready)?;
                 self.note_role();
+                self.apply_membership()?;
             }
             if !self.next.fresh || !self.next.ops.is_empty() || self.in_flight.is_some() {
                 break;
@@ -161,7 +169,9 @@ impl Quorum {
 
     pub(super) fn handle(&mut self, mut ready: Ready) -> Result<(), QuorumError> {
         let messages = ready.take_messages();
-        self.encode_into(messages, false);
+        // A sole voter leads before its epoch is on disk. After a crash it would use that epoch again, for other batches.
+        self.next.term = self.raft.raft.term;
+        self.encode_into(messages, self.next.term > self.durable_term);
         let persisted = ready.take_persisted_messages();
         if !ready.snapshot().is_empty() {
             self.install(&ready)?;
@@ -299,6 +309,7 @@ impl Quorum {
             self.out.events.push(Event::Snapshot { meta, records });
         }
         if batch.fresh {
+            self.durable_term = batch.term;
             self.raft.mut_store().set_persisted(batch.last_index);
             self.raft.on_persist_ready(batch.number);
             if let Some(index) = installed {

@@ -21,9 +21,11 @@ use bytes::Bytes;
 use super::entry;
 use super::error::QuorumError;
 use super::log::{read_recovery_point, segment_file_name, segment_of_file_name};
-use super::snapshot::{self, KraftRecords, SnapshotId, SnapshotMeta};
+use super::snapshot::{self, SnapshotId, SnapshotMeta};
 use super::state::VoterState;
 use super::table::{Base, Row, Segment, Table};
+use super::types::QuorumConfig;
+use super::voters::{self, ANY_DIRECTORY, Voter, VoterHistory};
 use crate::record::batch::BatchView;
 use crate::storage::damage::{self, Verdict};
 use crate::storage::fs::{LogFs, OpenMode};
@@ -45,24 +47,27 @@ pub(crate) struct Recovered {
     pub table: Table,
     pub snapshots: Vec<SnapshotId>,
     pub newest: Option<(SnapshotMeta, Vec<Bytes>)>,
-    pub kraft: KraftRecords,
+    pub history: VoterHistory,
     pub recovery_point: Option<i64>,
     pub report: RecoveryReport,
 }
 
 impl Recovered {
-    /// Refuses what Kafka wrote as a quorum of another size: decided alone, what the others decided would be lost.
+    /// Takes the configured voters. A node with fixed voters refuses the log of another quorum: it must not decide alone.
     ///
     /// # Errors
-    /// `Damaged`.
-    pub fn of_quorum(self, expected: usize) -> Result<Self, QuorumError> {
-        match self.kraft.voter_count() {
-            Some(found) if found != expected => {
-                let reason = format!("it belongs to a quorum of {found} voters, not of {expected}");
-                Err(damaged(segment_file_name(self.table.base.end_offset), 0, reason))
-            }
-            _ => Ok(self),
+    /// `InvalidConfig`.
+    pub fn of_quorum(mut self, config: &QuorumConfig) -> Result<Self, QuorumError> {
+        self.history.configured = config.voters.iter().copied().map(Voter::configured).collect();
+        let found = voters::node_ids(self.history.latest());
+        let is_same = found.len() == config.voters.len() && found.iter().all(|id| config.voters.contains(id));
+        if config.directory_id == ANY_DIRECTORY && !is_same {
+            let reason = format!(
+                "the metadata log belongs to a cluster with the voters {found:?}: set controller.quorum.voters"
+            );
+            return Err(QuorumError::InvalidConfig { reason });
         }
+        Ok(self)
     }
 }
 
@@ -77,7 +82,7 @@ struct Recovery<'a> {
     replacing: bool,
     /// Where the newest snapshot ends.
     snapshot_end: i64,
-    kraft: KraftRecords,
+    history: VoterHistory,
     table: Table,
     report: RecoveryReport,
 }
@@ -127,14 +132,14 @@ pub(crate) fn recover(fs: &dyn LogFs, dir: &Path, cached_bytes: usize) -> Result
         is_foreign: recovery_point.is_none(),
         replacing: recovery_point == Some(0) && !snapshots.is_empty(),
         snapshot_end: 0,
-        kraft: KraftRecords::default(),
+        history: VoterHistory::default(),
         table: Table::default(),
         report: RecoveryReport::default(),
     };
     let (newest, unreadable) = recovery.load_newest_snapshot(&mut snapshots)?;
     if let Some((meta, _)) = &newest {
         recovery.snapshot_end = meta.id.end_offset;
-        recovery.kraft = meta.kraft.clone();
+        recovery.history.reset(meta.id.end_offset, meta.kraft.voters());
     }
     recovery.scan(&segments)?;
     recovery.join(newest.as_ref().map(|(meta, _)| meta), unreadable.as_ref())?;
@@ -149,7 +154,7 @@ pub(crate) fn recover(fs: &dyn LogFs, dir: &Path, cached_bytes: usize) -> Result
         table: recovery.table,
         snapshots,
         newest,
-        kraft: recovery.kraft,
+        history: recovery.history,
         recovery_point,
         report: recovery.report,
     })
@@ -246,9 +251,7 @@ impl Recovery<'_> {
             // copied: a slice would hold the whole segment's memory for one cached batch
             let batch = Bytes::copy_from_slice(&content[position..position + size]);
             if end_offset >= self.snapshot_end && BatchView::parse(&batch).is_ok_and(|view| view.is_control()) {
-                for (kind, value) in entry::control_records(&batch).unwrap_or_default() {
-                    self.kraft.take_in(kind, &value);
-                }
+                self.history.on_control_batch(row.end_offset, &batch);
             }
             self.table.push(row, batch, self.cached_bytes);
             self.report.batches_read += 1;
@@ -396,6 +399,7 @@ impl Recovery<'_> {
         self.fs
             .sync_dir(self.dir)
             .map_err(QuorumError::storage("syncing the directory"))?;
+        self.history.truncate(self.snapshot_end);
         self.table = Table {
             base,
             rows: VecDeque::new(),

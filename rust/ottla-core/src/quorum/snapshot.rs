@@ -10,7 +10,7 @@
 //! lack it: any index that is not below the number of batches does for a voter that is alone, and so does the end offset.
 //!
 //! Kafka keeps the version and the voters of its quorum in control records, without which it does not start again (KIP-853).
-//! They mean nothing here, and are handed on from snapshot to snapshot.
+//! A snapshot repeats the ones that hold at its end.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -19,6 +19,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::entry::{self, RECORD_OVERHEAD_MAX};
 use super::error::QuorumError;
+use super::voters::{self, KRAFT_VERSION_1, Voter};
 use crate::record::batch::Batches;
 use crate::record::control::ControlType;
 use crate::storage::fs::{LogFs, OpenMode};
@@ -86,13 +87,18 @@ impl KraftRecords {
         }
     }
 
-    /// How many voters they name; None: they name none, or not in a way that is known here.
-    pub(crate) fn voter_count(&self) -> Option<usize> {
+    /// The records for a voter set; none for voters that only the configuration names.
+    pub(crate) fn of(recorded: Option<&[Voter]>) -> Self {
+        let version = (ControlType::KraftVersion, Bytes::from_static(KRAFT_VERSION_1));
+        Self(recorded.map_or_else(Vec::new, |set| {
+            vec![version, (ControlType::KraftVoters, voters::encode(set))]
+        }))
+    }
+
+    /// The voters that they name.
+    pub(crate) fn voters(&self) -> Option<Vec<Voter>> {
         let (_, value) = self.0.iter().find(|(kind, _)| *kind == ControlType::KraftVoters)?;
-        let mut reader = Reader::new(value);
-        reader.i16().ok()?;
-        // an id, a directory id, the lengths of the endpoints and of the tagged fields, two versions
-        reader.array_len(true, 26, "voters").ok()
+        voters::decode(value)
     }
 }
 
@@ -306,7 +312,8 @@ mod tests {
         );
         let (theirs, records) = decode(id, &Bytes::from_static(kafkas)).unwrap();
         assert_eq!((theirs.index, records.len()), (1070, 16));
-        assert_eq!(theirs.kraft.voter_count(), Some(1));
+        let voters = theirs.kraft.voters().unwrap();
+        assert_eq!((voters.len(), &KraftRecords::of(Some(&voters))), (1, &theirs.kraft));
         let ours = SnapshotMeta {
             kraft: theirs.kraft,
             ..meta(9)

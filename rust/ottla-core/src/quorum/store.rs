@@ -16,9 +16,10 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::error::QuorumError;
 use super::log::{Op, segment_file_name};
-use super::message::{conf_state, node_id, snapshot_data};
-use super::snapshot::{KraftRecords, SnapshotId, SnapshotMeta};
+use super::message::{conf_state, snapshot_data};
+use super::snapshot::{SnapshotId, SnapshotMeta};
 use super::table::{Base, Row, Segment, Table};
+use super::voters::{self, VoterHistory};
 use crate::record::batch::BatchHeader;
 use crate::storage::fs::{LogFile, LogFs, OpenMode};
 
@@ -38,12 +39,11 @@ pub(crate) struct Store {
     table: Table,
     persisted: u64,
     roll_next: bool,
-    voters: Vec<i32>,
+    pub history: VoterHistory,
     hard_state: HardState,
     /// Newest last; the newest has its meta.
     snapshots: Vec<SnapshotId>,
     newest: Option<SnapshotMeta>,
-    kraft: KraftRecords,
     snapshot_file: Option<(SnapshotId, Bytes)>,
     snapshot_wanted: Cell<bool>,
     files: RefCell<BTreeMap<i64, Arc<dyn LogFile>>>,
@@ -51,7 +51,14 @@ pub(crate) struct Store {
 
 impl Store {
     /// Over a recovered log.
-    pub fn new(fs: Arc<dyn LogFs>, dir: &Path, limits: StoreLimits, table: Table, state: RaftState) -> Self {
+    pub fn new(
+        fs: Arc<dyn LogFs>,
+        dir: &Path,
+        limits: StoreLimits,
+        table: Table,
+        hard_state: HardState,
+        history: VoterHistory,
+    ) -> Self {
         let persisted = table.last_index();
         Self {
             fs,
@@ -60,35 +67,28 @@ impl Store {
             table,
             persisted,
             roll_next: false,
-            voters: state.conf_state.voters.iter().map(|voter| node_id(*voter)).collect(),
-            hard_state: state.hard_state,
+            history,
+            hard_state,
             snapshots: Vec::new(),
             newest: None,
-            kraft: KraftRecords::default(),
             snapshot_file: None,
             snapshot_wanted: Cell::new(false),
             files: RefCell::default(),
         }
     }
 
-    /// The snapshots found beside the log, newest last, and what log and snapshots hold of Kafka's own quorum.
-    pub fn set_snapshots(&mut self, snapshots: Vec<SnapshotId>, newest: Option<SnapshotMeta>, kraft: KraftRecords) {
-        self.kraft = kraft;
+    /// The snapshots found beside the log, newest last.
+    pub fn set_snapshots(&mut self, snapshots: Vec<SnapshotId>, newest: Option<SnapshotMeta>) {
         self.snapshots = snapshots;
         self.newest = newest;
-    }
-
-    /// What the log and its snapshots hold of Kafka's own quorum, for the next snapshot.
-    pub fn kraft(&self) -> &KraftRecords {
-        &self.kraft
     }
 
     pub fn table(&self) -> &Table {
         &self.table
     }
 
-    pub fn voters(&self) -> &[i32] {
-        &self.voters
+    pub fn voters(&self) -> Vec<i32> {
+        voters::node_ids(self.history.latest())
     }
 
     pub fn newest_snapshot(&self) -> Option<&SnapshotMeta> {
@@ -140,6 +140,9 @@ impl Store {
                 header.partition_leader_epoch(),
                 entry.data.len(),
             );
+            if header.is_control() {
+                self.history.on_control_batch(row.end_offset, &entry.data);
+            }
             match ops.last_mut() {
                 Some(Op::Append {
                     segment,
@@ -194,6 +197,7 @@ impl Store {
             .row(index + 1)
             .map_or((0, 0), |row| (row.segment, row.position));
         self.table.truncate_after(index);
+        self.history.truncate(self.table.end_offset());
         self.persisted = self.persisted.min(index);
         let mut removed = Vec::new();
         while let Some(last) = self.table.segments.back_mut() {
@@ -233,6 +237,7 @@ impl Store {
             ..Table::default()
         };
         self.persisted = meta.index;
+        self.history.reset(meta.id.end_offset, meta.kraft.voters());
         self.roll_next = false;
         let old = std::mem::replace(&mut self.snapshots, vec![meta.id]);
         let op = Op::InstallSnapshot {
@@ -329,7 +334,7 @@ impl Storage for Store {
     fn initial_state(&self) -> raft::Result<RaftState> {
         Ok(RaftState {
             hard_state: self.hard_state.clone(),
-            conf_state: conf_state(&self.voters),
+            conf_state: conf_state(&self.voters()),
         })
     }
 

@@ -6,13 +6,16 @@ use super::entry::MAX_BATCH_BYTES;
 use super::error::QuorumError;
 use super::log::PersistJob;
 use super::snapshot::SnapshotMeta;
+use super::voters::{self, ANY_DIRECTORY, DirectoryId, Voter};
 
 /// How a voter behaves. Ticks are what the shell's timer makes them.
 #[derive(Clone, Debug)]
 pub struct QuorumConfig {
-    /// This node (Kafka: `node.id`), one of the voters.
+    /// This node (Kafka: `node.id`). It observes while it is no voter.
     pub node_id: i32,
-    /// All voters (Kafka: `controller.quorum.voters`).
+    /// This node's directory. `ANY_DIRECTORY`: the voters are fixed, and a log that names others is refused.
+    pub directory_id: DirectoryId,
+    /// The voters until the log names some (Kafka: `controller.quorum.voters`).
     pub voters: Vec<i32>,
     /// Decides which voter campaigns first; the same on every voter.
     pub seed: u64,
@@ -36,6 +39,7 @@ impl QuorumConfig {
         Self {
             node_id,
             voters,
+            directory_id: ANY_DIRECTORY,
             seed: 0,
             election_ticks: 10,
             heartbeat_ticks: 2,
@@ -52,13 +56,10 @@ impl QuorumConfig {
                 reason: reason.to_owned(),
             })
         };
-        if !self.voters.contains(&self.node_id) {
+        if self.directory_id == ANY_DIRECTORY && !self.voters.contains(&self.node_id) {
             return invalid("the node is not one of the voters");
         }
-        let mut voters = self.voters.clone();
-        voters.sort_unstable();
-        voters.dedup();
-        if voters.len() != self.voters.len() || voters.iter().any(|voter| *voter < 0 || *voter == i32::MAX) {
+        if !voters::are_valid(&self.voters) || !voters::are_valid(&[self.node_id]) {
             return invalid("voters must be distinct and not negative");
         }
         if self.heartbeat_ticks == 0 || self.election_ticks < 3 * self.heartbeat_ticks {
@@ -67,17 +68,17 @@ impl QuorumConfig {
         Ok(())
     }
 
-    /// Distinct for every voter, so that two never campaign in step: the consensus library draws its timeout from
-    /// `min..max`, which is one number here, and the simulation owns chance.
-    pub(crate) fn own_election_ticks(&self) -> usize {
+    /// Distinct for every voter, so that two never campaign in step: it replaces the consensus library's
+    /// random time-out, because the simulation owns chance.
+    pub(crate) fn own_election_ticks(&self, voters: &[Voter]) -> usize {
         let mix = |voter: i32| {
             let mixed =
                 (self.seed ^ (voter as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
             (mixed ^ (mixed >> 29), voter)
         };
         let own = mix(self.node_id);
-        let rank = self.voters.iter().filter(|voter| mix(**voter) < own).count();
-        self.election_ticks + (rank * self.election_ticks).div_ceil(self.voters.len().max(1))
+        let rank = voters.iter().filter(|voter| mix(voter.node_id) < own).count();
+        self.election_ticks + (rank * self.election_ticks).div_ceil(voters.len().max(1))
     }
 }
 
@@ -117,6 +118,8 @@ pub enum Event {
     },
     /// A batch is committed.
     Committed(CommittedBatch),
+    /// [`super::Quorum::voters`] has changed.
+    VotersChanged,
     /// Who leads has changed. -1: nobody is known to lead.
     LeaderChanged {
         /// The leader.
@@ -184,4 +187,6 @@ pub struct QuorumStatus {
     pub snapshot_end_offset: i64,
     /// The voters; their progress only on the leader.
     pub voters: Vec<VoterProgress>,
+    /// The connected controllers that do not vote.
+    pub observers: Vec<VoterProgress>,
 }

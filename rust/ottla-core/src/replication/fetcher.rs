@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 
+use super::Throttle;
 use super::wire::{self, Answer, Key, Sender};
 use crate::error::Error;
 use crate::partition::{EpochEndOffset, FollowerPosition, LeaderOffsets, Partition};
@@ -16,11 +17,13 @@ const OFFSET_OUT_OF_RANGE: i16 = 1;
 const SESSION_ERRORS: [i16; 3] = [70, 71, 106];
 /// The first wait after an error; each further one in a row is twice as long.
 const BACKOFF_MS_MIN: i64 = 10;
+/// A throttled partition looks at the quota again after this time.
+const THROTTLED_MS: i64 = 50;
 /// A fetch without a session that asks for nothing: behind it the leader answers the one that waits.
 const NO_SESSION: (i32, i32) = (0, -1);
 
 /// How to follow, by Kafka's keys.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct FetcherOptions {
     /// This broker.
     pub node_id: i32,
@@ -36,6 +39,8 @@ pub struct FetcherOptions {
     pub backoff_ms: i64,
     /// `replica.socket.timeout.ms`: a leader that does not answer for so long is connected to anew.
     pub socket_timeout_ms: i64,
+    /// `follower.replication.throttled.rate`, shared by all fetchers of the broker.
+    pub throttle: Arc<Throttle>,
 }
 
 impl Default for FetcherOptions {
@@ -48,6 +53,7 @@ impl Default for FetcherOptions {
             partition_max_bytes: 1 << 20,
             backoff_ms: 1000,
             socket_timeout_ms: 30_000,
+            throttle: Arc::default(),
         }
     }
 }
@@ -98,6 +104,8 @@ struct Followed {
     partition: Arc<Partition>,
     leader_epoch: i32,
     backoff: Backoff,
+    /// The last answer left the log below the leader's high watermark.
+    is_behind: bool,
 }
 
 /// What a request asked for, until its response is here.
@@ -120,12 +128,15 @@ pub struct Fetcher {
     in_flight: Vec<InFlight>,
     correlation_id: i32,
     connecting: Backoff,
+    /// Of the next request: it must not wait beyond the retry of a partition that it leaves out.
+    max_wait_ms: i32,
 }
 
 impl Fetcher {
     /// Follows nothing yet.
     pub fn new(options: FetcherOptions) -> Self {
         Self {
+            max_wait_ms: options.max_wait_ms,
             options,
             partitions: BTreeMap::new(),
             session: (0, 0),
@@ -146,6 +157,7 @@ impl Fetcher {
                 partition,
                 leader_epoch,
                 backoff: Backoff::default(),
+                is_behind: false,
             };
             self.partitions.insert(key, followed);
         }
@@ -184,6 +196,10 @@ impl Fetcher {
             if followed.backoff.until_ms.is_some_and(|until_ms| until_ms > now_ms) {
                 continue;
             }
+            if followed.is_behind && self.options.throttle.is_exceeded(*key, now_ms) {
+                followed.backoff.until_ms = Some(now_ms + THROTTLED_MS);
+                continue;
+            }
             followed.backoff.until_ms = None;
             match position_of(followed) {
                 Ok(Some(position)) => {
@@ -207,6 +223,13 @@ impl Fetcher {
         if wanted.is_empty() {
             return None;
         }
+        let retries_ms = self
+            .partitions
+            .values()
+            .filter_map(|followed| followed.backoff.until_ms);
+        self.max_wait_ms = retries_ms
+            .map(|at_ms| (at_ms - now_ms) as i32)
+            .fold(self.options.max_wait_ms, i32::min);
         let is_full = self.session.1 == 0;
         if is_full {
             self.sent.clear();
@@ -243,7 +266,7 @@ impl Fetcher {
         let sender = Sender {
             node_id: self.options.node_id,
             broker_epoch,
-            max_wait_ms: self.options.max_wait_ms,
+            max_wait_ms: self.max_wait_ms,
             min_bytes: self.options.min_bytes,
             max_bytes: self.options.max_bytes,
         };
@@ -315,6 +338,8 @@ impl Fetcher {
             match take_in(followed, asked.fetch_offset, &answer, wall_ms) {
                 Ok(offsets) => {
                     followed.backoff = Backoff::default();
+                    followed.is_behind = followed.partition.offsets().log_end_offset < answer.high_watermark;
+                    self.options.throttle.record(answer.key, answer.records.len(), now_ms);
                     appended.extend(offsets.map(|offsets| (answer.key, offsets)));
                 }
                 Err(_) => followed.backoff.begin(self.options.backoff_ms, now_ms),

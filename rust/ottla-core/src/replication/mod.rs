@@ -4,6 +4,8 @@
 //! fetcher appends to the partitions itself, and cuts what their leader does not have.
 
 mod fetcher;
+mod throttle;
 mod wire;
 
 pub use fetcher::{Fetcher, FetcherOptions};
+pub use throttle::Throttle;

@@ -168,6 +168,12 @@ impl Log {
         }
     }
 
+    /// The files are in another log directory now, all synced. `reload` must follow.
+    pub fn relocate(&mut self, dir: Arc<Path>, queue: Arc<WriteQueue>, io: Arc<LogIo>) {
+        (self.dir, self.queue, self.io) = (dir, queue, io);
+        self.to_sync.clear();
+    }
+
     fn submit(&self, work: Work) {
         self.queue.submit(Job {
             log: Arc::clone(&self.io),

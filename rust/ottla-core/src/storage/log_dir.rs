@@ -6,6 +6,7 @@
 mod checkpoints;
 mod completion;
 mod last_stop;
+mod moves;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

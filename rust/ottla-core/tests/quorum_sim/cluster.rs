@@ -1,5 +1,7 @@
 //! A quorum of voters on simulated disks and a simulated network, on one clock, from one seed.
 
+mod voters;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::path::Path;
@@ -106,6 +108,7 @@ impl Cluster {
             disk: SimFs::new(chance.next()),
             config: QuorumConfig {
                 seed,
+                directory_id: [*id as u8 + 1; 16],
                 segment_bytes: chance.between(100, 4_000),
                 cached_bytes: if chance.percent(50) { 0 } else { 2_000 },
                 snapshots_kept: chance.between(1, 3) as usize,
@@ -190,6 +193,7 @@ impl Cluster {
         let life = node.life;
         let first_tick = self.deeds.below(TICK_MS);
         self.schedule(first_tick, life, What::Tick(at));
+        self.connect(at);
         self.drain(at);
     }
 
@@ -387,7 +391,7 @@ impl Cluster {
                 );
                 self.waiting[at].clear();
             }
-            Event::LeaderChanged { .. } => {}
+            Event::LeaderChanged { .. } | Event::VotersChanged => {}
         }
     }
 

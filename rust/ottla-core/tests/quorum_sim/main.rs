@@ -74,6 +74,25 @@ fn five_voters() {
 }
 
 #[test]
+fn voters_come_and_go_and_lose_their_disks() {
+    let (mut changes, mut lost_disks) = (0, 0);
+    for seed in seeds() {
+        let mut cluster = Cluster::new(seed, 3 + seed as usize % 3);
+        for event in 0..3 * EVENTS_OF_TROUBLE {
+            cluster.step();
+            changes += u64::from(event % 50 == 0 && cluster.change_voters());
+            lost_disks += u64::from(event % 1_000 == 0 && cluster.replace_disk());
+        }
+        cluster.crash_everything();
+        cluster.heal();
+        cluster.run_until_converged(5 * EVENTS_TO_HEAL_MAX);
+        cluster.check_acked();
+    }
+    println!("{changes} changes of the voters, {lost_disks} disks replaced");
+    assert!(number("OTTLA_SIM_SEED").is_some() || (changes > 0 && lost_disks > 0));
+}
+
+#[test]
 fn a_lost_connection_to_the_leader_elects_the_next_one_before_any_time_out() {
     for seed in 0..20 {
         let mut cluster = Cluster::new(seed, 3);

@@ -17,6 +17,7 @@ mod kafka;
 mod latest;
 mod lifecycle;
 mod model;
+mod moving;
 mod old_formats;
 mod producers;
 mod recovery_crashes;

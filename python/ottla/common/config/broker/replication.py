@@ -133,12 +133,12 @@ REPLICATION_KEYS: Final[tuple[ConfigKey, ...]] = (
         HIGH,
         "How long a follower may lag before it drops out of the in-sync replicas.",
     ),
-    unused(
+    key(
         "replica.selector.class",
         STRING,
         None,
         MEDIUM,
-        "How a broker chooses the replica that a consumer should read from.",
+        "With org.apache.kafka.common.replica.RackAwareReplicaSelector consumers read from a replica in their rack.",
     ),
     unused("replica.socket.receive.buffer.bytes", INT, "65536", HIGH, "Receive buffer of a follower's sockets."),
     key(
@@ -153,7 +153,7 @@ REPLICATION_KEYS: Final[tuple[ConfigKey, ...]] = (
 )
 
 RATE_KEYS: Final[tuple[ConfigKey, ...]] = tuple(
-    unused(name, LONG, None, MEDIUM, documentation, valid=at_least(0), mode=PER_BROKER)
+    key(name, LONG, None, MEDIUM, documentation, valid=at_least(0), mode=PER_BROKER)
     for name, documentation in (
         ("follower.replication.throttled.rate", "Bytes a second that throttled followers may fetch."),
         ("leader.replication.throttled.rate", "Bytes a second that throttled leaders may send to followers."),

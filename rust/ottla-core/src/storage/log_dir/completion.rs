@@ -42,6 +42,8 @@ pub enum Outcome {
     },
     /// The high watermark of a follower moved by its leader's word.
     Replicated,
+    /// A truncation or a move failed, and the log needs recovery.
+    Offline,
 }
 
 impl Completion {

@@ -1,0 +1,65 @@
+"""Disaster recovery: make one surviving controller the only voter, after most voters were lost for good."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from ottla._native import Quorum, QuorumLog
+from ottla.broker.clock import wall_ms
+from ottla.broker.replicas.data_dirs import (
+    META_PROPERTIES,
+    InvalidDataDirectory,
+    known_identity,
+    lock_directory,
+    metadata_directory_id,
+)
+from ottla.common.frozen import frozen
+from ottla.common.topics import METADATA_PARTITION
+
+
+@frozen
+class Survivor:
+    """What a controller's directory held before the recovery."""
+
+    node_id: int
+    voters: tuple[int, ...]
+    epoch: int
+    log_end_offset: int
+
+
+def recover_quorum(directory: Path, *, execute: bool) -> Survivor:
+    """Read a stopped controller's metadata log, and with `execute` append a VotersRecord that names it alone. SLOW.
+
+    Raises: InvalidDataDirectory (no controller's, or in use), QuorumDamagedError, OSError.
+    """
+    if not (directory / META_PROPERTIES).exists() or not any((directory / METADATA_PARTITION).glob("0*")):
+        raise InvalidDataDirectory(f"{directory} holds no metadata log of a controller")
+    with lock_directory(str(directory)):
+        _, node_id = known_identity((), node_id=None, metadata_dir=str(directory))
+        directory_id = metadata_directory_id(str(directory)).bytes
+        quorum, writer, _ = Quorum.open(
+            str(directory / METADATA_PARTITION),
+            node_id=node_id,
+            directory_id=directory_id,
+            voters=[node_id],
+            seed=0,
+            election_ticks=10,
+            heartbeat_ticks=2,
+            segment_bytes=1 << 30,
+            snapshots_kept=2,
+            wall_ms=wall_ms(),
+        )
+        endpoints = {voter: listeners for voter, _, listeners in quorum.voters()}
+        _, epoch, _, _, end_offset, *_ = quorum.status()
+        if execute:
+            quorum.force_sole_voter()
+            _settle(quorum, writer)
+            quorum.propose_voters([(node_id, directory_id, endpoints.get(node_id, []))], wall_ms())
+            _settle(quorum, writer)
+        writer.close()
+    return Survivor(node_id=node_id, voters=tuple(endpoints), epoch=epoch, log_end_offset=end_offset)
+
+
+def _settle(quorum: Quorum, writer: QuorumLog) -> None:
+    while (job := quorum.take_work()[2]) is not None:
+        quorum.on_persisted(writer.run(job))

@@ -1,0 +1,130 @@
+"""The procedures of docs/operations.md, step by step on real processes, and the input that a cluster refuses."""
+
+from __future__ import annotations
+
+import shutil
+import uuid
+from pathlib import Path
+
+import pytest
+
+from ottla.client import TopicPartition
+from ottla.client.sync import Admin
+from ottla.errors import KafkaError
+from ottla.testing.broker import BrokerFailed, BrokerProcess
+from ottla.testing.cluster import LocalCluster
+from tests.kit.operating import PATIENT, create, metrics, new_node, ottla, partition, wait_in_sync, wait_values, writing
+from tests.kit.waiting import wait_until
+
+VALUES = [b"a", b"b", b"c"]
+
+
+def voters(node: BrokerProcess) -> set[int]:
+    """The voters, once the log has their directory ids and all of them have the whole log."""
+    with Admin(node.bootstrap_servers) as admin:
+
+        def settled() -> set[int] | None:
+            found = admin.cluster.describe_quorum()
+            if all(voter.directory_id and voter.log_end_offset == found.high_watermark for voter in found.voters):
+                return {voter.node_id for voter in found.voters}
+            return None
+
+        return wait_until(settled, admin.cluster.describe_quorum)
+
+
+def wipe(node: BrokerProcess) -> None:
+    node.kill()
+    shutil.rmtree(node.data_dir)
+
+
+def test_a_node_that_lost_its_disk_is_refused_and_then_replaced(tmp_path: Path) -> None:
+    with LocalCluster(tmp_path, settings=PATIENT) as cluster:
+        one, two, three = cluster.nodes.values()
+        create(one, "t", [3, 1, 2], VALUES)
+        assert voters(one) == {1, 2, 3}
+        wipe(three)
+        with pytest.raises(BrokerFailed, match="ottla cluster remove-controller 3"):
+            three.start()
+        assert not (three.data_dir / "meta.properties").exists()
+        wait_in_sync(one, "t", [1, 2])
+        assert "majority" in ottla("cluster", "remove-controller", 2, "-b", one.bootstrap_servers, status=1)
+        ottla("cluster", "remove-controller", 3, "-b", one.bootstrap_servers)
+        assert voters(one) == {1, 2}
+        three.start()
+        assert "observer" in ottla("cluster", "quorum", "-b", one.bootstrap_servers)
+        ottla("cluster", "add-controller", 3, "-b", one.bootstrap_servers)
+        assert voters(one) == {1, 2, 3}
+        wait_in_sync(one, "t", [1, 2, 3])
+        one.kill()  # from here on nothing is decided without the new voter
+        wait_until(lambda: partition(two, "t").leader_id == 3)
+        wait_values(three, "t", VALUES)
+
+
+def test_a_lone_broker_grows_and_its_controller_is_replaced_under_load(tmp_path: Path) -> None:
+    cluster = LocalCluster(
+        tmp_path, brokers=1, settings=PATIENT | {"metadata.log.max.record.bytes.between.snapshots": "200"}
+    )
+    one = cluster.nodes[1]
+    with BrokerProcess(one.data_dir) as lone:
+        create(lone, "t", [1], VALUES)
+        with Admin(lone.bootstrap_servers) as admin, pytest.raises(KafkaError, match="runs alone"):
+            admin.cluster.remove_voter(1, uuid.uuid4())
+    with cluster:
+        broker, controller = new_node(cluster, 2, "broker").start(), new_node(cluster, 3, "controller").start()
+        with Admin(broker.bootstrap_servers) as admin, writing(broker.bootstrap_servers, "t") as written:
+            found = admin.cluster.describe_quorum()
+            admin.cluster.add_voter(3, found.directory_id(3), found.listeners[3])
+            admin.cluster.remove_voter(1, admin.cluster.describe_quorum().directory_id(1))
+            assert voters(broker) == {3}
+            assert admin.replicas.reassign({TopicPartition("t", 0): [2]}) == {}
+            wait_in_sync(broker, "t", [2])
+            assert one.terminate() == 0
+        # The broker's configuration names only node 1: it knows the new controller from the log.
+        ottla("cluster", "unregister", 1, "-b", broker.bootstrap_servers)
+        wait_values(broker, "t", VALUES + written)
+        assert {"active_controller": 1, "active_brokers": 1, "fenced_brokers": 0}.items() <= metrics(controller).items()
+        with pytest.raises(BrokerFailed, match=r"cannot start: .* voters \[3\]"):
+            BrokerProcess(one.data_dir).start()
+
+
+@pytest.mark.soak
+def test_one_survivor_of_three_is_recovered(tmp_path: Path) -> None:
+    with LocalCluster(tmp_path, settings=PATIENT | {"min.insync.replicas": "2"}) as cluster:
+        one, *others = cluster.nodes.values()
+        create(one, "t", [2, 3, 1], VALUES)
+        assert voters(one) == {1, 2, 3}
+        assert "locked" in ottla("cluster", "recover", one.data_dir, "--execute", status=2)
+        cluster.stop()
+        assert "voters 1, 2, 3" in ottla("cluster", "recover", one.data_dir)
+        ottla("cluster", "recover", one.data_dir, "--execute")
+        one.start()
+        wait_until(lambda: metrics(one)["active_brokers"] == 1)
+        with Admin(one.bootstrap_servers) as admin:
+            assert admin.replicas.elect_leaders(unclean=True) == {}
+        wait_until(lambda: partition(one, "t").leader_id == 1, lambda: partition(one, "t"))
+        for node in others:
+            wipe(node)
+            node.start()
+            ottla("cluster", "add-controller", node.settings["node.id"], "-b", one.bootstrap_servers)
+            wait_values(node, "t", VALUES)
+        assert voters(one) == {1, 2, 3}
+
+
+@pytest.mark.soak
+def test_a_used_id_and_another_nodes_directory_are_refused(tmp_path: Path) -> None:
+    with LocalCluster(tmp_path, brokers=2, controllers=1) as cluster:
+        one, two = cluster.nodes.values()
+        create(one, "t", [2], VALUES)
+        twin = new_node(cluster, 3, "broker")
+        twin.settings["node.id"] = "2"
+        with pytest.raises(BrokerFailed, match=r"cannot start: .*another node with id 2 is running: give each"):
+            twin.start()
+        assert not (twin.data_dir / "meta.properties").exists()
+        twin.settings["node.id"] = "3"
+        identity = Path(shutil.copy(two.data_dir / "meta.properties", twin.data_dir))
+        with pytest.raises(BrokerFailed, match="belongs to node 2, the configuration says node 3: correct"):
+            twin.start()
+        identity.write_text(identity.read_text().replace("node.id=2", "node.id=3"))
+        with pytest.raises(BrokerFailed, match="which is broker 2's"):
+            twin.start()
+        wait_values(two, "t", VALUES)

@@ -1,0 +1,115 @@
+"""What an operator does to a cluster of real processes, and looks at."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import subprocess
+import sys
+import threading
+import urllib.request
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+from ottla.client import NewTopic
+from ottla.client.sync import Admin, Producer
+from ottla.errors import ErrorCode
+from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla.protocol.versions import ApiKey
+from ottla.testing.broker import BrokerProcess
+from ottla.testing.cluster import LocalCluster, free_ports
+from tests.integration.wire import Wire
+from tests.kit.waiting import wait_until
+
+PATIENT = {"broker.session.timeout.ms": "30000", "ottla.http.listeners": "http://127.0.0.1:0"}
+"""A busy machine fences no broker. A killed one is noticed by its connections."""
+
+
+def ottla(*arguments: object, status: int = 0) -> str:
+    """Run a command and return all that it printed."""
+    command = [str(Path(sys.executable).with_name("ottla")), *map(str, arguments)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == status, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def new_node(cluster: LocalCluster, node_id: int, roles: str) -> BrokerProcess:
+    """A further node with the first one's settings, not started yet."""
+    first, (port, controller_port) = cluster.nodes[1], free_ports(2)
+    listeners = {"broker": f"PLAINTEXT://127.0.0.1:{port}", "controller": f"CONTROLLER://127.0.0.1:{controller_port}"}
+    own = {
+        "node.id": str(node_id),
+        "process.roles": roles,
+        "listeners": ",".join(listeners[r] for r in roles.split(",")),
+    }
+    cluster.nodes[node_id] = BrokerProcess(
+        first.data_dir.with_name(f"node-{node_id}"), port=port, settings=first.settings | own
+    )
+    return cluster.nodes[node_id]
+
+
+def controller_port(node: BrokerProcess) -> int:
+    return int(node.settings["listeners"].rpartition(":")[2])
+
+
+def partition(node: BrokerProcess, topic: str) -> Any:
+    """Partition 0 in one broker's Metadata, once that broker knows the topic."""
+    request = MetadataRequest(topics=(MetadataRequestTopic(name=topic),), allow_auto_topic_creation=False)
+    with Wire(node.port) as wire:
+        return wait_until(lambda: wire.ask(ApiKey.METADATA, 9, request).topics[0].partitions)[0]
+
+
+def wait_in_sync(node: BrokerProcess, topic: str, replicas: Sequence[int]) -> None:
+    wait_until(lambda: set(partition(node, topic).isr_nodes) == set(replicas), lambda: partition(node, topic))
+
+
+def create(
+    node: BrokerProcess, topic: str, replicas: Sequence[int], values: Sequence[bytes] = (), **configs: str
+) -> None:
+    """Make a topic of one partition, and write each value in a batch of its own."""
+    with Admin(node.bootstrap_servers) as admin, Producer(node.bootstrap_servers) as producer:
+        dotted = {key.replace("_", "."): value for key, value in configs.items()}
+        admin.topics.create([NewTopic(name=topic, assignments=[replicas], configs=dotted)])
+        for value in values:
+            producer.send_and_wait(topic, value)
+
+
+def wait_values(node: BrokerProcess, topic: str, values: Sequence[bytes]) -> None:
+    """Wait until this broker's own replica serves exactly these values."""
+    with Wire(node.port) as wire:
+        wait_until(
+            lambda: (data := wire.fetch(topic)).error_code is ErrorCode.NONE and data.high_watermark >= len(values)
+        )
+        assert wire.values(topic) == list(values)
+
+
+@contextlib.contextmanager
+def writing(servers: str, topic: str) -> Iterator[list[bytes]]:
+    """Write in the background, idempotently. Yields the acknowledged values; any failure is raised at the end."""
+    written, stopping = list[bytes](), threading.Event()
+
+    def write() -> None:
+        with Producer(servers) as producer:
+            while not stopping.wait(0.01):
+                producer.send_and_wait(topic, value := b"%d" % len(written))
+                written.append(value)
+
+    with ThreadPoolExecutor(1) as threads:
+        writer = threads.submit(write)
+        try:
+            wait_until(lambda: written or writer.done())
+            yield written
+            count = len(written)
+            wait_until(lambda: len(written) > count + 1 or writer.done())
+        finally:
+            stopping.set()
+        writer.result()
+
+
+def metrics(node: BrokerProcess) -> dict[str, float]:
+    """The metrics without labels, by their names behind `ottla_`."""
+    port = wait_until(lambda: re.findall(r"http_opened .*port=(\d+)", node.output_path.read_text()))[-1]
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=60) as page:
+        return {name: float(value) for name, value in re.findall(r"^ottla_(\w+) (\S+)$", page.read().decode(), re.M)}
