@@ -53,9 +53,10 @@ if TYPE_CHECKING:
 
 log = EventLog("cluster")
 
-TICK_MS: Final = 75
-HEARTBEAT_TICKS: Final = 2
-ELECTION_TICKS: Final = 14
+TICK_MS: Final = 250
+"""Ticks and heartbeats are most of an idle node's work. A killed leader is noticed without them."""
+HEARTBEAT_TICKS: Final = 1
+ELECTION_TICKS: Final = 4
 CAMPAIGN_PAUSE_S: Final = 0.1
 """Between the campaigns of voters that have lost their leader: two at once would take each other's votes."""
 ELECTION_PAUSE_S: Final = 0.3
