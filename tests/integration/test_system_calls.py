@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import struct
 from pathlib import Path
 
@@ -126,4 +127,6 @@ def test_what_was_promised_is_kept_where_calls_are_short_or_interrupted(tmp_path
         write_together(broker)
     assert battle(tmp_path / "data", seed=2, kills=2, seconds=60) == 2
     short_and_interrupted = dict(zip(NAMES, struct.iter_unpack("ii", weak_calls.read_bytes()), strict=True))
+    if os.environ.get("PLAIN_SYSTEM_CALLS") == "1":
+        assert short_and_interrupted.pop("sendfile") == (0, 0)
     assert all(min(both) > 0 for both in short_and_interrupted.values()), short_and_interrupted

@@ -237,9 +237,15 @@ impl DataPlane {
     /// records, answer it with what there is. Otherwise the end of a client that sends without waiting for answers could
     /// not be seen before the wait is over.
     pub fn hurry(&mut self, session_id: SessionId, now: Now) {
-        let parked = self.sessions.get_mut(&session_id).and_then(Session::parked);
-        if let Some((slot_id, _)) = parked {
-            self.complete_fetch(session_id, slot_id, now);
+        let Some(session) = self.sessions.get_mut(&session_id) else {
+            return;
+        };
+        let has_left = session.input_ended();
+        match session.parked() {
+            // Its records are on their way from the disk: without them, such a client would get only empty answers.
+            Some((_, parked)) if parked.is_looking() && !has_left => parked.own_deadline_ms = now.now_ms,
+            Some((slot_id, _)) => self.complete_fetch(session_id, slot_id, now),
+            None => {}
         }
     }
 

@@ -51,10 +51,10 @@ pub(crate) fn judge(
         return Ok(Verdict::Torn);
     };
     if after_power_failure {
-        // That batch may begin in the lost sector, with the zeros that its offset begins with.
-        let mut offset = [0; size_of::<i64>()];
-        file.read_exact_at(&mut offset, behind)?;
-        if has_lost_sector(file, bad_at, behind + zeros_at_start(&offset) as u64)? {
+        // That batch may begin in the lost sector, with the zeros that its offset and length begin with.
+        let mut start = [0; LOG_OVERHEAD];
+        file.read_exact_at(&mut start, behind)?;
+        if has_lost_sector(file, bad_at, behind + zeros_at_start(&start) as u64)? {
             return Ok(Verdict::Torn);
         }
     }

@@ -26,8 +26,10 @@ fn number(name: &str) -> Option<u64> {
 fn seeds() -> Vec<u64> {
     match number("OTTLA_SIM_SEED") {
         Some(seed) => vec![seed],
-        // The last one had a follower forget where an epoch began.
-        None => (0..number("OTTLA_SIM_RUNS").unwrap_or(60)).chain([2590]).collect(),
+        // 2590 had a follower forget where an epoch began; 7599 had a lost sector end within a batch's length.
+        None => (0..number("OTTLA_SIM_RUNS").unwrap_or(200))
+            .chain([2590, 7599])
+            .collect(),
     }
 }
 
