@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import re
 import subprocess
+from pathlib import Path
 
 import pytest
 
 from ottla.testing.broker import BrokerProcess
+from ottla.testing.cluster import LocalCluster
 from tests.compat.batteries import GO, HERE, run, survive
 
 CHECKS = [
@@ -61,10 +63,21 @@ def test_own_suite(bootstrap: str) -> None:
 
     With a few thousand records; `make soak` has as many as the client's author.
     """
+    run_own_suite(bootstrap, replicas=1)
+
+
+@pytest.mark.soak
+def test_own_suite_on_a_cluster(tmp_path: Path) -> None:
+    """Passes its own test suite on three brokers with three replicas."""
+    with LocalCluster(tmp_path) as cluster:
+        run_own_suite(cluster.bootstrap_servers, replicas=3)
+
+
+def run_own_suite(bootstrap: str, *, replicas: int) -> None:
     package = in_module("go", "list", "-f", "{{.Dir}}", "github.com/twmb/franz-go/pkg/kgo")
     settings = {
         "KGO_SEEDS": bootstrap,
-        "KGO_TEST_RF": "1",
+        "KGO_TEST_RF": str(replicas),
         "KGO_TEST_RECORDS": os.environ.get("KGO_TEST_RECORDS", "2000"),
         "KGO_TEST_MAX_TOPIC_PARTS": "11",
         "KGO_LOG_LEVEL": "error",

@@ -14,6 +14,7 @@ from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from ottla.testing.broker import BrokerProcess
+from ottla.testing.cluster import LocalCluster
 from tests.compat.batteries import JAVA
 from tests.compat.test_java_clients import version
 
@@ -78,13 +79,13 @@ def counts(bootstrap: str, until: Counter[str], timeout_s: float) -> dict[str, l
 
 
 def count_through_kills(
-    broker: BrokerProcess, directory: Path, *settings: str, kills: int, lines_per_kill: int
+    brokers: list[BrokerProcess], directory: Path, *settings: str, kills: int, lines_per_kill: int
 ) -> None:
     chance = random.Random(os.environ.get("OTTLA_SEED"))
-    bootstrap = broker.bootstrap_servers
+    bootstrap = ",".join(broker.bootstrap_servers for broker in brokers)
     admin = AdminClient({"bootstrap.servers": bootstrap})
     for topic in ("lines", "counts"):
-        admin.create_topics([NewTopic(topic, PARTITIONS, 1)])[topic].result()
+        admin.create_topics([NewTopic(topic, PARTITIONS, len(brokers))])[topic].result()
     writer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, "reconnect.backoff.max.ms": 500})
     total: Counter[str] = Counter()
 
@@ -103,6 +104,7 @@ def count_through_kills(
             write()
             time.sleep(chance.uniform(0, 0.5))
             if kill % 2 == 0:
+                broker = brokers[kill // 2 % len(brokers)]
                 broker.kill()
                 broker.start()
             else:
@@ -119,18 +121,25 @@ def count_through_kills(
 
 def test_words_are_counted_exactly_once(mortal: BrokerProcess, tmp_path: Path) -> None:
     """Counts words exactly once (exactly_once_v2) while the broker and the application are killed."""
-    count_through_kills(mortal, tmp_path, kills=2, lines_per_kill=500)
+    count_through_kills([mortal], tmp_path, kills=2, lines_per_kill=500)
 
 
 def test_a_streams_group_counts_exactly_once(tmp_path: Path) -> None:
     """Counts words exactly once in a streams group (KIP-1071) while the broker and the application are killed."""
     settings = {"group.streams.min.session.timeout.ms": "6000", "group.streams.session.timeout.ms": "6000"}
     with BrokerProcess(tmp_path / "data", settings=settings) as broker:
-        count_through_kills(broker, tmp_path, "group.protocol=streams", kills=2, lines_per_kill=500)
+        count_through_kills([broker], tmp_path, "group.protocol=streams", kills=2, lines_per_kill=500)
 
 
 @pytest.mark.soak
 def test_words_are_counted_exactly_once_for_long(tmp_path: Path) -> None:
     """Counts words exactly once while the broker and the application are killed again and again."""
     with BrokerProcess(tmp_path / "data") as broker:
-        count_through_kills(broker, tmp_path, kills=max(SOAK_SECONDS // 12, 4), lines_per_kill=2_000)
+        count_through_kills([broker], tmp_path, kills=max(SOAK_SECONDS // 12, 4), lines_per_kill=2_000)
+
+
+@pytest.mark.soak
+def test_words_are_counted_exactly_once_on_a_cluster(tmp_path: Path) -> None:
+    """Counts words exactly once while each of three brokers is killed in turn."""
+    with LocalCluster(tmp_path, settings={"min.insync.replicas": "2"}) as cluster:
+        count_through_kills([*cluster.nodes.values()], tmp_path, "replication.factor=3", kills=5, lines_per_kill=2_000)
