@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import socket
 import socketserver
 import struct
 import threading
+import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
@@ -19,6 +21,7 @@ from ottla.client.access import Acl, AclOperation, AclPermission, AclResource
 from ottla.client.sync import Admin, Consumer, Producer, ShareConsumer
 from ottla.errors import AuthenticationError, AuthorizationError, KafkaError, UnsupportedVersionError
 from ottla.testing.embedded import EmbeddedBroker
+from tests.kit.waiting import wait_until
 
 MODULES = "org.apache.kafka.common.security"
 SETTINGS = {
@@ -161,6 +164,14 @@ def test_closed_clients(broker: EmbeddedBroker) -> None:
             call()
 
 
+def test_a_closed_producer_is_freed_also_after_an_error(broker: EmbeddedBroker) -> None:
+    with Producer(broker.bootstrap_servers) as producer, suppress(KafkaError):
+        producer.send_and_wait("t", bytes(2_000_000))
+    core = weakref.ref(producer._core)
+    del producer
+    wait_until(lambda: gc.collect() >= 0 and core() is None)
+
+
 def test_wrong_values_leave_clients_usable(broker: EmbeddedBroker) -> None:
     servers, topic = broker.bootstrap_servers, broker.create_topic()
     with pytest.raises(ValueError, match="linger_ms=-1: it cannot be negative"):
@@ -175,6 +186,8 @@ def test_wrong_values_leave_clients_usable(broker: EmbeddedBroker) -> None:
         assert producer.send_and_wait(topic, None).offset == 0
     with Consumer(servers, auto_offset_reset="earliest") as consumer:
         consumer.assign([at := TopicPartition(topic, 0)])
+        with pytest.raises(TypeError, match="assign takes a list of TopicPartition"):
+            consumer.assign([topic])
         with pytest.raises(TypeError, match="an offset is an int"):
             consumer.seek(at, 0.5)
         with pytest.raises(ValueError, match="max_records=0"):

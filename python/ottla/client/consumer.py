@@ -166,7 +166,14 @@ class Consumer(Client, Generic[K, V]):
 
         Raises: NotFoundError if one does not appear within `request_timeout_ms`.
         """
-        await self._open_reader.assign([TopicPartition(*partition) for partition in partitions])
+        chosen = []
+        for partition in partitions:
+            match partition:
+                case (str(topic), int(index)):
+                    chosen.append(TopicPartition(topic, index))
+                case _:
+                    raise TypeError(f"assign takes a list of TopicPartition(topic, index), and got {partition!r} in it")
+        await self._open_reader.assign(chosen)
 
     @locked
     def assignment(self) -> list[TopicPartition]:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 import random
 import time
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from types import TracebackType
@@ -46,7 +48,7 @@ async def wait_for(delivery: Delivery) -> RecordMetadata:
     while (event := delivery.event(Event)) is not None:
         await event.wait()
     if (error := delivery.error) is not None:
-        raise error.with_traceback(None)
+        raise copy.copy(error)  # a traceback on the original would keep this frame and the delivery for ever
     place = delivery.place()
     assert place is not None
     offset, timestamp_ms = place
@@ -87,7 +89,7 @@ class Deliveries:
             if parts := delivery.parts():
                 waiting += parts
             elif (error := delivery.error) is not None:
-                raise error.with_traceback(None)
+                raise copy.copy(error)
         return self._count
 
 
@@ -161,6 +163,7 @@ class Producer(Client, Generic[K, V]):
         self._idempotent = acks == "all" if enable_idempotence is None else enable_idempotence
         self._delivery_timeout_ms = delivery_timeout_ms
         self._max_request_size = max_request_size
+        weak = weakref.proxy(self)  # the garbage collector sees no cycle through a native object
         self._accumulator = RecordAccumulator(
             compression=compression_type,
             level=compression_level,
@@ -170,7 +173,7 @@ class Producer(Client, Generic[K, V]):
             linger_ms=linger_ms,
             delivery_timeout_ms=delivery_timeout_ms,
             seed=random.getrandbits(64),
-            on_earlier=self._on_earlier,
+            on_earlier=partial(Producer._on_earlier, weak),
             wait=self._wait_for,
         )
         self._append: Callable[..., Delivery | str] = _not_now
@@ -448,7 +451,8 @@ class Producer(Client, Generic[K, V]):
     def _on_earlier(self) -> None:
         self._sender.wake()
 
-    def _wait_for(self, delivery: Delivery) -> Any:
+    @staticmethod
+    def _wait_for(delivery: Delivery) -> Any:
         """What `Delivery.wait` returns."""
         return wait_for(delivery)
 

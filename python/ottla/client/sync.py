@@ -138,7 +138,8 @@ def _iterate(batches: _consumer.Batches[Any]) -> Iterator[Any]:
 
 
 class _BlockingProducer(_producer.Producer[Any, Any]):
-    def _wait_for(self, delivery: Delivery) -> RecordMetadata:
+    @staticmethod
+    def _wait_for(delivery: Delivery) -> RecordMetadata:
         return _block(_producer.wait_for(delivery))
 
 

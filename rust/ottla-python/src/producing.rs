@@ -87,7 +87,10 @@ pub struct RecordAccumulator {
     inner: Mutex<Accumulator<Arc<Outcome>>>,
     compression: Compression,
     started: Instant,
+    /// The last checkpoint, on the monotonic clock and on the wall clock. A record reads only the wall clock, which it
+    /// needs for its timestamp: a clock costs as much as a short record.
     checkpoint_us: AtomicU64,
+    checkpoint_wall_us: AtomicU64,
     unheard: Mutex<Vec<(Arc<Outcome>, i32)>>,
     is_interrupted: AtomicBool,
     on_earlier: Py<PyAny>,
@@ -121,21 +124,19 @@ impl RecordAccumulator {
         (self.now_us() / 1_000) as i64
     }
 
-    fn take(&self, fields: &Fields<'_, '_>, now_us: u64) -> PyResult<Taken> {
+    fn take(&self, fields: &Fields<'_, '_>) -> PyResult<Taken> {
         let py = fields.topic.py();
         if self.is_interrupted.load(Ordering::Relaxed) {
             return Ok(Err("failure"));
         }
-        if now_us.saturating_sub(self.checkpoint_us.load(Ordering::Relaxed)) >= CHECKPOINT_AFTER_US {
+        let (now_us, at_wall_us) = (self.checkpoint_us.load(Ordering::Relaxed), wall_us());
+        if at_wall_us.abs_diff(self.checkpoint_wall_us.load(Ordering::Relaxed)) >= CHECKPOINT_AFTER_US {
             return Ok(Err("checkpoint"));
         }
         let (key, value) = (blob(fields.key, "key")?, blob(fields.value, "value")?);
         let headers = fields.headers.map(read_headers).transpose()?.unwrap_or_default();
         let headers: Vec<(&[u8], Option<&[u8]>)> = headers.iter().map(|(k, v)| (&**k, v.as_deref())).collect();
-        let timestamp_ms = fields.timestamp_ms.unwrap_or_else(|| {
-            let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            since_epoch.as_millis() as i64
-        });
+        let timestamp_ms = fields.timestamp_ms.unwrap_or((at_wall_us / 1_000) as i64);
         let record = NewRecord {
             timestamp_ms,
             key: key.as_ref().map(PyBytesMethods::as_bytes),
@@ -225,6 +226,7 @@ impl RecordAccumulator {
             compression: Compression { codec, level },
             started: Instant::now(),
             checkpoint_us: AtomicU64::new(0),
+            checkpoint_wall_us: AtomicU64::new(wall_us()),
             unheard: Mutex::new(Vec::new()),
             is_interrupted: AtomicBool::new(false),
             on_earlier,
@@ -255,7 +257,7 @@ impl RecordAccumulator {
             headers,
             timestamp_ms,
         };
-        Ok(match self.take(&fields, self.now_us())? {
+        Ok(match self.take(&fields)? {
             Ok((outcome, index, timestamp_ms)) => Appended::Delivery(Delivery::new(outcome, index, 1, timestamp_ms)),
             Err(refusal) => Appended::Refusal(refusal),
         })
@@ -271,19 +273,14 @@ impl RecordAccumulator {
         let py = records.py();
         let none = py.None().into_bound(py);
         let mut batches: BTreeMap<*const Outcome, (Arc<Outcome>, i32, i32)> = BTreeMap::new();
-        let (mut count, mut refused) = (0, None);
-        let mut now_us = self.now_us();
+        let mut refused = None;
         let mut next = first.into_iter().next().map(Ok);
         while let Some(record) = next.take().or_else(|| records.clone().next()) {
             let record = record?;
-            // A clock costs as much as a short record.
-            if count % 16 == 0 {
-                now_us = self.now_us();
-            }
             let taken = match (topic, record.cast::<PyTuple>()) {
                 (Some(topic), Ok(pair)) if pair.len() == 2 => {
                     let (key, value) = (pair.get_item(0)?, pair.get_item(1)?);
-                    self.take(&plain(topic, &key, &value), now_us)?
+                    self.take(&plain(topic, &key, &value))?
                 }
                 (None, Ok(row)) if row.len() == 6 => {
                     let (topic, headers) = (row.get_item(0)?, row.get_item(5)?);
@@ -294,12 +291,12 @@ impl RecordAccumulator {
                         headers: Some(&headers),
                         ..plain(topic.cast::<PyString>()?, &key, &value)
                     };
-                    self.take(&fields, now_us)?
+                    self.take(&fields)?
                 }
                 (Some(topic), _) if record.cast::<PyBytes>().is_ok() || record.is_none() => {
-                    self.take(&plain(topic, &none, &record), now_us)?
+                    self.take(&plain(topic, &none, &record))?
                 }
-                _ => self.take_whole(topic, &record, now_us)?,
+                _ => self.take_whole(topic, &record)?,
             };
             let (outcome, index, _) = match taken {
                 Ok(taken) => taken,
@@ -308,7 +305,6 @@ impl RecordAccumulator {
                     break;
                 }
             };
-            count += 1;
             let batch = batches.entry(Arc::as_ptr(&outcome)).or_insert((outcome, 0, 0));
             (batch.1, batch.2) = (index, batch.2 + 1);
         }
@@ -319,6 +315,7 @@ impl RecordAccumulator {
 
     fn on_checkpoint(&self) {
         self.checkpoint_us.store(self.now_us(), Ordering::Relaxed);
+        self.checkpoint_wall_us.store(wall_us(), Ordering::Relaxed);
     }
 
     fn drain(&self, py: Python<'_>, flush: bool) -> Vec<PendingBatch> {
@@ -435,12 +432,7 @@ impl RecordAccumulator {
 
 impl RecordAccumulator {
     /// A record with attributes of its own (`ottla.client.ProducerRecord`).
-    fn take_whole<'py>(
-        &self,
-        topic: Option<&Bound<'py, PyString>>,
-        record: &Bound<'py, PyAny>,
-        now_us: u64,
-    ) -> PyResult<Taken> {
+    fn take_whole<'py>(&self, topic: Option<&Bound<'py, PyString>>, record: &Bound<'py, PyAny>) -> PyResult<Taken> {
         let field = |name: &str| {
             record.getattr(name).map_err(|_| {
                 let kind = record.get_type();
@@ -463,8 +455,13 @@ impl RecordAccumulator {
             headers: Some(&headers),
             timestamp_ms: field("timestamp_ms")?.extract()?,
         };
-        self.take(&fields, now_us)
+        self.take(&fields)
     }
+}
+
+fn wall_us() -> u64 {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    since_epoch.as_secs() * 1_000_000 + u64::from(since_epoch.subsec_micros())
 }
 
 fn plain<'a, 'py>(
