@@ -6,6 +6,8 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.integration.test_connect import OTTLA
 
 PAGE = (Path(__file__).parents[2] / "docs/connect.md").read_text()
@@ -42,3 +44,10 @@ def test_transforms_may_be_nested(tmp_path: Path) -> None:
     (tmp_path / "my_module.py").write_text("def change(record):\n    return record\n")
     (tmp_path / "orders.yaml").write_text(block("yaml", "SqlTransform"))
     assert ottla(tmp_path, "validate", "orders.yaml") == "orders: valid\n"
+
+
+@pytest.mark.parametrize("page", ["connect-sinks.md", "migrate.md"])
+def test_the_examples_of_other_pages_are_valid(tmp_path: Path, page: str) -> None:
+    examples = re.findall(r"(?s)```yaml\n(.*?)```", (Path(__file__).parents[2] / "docs" / page).read_text())
+    (tmp_path / "all.yaml").write_text("connectors:" + "".join(text.removeprefix("connectors:") for text in examples))
+    assert ottla(tmp_path, "validate", "all.yaml").count(": valid") == "".join(examples).count("connector.class") > 0

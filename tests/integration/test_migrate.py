@@ -80,3 +80,6 @@ def test_records_settings_and_groups_move_and_a_second_run_resumes() -> None:
         assert admin.configs.describe(ResourceType.TOPIC, "orders", keys=["retention.ms"])[0].value == "-1"
         assert "already has records in orders" in migrate(new, old)
         assert "the same cluster" in migrate(old, old)
+        admin.topics.delete("orders")
+        wait_until(lambda: "orders" not in [view.name for view in admin.topics.list_topics()], "it is still there")
+        assert migrate(old, new)["records"] == 87

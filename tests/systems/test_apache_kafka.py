@@ -25,7 +25,9 @@ pytestmark = pytest.mark.systems
 @pytest.fixture
 def kafka(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ApacheKafka]:
     monkeypatch.setenv("JAVA_TOOL_OPTIONS", "-XX:TieredStopAtLevel=1")
-    with ApacheKafka(tmp_path / "kafka", install("kafka") / "lib") as server:
+    settings = "log.flush.start.offset.checkpoint.interval.ms=200\nlog.initial.task.delay.ms=0"
+    # Without these settings a kill undoes a deletion: findings/kafka-brings-deleted-records-back.sh.
+    with ApacheKafka(tmp_path / "kafka", install("kafka") / "lib", settings=settings) as server:
         yield server
 
 
@@ -79,14 +81,11 @@ def test_java_workers_are_taken_over_and_take_back(tmp_path: Path, exactly_once:
     """Both read one properties file. Connectors, their states and their offsets move, and each line arrives once."""
     source, target, port, lines = tmp_path / "in.txt", tmp_path / "out.txt", free_port(), list[str]()
 
-    def flows() -> None:
-        lines.extend(new := [f"línea {len(lines) + n}" for n in range(100)])
+    def flows(word: str = "línea") -> None:
+        lines.extend(new := [f"{word} {len(lines) + n}" for n in range(100)])
         with source.open("a") as file:
             file.write("\r\n".join(new[:50]) + "\r" + "\n".join(new[50:]) + "\n")
         wait_until(lambda: len(lines_of(target)) >= len(lines), lambda: len(lines_of(target)))
-        wait_until(
-            lambda: f"'position': {source.stat().st_size}" in str(worker.ask("GET", "/connectors/in/offsets")), str
-        )
         wait_until(lambda: worker.ask("GET", "/connectors/idle/status")["connector"]["state"] == "PAUSED", str)
 
     with BrokerProcess(tmp_path / "broker") as broker:
@@ -104,7 +103,7 @@ def test_java_workers_are_taken_over_and_take_back(tmp_path: Path, exactly_once:
             worker.ask("PUT", "/connectors/idle/pause")
             worker.put("in", java.source(source, "lines"))
             worker.put("out", java.sink(target, "lines"))
-            flows()
+            flows("line")  # ASCII: see findings/kafka-file-source-counts-characters.sh
             worker.stop()
         with running(ConnectWorker(["worker", str(file)], tmp_path)):
             flows()

@@ -154,6 +154,7 @@ def test_opentelemetry(feed: Feed, tmp_path: Path) -> None:
         feed.refuses(server.settings | {"url": f"http://127.0.0.1:{server.port}/wrong"}, "check url")
 
 
+@pytest.mark.light
 def test_email_and_files(feed: Feed, tmp_path: Path) -> None:
     with MailServer(tmp_path / "mail") as server:
 

@@ -169,10 +169,11 @@ class SinkRunner:
             await self._look_for_topics()
             records = await self._poll()
             positions = self._consumer.positions()
-            if sought := await self._rebalance(records):
+            if sought := await self._open(records):
                 records = [r for r in records if TopicPartition(r.topic, r.partition) not in sought]
             self._offsets |= {p: at for p, at in positions.items() if p in self._holds and p not in sought}
             await self._put(records)
+            await self._close(sorted(self._revoked | (self._holds.keys() - set(self._consumer.assignment()))))
             if self._context.wants_commit or trio.current_time() >= commit_at:
                 await self._commit()
                 commit_at = trio.current_time() + self._flush_interval_ms / 1000
@@ -188,13 +189,12 @@ class SinkRunner:
         with trio.move_on_after(seconds):
             await self._stop.wait()
 
-    async def _rebalance(self, records: Sequence[Any]) -> Collection[TopicPartition]:
-        """Close the partitions that go, and open those that come. Returns those whose position the target has set."""
+    async def _open(self, records: Sequence[Any]) -> Collection[TopicPartition]:
+        """Open the partitions that are new. Returns those whose position the target has set."""
         now = set(self._consumer.assignment())
         if self._closed:
             self._closed &= now - {TopicPartition(r.topic, r.partition) for r in records}
         new = sorted(now - self._closed - self._holds.keys())
-        await self._close(sorted(self._revoked | (self._holds.keys() - now)))
         if not new:
             return ()
         for partition in new:
@@ -221,7 +221,8 @@ class SinkRunner:
         if not partitions:
             return
         await self._call(self._task.finish, partitions)
-        await self._commit()
+        held = await self._commit()
+        self._seek({p: held[p] for p in partitions if p in held})  # the group may give the partition back at once
         await self._call(self._task.close, partitions)
         for partition in partitions:
             self._holds.pop(partition).cancel()
@@ -275,8 +276,9 @@ class SinkRunner:
         self._consumer.pause()
         try:
             while (left := deadline - trio.current_time()) > 0 and not self._stop.is_set():
-                self._consumer.pause()  # also what came meanwhile: what is handed out here would be lost
-                await self._consumer.poll(0)
+                self._consumer.pause()
+                for record in reversed(await self._consumer.poll(0)):  # of a partition that came in this moment
+                    self._consumer.seek(TopicPartition(record.topic, record.partition), record.offset)
                 await self._pause(min(left, 1.0))
         finally:
             self._consumer.resume()
@@ -284,14 +286,14 @@ class SinkRunner:
             self._nursery.cancel_scope.cancel()
             await trio.lowlevel.checkpoint()
 
-    async def _commit(self) -> None:
-        """Commit the offsets of the records that are safe at the target."""
-        held = await self._call(self._task.flush) or {}
+    async def _commit(self) -> Mapping[TopicPartition, int]:
+        """Commit the offsets of the records that are safe at the target. Returns what the task holds back."""
+        held: Mapping[TopicPartition, int] = await self._call(self._task.flush) or {}
         self._context.wants_commit = False
         offsets = {p: OffsetAndMetadata(held[p]) if p in held else at for p, at in self._offsets.items()}
         offsets = {p: at for p, at in offsets.items() if at.offset > 0}
         if offsets == self._committed:
-            return
+            return held
         try:
             await self._consumer.commit(offsets)
             self._committed = offsets
@@ -299,3 +301,4 @@ class SinkRunner:
             if error.code not in GONE_ON and not error.retriable:
                 raise
             log.warning("offsets are not committed, so that records may come again: %s", error)
+        return held

@@ -55,6 +55,8 @@ class Worker:
         """Connectors of this worker: which record of their configuration they run with, and in which state."""
         self._reported: dict[str | TaskId, Status] = {}
         """The last status that this worker wrote for each of its connectors and tasks."""
+        self._has_stale_claims = True
+        """Claims from before a restart, or from before a lost session, count no longer: others may have the tasks."""
         self._reporting = trio.Lock()
         self._starting: dict[str, trio.CancelScope] = {}
         self._loggers: dict[str, str] = {}
@@ -153,12 +155,13 @@ class Worker:
         ending = [t for t in self.tasks if t not in running or wanted.get(t) != self._task_configs[t]]
         await self._stop_tasks(ending)
         if not self._workers():
+            self._has_stale_claims = True
             return  # cut off from the group: the others report from now on
         await self._remove_statuses()
         for task, claims in list(self.journal.statuses.claims.items()):
-            # This also releases the claims of a killed worker that had the same address.
-            if self.worker_id in claims and task not in wanted:
+            if self.worker_id in claims and (task not in wanted or self._has_stale_claims):
                 await self._report(task, State.UNASSIGNED, None)
+        self._has_stale_claims = False
         for task, config in wanted.items():
             target = configs.target(task.connector)
             if target is TargetState.STARTED and task not in self.tasks:

@@ -43,7 +43,7 @@ class Migration:
         """Copy all that the source has now, then translate the offsets of its groups."""
         clusters, consumer = self._clusters, self._clusters.consumer
         self.partitions = await clusters.partitions()
-        await self._claim([p for p in self.partitions if clusters.runs.next_offset(p) is None])
+        await self._claim()
         await clusters.sync_topics(self.partitions)
         await clusters.assign({p: clusters.runs.next_offset(p) or None for p in self.partitions})
         ends = await offsets_of(clusters.source, self.partitions, LATEST)
@@ -57,15 +57,22 @@ class Migration:
         for group, checkpoints in (await clusters.checkpoints()).items():
             self.groups[group] = await clusters.sync_group(group, checkpoints)
 
-    async def _claim(self, new: list[TopicPartition]) -> None:
-        """Check that the target's partitions are empty, and note that the records to come are this migration's."""
-        target = self._clusters.target
+    async def _claim(self) -> None:
+        """Check that new partitions are empty in the target, and note that the records to come are this migration's."""
+        target, consumer, known = self._clusters.target, self._clusters.consumer, self._clusters.runs
         existing = {(view.name, n) for view in await target.topics.list_topics() for n in view.partitions}
-        there = [partition for partition in new if partition in existing]
+        there = [partition for partition in self.partitions if partition in existing]
         starts, ends = await offsets_of(target, there, EARLIEST), await offsets_of(target, there, LATEST)
-        if used := sorted({p.topic for p in there if ends[p] > starts[p]}):
+        # A partition that was deleted in the target is copied again.
+        new = {
+            p
+            for p in self.partitions
+            if (at := known.next_offset(p)) is None or ends.get(p, 0) < known.translate(p, at)
+        }
+        await consumer.assign(set(consumer.assignment()) & set(self.partitions) - new)
+        if used := sorted({p.topic for p in there if p in new and ends[p] > starts[p]}):
             raise ConnectError(f"the target already has records in {', '.join(used)}: delete or --exclude those topics")
-        if runs := [self._clusters.runs.begin(partition, ends.get(partition, 0)) for partition in new]:
+        if runs := [known.begin(partition, ends.get(partition, 0)) for partition in new]:
             async with self._producer.transaction():
                 await self._producer.send_many(runs, topic=self._clusters.config.runs_topic)
 
