@@ -120,7 +120,7 @@ def main() -> None:
     print("| | Ottla | Kafka Connect | ratio |\n|---|---|---|---|")
     for name in runs["Ottla"][0]:
         ours, theirs = (statistics.median(run[name] for run in found) for found in runs.values())
-        digits = 2 * (theirs < 100)
+        digits = 2 * (ours < 50)
         print(f"| {name} | {ours:.{digits}f} | {theirs:.{digits}f} | {ours / theirs:.2f} |")
     print(f"load average: {psutil.getloadavg()[0]:.1f}")
 

@@ -30,7 +30,7 @@ from tests.systems.targets import Hdfs, MailServer, Prometheus
 from tests.unit.connect.test_file_sinks import rows_of
 
 CONFIGURATION = Path(__file__).parents[2] / "examples/shop.yaml"
-ROUNDS, CUSTOMERS_A_ROUND, PATIENCE_S = 10, 15, 240
+ROUNDS, CUSTOMERS_A_ROUND, PATIENCE_S = 6, 25, 240
 console = Console(highlight=False)
 
 

@@ -125,3 +125,11 @@ def test_a_task_that_hangs_ends_with_its_killed_worker(servers: str, tmp_path: P
             return True
 
     wait_until(has_ended, "the task outlives its worker")
+
+
+def test_a_worker_stops_while_its_broker_is_gone(tmp_path: Path) -> None:
+    with BrokerProcess(tmp_path / "broker") as broker, distributed(broker.bootstrap_servers, tmp_path) as worker:
+        put(worker, "out", connector_class="FileStreamSink", topics="t", file="out")
+        worker.rest.until_running("out")
+        broker.kill()
+        assert worker.stop() == 0

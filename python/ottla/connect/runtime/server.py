@@ -28,6 +28,7 @@ from ottla.connect.worker_config import Worker as WorkerSettings
 
 log = logging.getLogger("ottla.connect")
 
+CLOSE_TIMEOUT_S: Final = 3.0
 LOOPBACK: Final = "127.0.0.1"
 
 
@@ -161,5 +162,6 @@ async def run(
                     await operations.put(config["name"], config)
                 on_ready(address)
                 await worker.run(stop)
+                everything.cancel_scope.relative_deadline = CLOSE_TIMEOUT_S  # the brokers may be gone
                 nursery.cancel_scope.cancel()
         everything.cancel_scope.cancel()
