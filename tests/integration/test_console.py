@@ -1,117 +1,243 @@
-"""The console, as a browser meets it."""
+"""The console over HTTP, and `ottla why`, `top` and `dev`. tests/compat/test_console_browser.py has the browser."""
 
 from __future__ import annotations
 
+import base64
+import html
+import json
+import os
+import pty
 import re
+import select
+import shlex
+import signal
 import subprocess
-import sys
-import time
-from collections.abc import Callable, Iterator
+import termios
+from collections.abc import Iterator
+from pathlib import Path
 
 import httpx
+import psutil
 import pytest
 
-from ottla.client import NewTopic
+from examples.word_count import topology
+from ottla.client import NewTopic, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
+from ottla.streams import Streams
 from ottla.testing.broker import BrokerProcess
+from ottla.testing.cluster import LocalCluster
+from tests.kit.console import (
+    BINARY,
+    ORDERS,
+    OTTLA,
+    SCRIPT,
+    SETTINGS,
+    fill,
+    hang_transaction,
+    join_and_fall_silent,
+    serving,
+)
+from tests.kit.waiting import wait_until
 
 FORM = {"hx-request": "true"}
-PATIENCE_S = 60
 
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with BrokerProcess(tmp_path_factory.mktemp("broker") / "data") as broker:
-        with Admin(broker.bootstrap_servers) as admin:
-            admin.topics.create([NewTopic(name="orders", partitions=2)])
-        with Producer(broker.bootstrap_servers) as producer:
-            for number in range(20):
-                producer.send("orders", b'{"total": %d, "who": {"name": "<ann>"}}' % number, key=b"k%d" % number)
-        with Consumer(broker.bootstrap_servers, group_id="shop", auto_offset_reset="earliest") as consumer:
-            consumer.subscribe("orders")
-            while not consumer.poll(max_records=5):
-                pass
-            consumer.commit()
+    with BrokerProcess(tmp_path_factory.mktemp("broker") / "data", settings=SETTINGS) as broker:
+        fill(broker.bootstrap_servers)
         yield broker.bootstrap_servers
 
 
-def console(servers: str, *options: str) -> Iterator[httpx.Client]:
-    command = [
-        sys.executable,
-        "-c",
-        "from ottla.cli.entry import main; main()",
-        "console",
-        "-b",
-        servers,
-        "--port",
-        "0",
-    ]
-    with subprocess.Popen([*command, *options], stdout=subprocess.PIPE, text=True) as process:
-        assert process.stdout is not None
-        address = process.stdout.readline().split()[-1]
-        with httpx.Client(base_url=address, timeout=60) as client:
-            yield client
-        process.terminate()
-        assert process.wait(30) == 0
-
-
 @pytest.fixture(scope="module")
-def browser(servers: str) -> Iterator[httpx.Client]:
-    yield from console(servers)
+def console(servers: str) -> Iterator[httpx.Client]:
+    with serving("console", "-b", servers, "--read-only", "--allow-host", "kafka.test") as url:
+        with httpx.Client(base_url=url, timeout=60) as client:
+            yield client
 
 
-def wait_for(browser: httpx.Client, path: str, is_so: Callable[[str], bool]) -> str:
-    deadline = time.monotonic() + PATIENCE_S
-    while not is_so(text := browser.get(path).text):
-        assert time.monotonic() < deadline, text
-        time.sleep(0.2)
-    return text
+def get(console: httpx.Client, path: str, **query: str) -> httpx.Response:
+    """Like a page, this asks again when the console's time limits strike on a busy machine."""
+    return wait_until(lambda: (got := console.get(path, params=query or None)).status_code not in (503, 504) and got)
 
 
-def test_lists_topics_with_the_groups_that_read_them(browser: httpx.Client) -> None:
-    text = wait_for(browser, "/topics?rows", lambda text: "shop" in text)
-    row = next(part for part in text.split("<tr>") if "/topics/orders" in part)
-    cells = re.findall(r'<td class="n">([^<]*)</td>', row)
-    assert cells[:2] == ["2", "20"], cells  # partitions, records
-    assert re.search(r'/groups/shop">shop</a> <span class="lag some">15<', row), row
+def ottla(*words: str) -> str:
+    return subprocess.run([*OTTLA, *words], stdout=subprocess.PIPE, text=True, timeout=120, check=True).stdout
 
 
-def test_finds_messages_by_their_fields(browser: httpx.Client) -> None:
-    wait_for(browser, "/topics", lambda text: "/topics/orders" in text)
-    page = browser.get("/topics/orders/messages", params={"from": "earliest", "where": "total >= 18"}).text
-    assert sorted(re.findall(r"<code>(k\d+)</code>", page)) == ["k18", "k19"]
-    assert "<ann>" not in page
-    lines = browser.get("/topics/orders/messages", params={"where": "who.name = <ann>", "download": 1}).text
-    assert len(lines.splitlines()) == 20
-    assert "neither latest" in browser.get("/topics/orders/messages", params={"from": "yesterday"}).text
+def test_pages_of_messages_skip_and_repeat_nothing(console: httpx.Client) -> None:
+    def walk(query: str) -> list[int]:
+        page = get(console, f"/topics/orders/messages?{query}").text
+        further = re.search(r'href="\?([^"]*)">(Older|Newer)<', page)
+        return [int(n) for n in re.findall(r">order-(\d+)<", page)] + (
+            walk(html.unescape(further[1])) if further else []
+        )
+
+    everything = list(range(ORDERS))
+    assert walk("") == everything[::-1]
+    assert walk("from=earliest") == walk("from=-2h") == everything
+    assert walk("from=57&partition=1") == [115, 117, 119]
+    assert walk("from=-1m") == walk("from=9999") == []
+    assert walk("where=total<2") == [1, 0], "a search from the end reaches the beginning"
+    assert walk("where=header.source=web and customer.name=ann") == [90, 60, 30, 0]
 
 
-def test_says_why_a_group_lags(browser: httpx.Client) -> None:
-    wait_for(browser, "/groups", lambda text: "shop" in text)
-    text = browser.get("/groups/shop/why").text
-    assert "15 records wait for group shop" in text
-    assert "It has no members" in text
+def test_a_download_keeps_every_byte(console: httpx.Client) -> None:
+    lines = get(console, "/topics/odd/messages?download").text.splitlines()
+    script, tombstone, binary = map(json.loads, lines)
+    assert (script["key"], script["headers"], tombstone["value"]) == (SCRIPT, [[SCRIPT, SCRIPT]], None)
+    assert base64.b64decode(binary["value"]["base64"]) == BINARY
+    assert get(console, "/topics/odd/messages/0/2?download").content == BINARY
 
 
-def test_shows_where_offsets_would_go_before_they_do(browser: httpx.Client) -> None:
-    wait_for(browser, "/groups", lambda text: "shop" in text)
-    preview = browser.post("/groups/shop/offsets", data={"to": "latest"}, headers=FORM).text
-    assert 'name="confirmed"' in preview
-    assert "Lag 15 records" in browser.get("/groups/shop").text
-    browser.post("/groups/shop/offsets", data={"to": "latest", "confirmed": "1"}, headers=FORM)
-    assert "Lag 0 records" in browser.get("/groups/shop").text
+def test_bad_addresses_get_sentences(console: httpx.Client) -> None:
+    for path, status, words in [
+        ("/topics/orders/messages?from=yesterday", 400, "is not latest, earliest"),
+        ("/topics/orders/messages?where=key~(", 400, "is not a regular expression"),
+        ("/topics/orders/messages?partition=7", 400, "has no partition 7"),
+        ("/topics/orders/messages/0/999", 404, "no record at offset 999"),
+        ("/topics?page=x", 400, "must be a whole number"),
+        ("/topics/%3Cscript%3E", 404, "There is no topic &lt;script&gt;"),
+        ("/groups/absent", 404, "absent"),
+        ("/brokers/9", 404, "not in the cluster"),
+        ("/connectors/any", 404, "not given the address"),
+        ("/nowhere", 404, "no such page"),
+    ]:
+        answer = get(console, path)
+        assert (answer.status_code, words in answer.text) == (status, True), path
 
 
-def test_writes_for_its_own_forms_only(browser: httpx.Client, servers: str) -> None:
-    wait_for(browser, "/topics", lambda text: "/topics/orders" in text)
-    made = browser.post("/topics", data={"name": "new", "partitions": "3"}, headers=FORM)
-    assert "new has 3 partitions" in made.text
-    wait_for(browser, "/topics", lambda text: "/topics/new" in text)
-    written = browser.post("/topics/new/messages", data={"key": "a", "value": "b", "headers": "x: y"}, headers=FORM)
-    assert "at offset 0" in written.text
-    assert browser.post("/topics/new/delete").status_code == 403
-    for reader in console(servers, "--read-only"):
-        assert reader.post("/topics/new/delete", headers=FORM).status_code == 403
-        assert "New topic" not in reader.get("/topics").text
-    assert "is deleted" in browser.post("/topics/new/delete", headers=FORM).text
-    assert "There is no topic gone" in browser.get("/topics/gone").text
+def test_other_origins_and_host_names_are_refused(console: httpx.Client) -> None:
+    assert console.base_url.host == "127.0.0.1"
+    for headers in [
+        {"host": "rebound.test"},
+        {"host": "127.0.0.1.rebound.test:8080"},
+        {"origin": "http://other.test"},
+        {"origin": "http://127.0.0.1:1"},
+        {"origin": "null"},
+        {"sec-fetch-site": "same-site", "sec-fetch-dest": "script"},
+    ]:
+        assert console.get("/", headers=headers).status_code == 403, headers
+    link = {"sec-fetch-site": "cross-site", "sec-fetch-dest": "document"}
+    for headers in [{"host": "localhost:1"}, {"host": "[::1]:8080"}, {"host": "Kafka.test"}, link]:
+        assert console.get("/", headers=headers).status_code == 200, headers
+    assert "own forms" in console.post("/topics/orders/delete").text
+    assert "other origins" in console.post("/topics/orders/delete", headers=FORM | link).text
+
+
+def test_read_only_offers_and_takes_no_change(console: httpx.Client) -> None:
+    for path in ("/topics", "/topics/orders/settings", "/topics/orders/messages/0/0", "/groups/billing"):
+        assert "hx-post" not in get(console, path).raise_for_status().text
+    for path in ("/topics/orders/delete", "/topics/orders/messages", "/groups/billing/offsets", "/connectors/a/stop"):
+        refused = console.post(path, headers=FORM)
+        assert (refused.status_code, "read-only" in refused.text) == (403, True)
+
+
+def test_why_names_members_that_left_or_fell_silent(servers: str) -> None:
+    join_and_fall_silent(servers, "billing", "sleeper\x1b[2J")
+    with Admin(servers) as admin:
+        wait_until(lambda: not admin.groups.describe("billing").members)
+    with Consumer(servers, group_id="billing", client_id="visitor", enable_auto_commit=False) as consumer:
+        consumer.subscribe(["orders"])
+        wait_until(lambda: consumer.poll(100))
+    said = ottla("why", "group", "billing", "-b", servers, "--watch", "0")
+    assert re.search(r"Group billing is 100 records and \d+ min behind.\n  It has no members.", said)
+    assert "sleeper\\x1b[2J at 127.0.0.1 was removed after 1 s without a heartbeat" in said
+    assert "visitor at 127.0.0.1 left" in said
+
+
+def test_why_gives_the_command_that_ends_a_transaction(servers: str) -> None:
+    def why() -> list[dict[str, str]]:
+        return json.loads(ottla("why", "topic", "payments:0", "-b", servers, "--watch", "0", "--json"))
+
+    producer_id = hang_transaction(servers, "payments")
+    with (
+        Producer(servers, transactional_id="slow one", transaction_timeout_ms=600_000) as producer,
+        producer.transaction(),
+    ):
+        producer.send_and_wait("payments", b"open")
+        (hanging,) = why()
+        assert (hanging["severity"], hanging["what"]) == ("bad", "The last stable offset of payments-0 stands at 0")
+        assert f"Producer {producer_id} opened a transaction" in hanging["why"]
+        ottla(*shlex.split(hanging["command"])[1:])
+        (ongoing,) = why()
+        assert ongoing["command"] == f"ottla transactions fence -b {servers} 'slow one'"
+    wait_until(lambda: why() == [])
+
+
+def test_a_cluster_that_loses_a_broker(tmp_path: Path) -> None:
+    with LocalCluster(tmp_path, brokers=2, controllers=1) as cluster:
+        servers = cluster.nodes[1].bootstrap_servers
+        with (
+            Admin(servers) as admin,
+            serving("console", "-b", servers) as url,
+            httpx.Client(base_url=url, timeout=60) as console,
+        ):
+            placed = {"both": [1, 2], "lonely": [2], "moving": [1]}
+            admin.topics.create([NewTopic(name=name, assignments=[replicas]) for name, replicas in placed.items()])
+            with Producer(servers) as producer:
+                producer.send_and_wait("moving", bytes(2000))
+            cluster.nodes[2].kill()
+            wait_until(lambda: "1 partition is offline: lonely-0" in get(console, "/").text, pause_s=0.3)
+            said = ottla("why", "topic", "both", "-b", servers, "--watch", "0")
+            assert "1 partition is under-replicated: both-0.\n  Broker 2 is down" in said
+            assert admin.replicas.reassign({TopicPartition("moving", 0): [2]}) == {}
+            wait_until(lambda: "0 B of 2.0 KiB on broker 2" in get(console, "/brokers").text, pause_s=0.3)
+
+
+def test_a_streams_group_is_drawn_from_what_its_coordinator_knows(
+    console: httpx.Client, servers: str, tmp_path: Path
+) -> None:
+    with Admin(servers) as admin:
+        admin.topics.create([NewTopic(name=name, partitions=1) for name in ("lines", "words")])
+    settings = {"application.id": "count", "bootstrap.servers": servers, "state.dir": str(tmp_path)}
+    with Streams(topology(), settings | {"group.protocol": "streams"}):
+        wait_until(lambda: "<td>1_0</td>" in get(console, "/streams/count").text, pause_s=0.3)
+        assert "<title>count-counts-changelog</title>" in get(console, "/streams/count").text
+        wait_until(lambda: "count-counts-repartition-0, lines-0" in get(console, "/groups/count").text, pause_s=0.3)
+
+
+def test_top_in_a_pipe_and_on_a_terminal(servers: str) -> None:
+    reading = json.loads(ottla("top", "-b", servers, "--json", "--interval", "0.2"))
+    assert (reading["groups"][0]["name"], reading["groups"][0]["lag"]) == ("billing", 100)
+    assert reading["groups"][0]["lag_ms"] > 3_500_000
+    ours, theirs = pty.openpty()
+    screen, environment = bytearray(), os.environ | {"TERM": "xterm", "COLUMNS": "100", "LINES": "30"}
+
+    def read() -> bytearray:
+        while select.select([ours], [], [], 0)[0]:
+            screen.extend(os.read(ours, 65536))
+        return screen
+
+    with subprocess.Popen([*OTTLA, "top", "-b", servers], stdin=theirs, stdout=theirs, env=environment) as top:
+        try:
+            wait_until(lambda: re.search(rb"orders +2 +120 .*billing .* min +100 ", read(), re.DOTALL), read)
+            os.write(ours, b"q")
+            wait_until(lambda: read() and top.poll() is not None)
+            assert top.returncode == 0
+            assert termios.tcgetattr(theirs)[3] & termios.ECHO
+        finally:
+            top.kill()
+            os.close(ours)
+            os.close(theirs)
+
+
+def test_dev_starts_four_parts_and_cleans_up_at_ctrl_c(tmp_path: Path) -> None:
+    command, environment = [*OTTLA, "dev", "--port", "0"], os.environ | {"TMPDIR": str(tmp_path)}
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment, process_group=0) as dev:
+        assert dev.stdout is not None
+        try:
+            addresses = dict(dev.stdout.readline().rsplit(maxsplit=1) for _ in range(4))
+            assert list(addresses) == ["broker", "console", "schema registry", "connect worker"]
+            with httpx.Client(base_url=addresses["console"], timeout=60) as console:
+                wait_until(lambda: "user-" in get(console, "/topics/clicks/messages").text)
+                wait_until(lambda: "No connectors yet" in get(console, "/connectors").text)
+                assert "No subjects yet" in get(console, "/schemas").text
+            parts = psutil.Process(dev.pid).children()
+            assert [os.getpgid(part.pid) for part in parts] == [dev.pid] * 4
+            os.killpg(dev.pid, signal.SIGINT)
+            assert dev.wait(120) == 0
+        finally:
+            dev.kill()
+    assert not any(part.is_running() for part in parts)
+    assert not list(tmp_path.glob("ottla-dev-*"))

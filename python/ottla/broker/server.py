@@ -10,7 +10,7 @@ import contextlib
 import random
 import socket
 import uuid
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -38,9 +38,9 @@ from ottla.broker.network.connections import Network, open_listener
 from ottla.broker.network.context import Broker
 from ottla.broker.network.dispatch import Dispatcher
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.observability.exposition import families
+from ottla.broker.observability.exposition import metrics_page
 from ottla.broker.observability.http import Page, serve_pages
-from ottla.broker.observability.metrics import Family, Metrics, render
+from ottla.broker.observability.metrics import Metrics, render
 from ottla.broker.observability.replication import count_changes
 from ottla.broker.replicas.data_dirs import (
     DataDirs,
@@ -230,7 +230,7 @@ class Server:
             else:
                 assert member.listener is not None
                 of_controller = {member.listener.name: member.listener}
-                http = self._open_http(partial(node.families, self.config), quorum, resources)
+                http = self._open_http(lambda: (200, render(node.families(self.config))), quorum, resources)
                 self._is_ready = True
                 task_status.started(
                     Ready(node_id=member.node_id, cluster_id=identity.cluster_id, listeners=of_controller, http=http)
@@ -512,7 +512,8 @@ class Server:
                     share_partitions.on_log_start,
                     on_high_watermark,
                 )
-                http = self._open_http(lambda: families(broker, connections=len(self.connections)), services, resources)
+                page = metrics_page(broker, others, lambda: len(self.connections))
+                http = self._open_http(page, services, resources)
                 opened = await services.start(
                     partial(
                         entrances.run,
@@ -575,11 +576,9 @@ class Server:
         if not handlers.cancel_scope.cancel_called:
             handlers.start_soon(handle, *arguments)
 
-    def _open_http(
-        self, gather: Callable[[], Iterable[Family]], nursery: trio.Nursery, resources: contextlib.ExitStack
-    ) -> Endpoint | None:
+    def _open_http(self, metrics: Page, nursery: trio.Nursery, resources: contextlib.ExitStack) -> Endpoint | None:
         pages: dict[str, Page] = {
-            "/metrics": lambda: (200, render(gather())),
+            "/metrics": metrics,
             "/livez": lambda: (200, "ok\n"),
             "/readyz": lambda: (200, "ok\n") if self._is_ready else (503, "not ready\n"),
         }

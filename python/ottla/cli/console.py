@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+import socket
+import sys
+from ipaddress import ip_address
 from typing import Annotated
 
 import typer
 
 from ottla.cli.options import BOOTSTRAP_DEFAULT, Bootstrap
-
-REACH_TIMEOUT_MS = 30_000
-"""A supervisor may start the console before the broker."""
 
 app = typer.Typer(add_completion=False)
 
@@ -19,6 +19,9 @@ def console(
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
     host: Annotated[str, typer.Option(help="The address to listen on.")] = "127.0.0.1",
     port: Annotated[int, typer.Option(min=0, max=65_535, help="0 picks a free one.")] = 8080,
+    allow_host: Annotated[
+        list[str] | None, typer.Option(help="A DNS name under which browsers reach the console. May be repeated.")
+    ] = None,
     read_only: Annotated[bool, typer.Option("--read-only", help="Show everything, and change nothing.")] = False,
     connect: Annotated[str | None, typer.Option(help="The address of a Connect worker, http://localhost:8083.")] = None,
     registry: Annotated[
@@ -27,34 +30,32 @@ def console(
 ) -> None:
     """Show a cluster in the browser: topics, messages, groups with their lag, connectors.
 
-    It has no users: whoever reaches the address may do what the console may.
+    The console has no login: every visitor has the rights of the console's own connection.
 
     Example: ottla console -b localhost:9092, then open http://localhost:8080
     """
+    for url in (connect, registry):
+        if url is not None and not url.startswith(("http://", "https://")):
+            raise typer.BadParameter(f"{url!r} does not begin with http:// or https://")
+    try:
+        listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+    except OSError as error:
+        raise OSError(f"cannot listen on {host}:{port}: {error.strerror}. See --host and --port.") from error
     try:
         from ottla.console.server import run
+        from ottla.console.site import Options
     except ModuleNotFoundError as error:
-        print(f"The console needs {error.name}: pip install 'ottla[console]'")
+        print(f"The console needs {error.name}: pip install 'ottla[console]'", file=sys.stderr)
         raise typer.Exit(2) from error
     import trio
 
-    from ottla.cli.clients import reach
-    from ottla.client import Admin
+    if not ip_address(listener.getsockname()[0]).is_loopback:
+        print("ottla: the console has no login, and other machines can reach it", file=sys.stderr)
 
     def say(address: str) -> None:
         print(f"console listening on {address}", flush=True)
 
-    async def main() -> None:
-        async with Admin(bootstrap_server) as admin:
-            await reach(admin.network, bootstrap_server, timeout_ms=REACH_TIMEOUT_MS)
-        await run(
-            bootstrap_server,
-            host=host,
-            port=port,
-            read_only=read_only,
-            connect=connect,
-            registry=registry,
-            on_ready=say,
-        )
-
-    trio.run(main)
+    options = Options(
+        read_only=read_only, connect=connect, registry=registry, allowed_hosts=[host, *(allow_host or ())]
+    )
+    trio.run(lambda: run(bootstrap_server, options, listener=listener, on_ready=say))

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import random
-import shutil
+import math
 import signal
 import socket
 import subprocess
@@ -11,104 +10,129 @@ import sys
 import tempfile
 import threading
 import time
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import cycle
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
 app = typer.Typer(add_completion=False)
 
-TOPIC = "clicks"
-RECORDS_A_SECOND = 20
-STOP_WITHIN_S = 15
-START_WITHIN_S = 60
+TOPIC: Final = "clicks"
+GROUP: Final = "sample-reader"
+RECORDS_A_SECOND: Final = 20
+STOP_WITHIN_S: Final = 15
+START_WITHIN_S: Final = 120
+_CHILD: Final = "import ctypes; ctypes.CDLL(None).prctl(1, 15); from ottla.cli.entry import main; main()"
+"""prctl(PR_SET_PDEATHSIG, SIGTERM): a part ends even if `ottla dev` is killed."""
+_OF_TERMINAL: Final = (signal.SIGINT, signal.SIGHUP)
 
 
-def _port(wanted: int) -> int:
-    """The port, or a free one where somebody has it."""
-    for port in (wanted, 0):
-        with socket.socket() as tried:
-            tried.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                tried.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-            return int(tried.getsockname()[1])
-    raise OSError("this machine has no free port")
+def _reserve(wanted: Sequence[int]) -> list[socket.socket]:
+    """Bind these ports, or free ones in place of those that are in use.
+
+    The sockets do not listen. A part can bind the same port, and the system does not hand it out meanwhile.
+    """
+    reserved = [socket.socket() for _ in wanted]
+    for index, (held, port) in enumerate(zip(reserved, wanted, strict=True)):
+        held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            held.bind(("127.0.0.1", 0 if port in wanted[:index] else port))
+        except OSError:
+            held.bind(("127.0.0.1", 0))
+    return reserved
 
 
 class _Parts:
-    """The processes. They share this one's process group, so that Ctrl-C reaches all."""
+    """The child processes, in this process group. They do not see Ctrl-C: `stop` ends them, the broker last."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._started: list[tuple[str, subprocess.Popen[str]]] = []
+        self._started: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self, name: str, *command: str) -> None:
-        with (self._directory / f"{name}.log").open("w") as log:
-            words = [sys.executable, "-c", "from ottla.cli.entry import main; main()", *command]
-            process = subprocess.Popen(words, stdout=subprocess.PIPE, stderr=log, text=True)
-        self._started.append((name, process))
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, _OF_TERMINAL)  # the child inherits the mask
+        try:
+            with (self._directory / f"{name}.log").open("w") as log:
+                words = [sys.executable, "-P", "-c", _CHILD, *command]
+                self._started[name] = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
-    def wait_until_ready(self) -> None:
-        """Each says on a line that it listens. Raises typer.Exit where one ended instead, with what it said."""
-        for name, process in self._started:
-            assert process.stdout is not None
-            late = threading.Timer(START_WITHIN_S, process.kill)
-            late.start()
-            line = next((line for line in process.stdout if "listening" in line or "ready" in line.lower()), None)
-            late.cancel()
-            if line is None:
-                said = (self._directory / f"{name}.log").read_text()[-2000:]
-                print(f"The {name} did not start:\n{said}", file=sys.stderr)
-                raise typer.Exit(1)
-            threading.Thread(target=shutil.copyfileobj, args=(process.stdout, _Nowhere()), daemon=True).start()
+    def _output(self, name: str) -> str:
+        return (self._directory / f"{name}.log").read_text(errors="replace")
 
-    def ended(self) -> str | None:
-        return next((name for name, process in self._started if process.poll() is not None), None)
+    def announce(self, name: str, address: str) -> None:
+        """Print the address once the part listens. Raises: OSError."""
+        deadline_s = time.monotonic() + START_WITHIN_S
+        while "listening on" not in self._output(name):
+            self.check()
+            if time.monotonic() > deadline_s:
+                raise OSError(f"the {name} did not start within {START_WITHIN_S} s:\n{self._output(name)[-2000:]}")
+            time.sleep(0.02)
+        print(f"{name:<16} {address}", flush=True)
+
+    def check(self) -> None:
+        """Raises OSError with the last output of a part that has ended."""
+        for name, process in self._started.items():
+            if process.poll() is not None:
+                raise OSError(f"the {name} ended with status {process.returncode}:\n{self._output(name)[-2000:]}")
 
     def stop(self) -> None:
-        """The broker last, so that the others can say good-bye to it."""
-        for _, process in reversed(self._started):
-            if process.poll() is None:
-                process.send_signal(signal.SIGTERM)
-            try:
-                process.wait(STOP_WITHIN_S)
-            except subprocess.TimeoutExpired:
+        processes = list(self._started.values())
+        for together in (processes[1:], processes[:1]):
+            for process in together:
+                process.terminate()
+            for process in together:
+                with suppress(subprocess.TimeoutExpired):
+                    process.wait(STOP_WITHIN_S)
                 process.kill()
                 process.wait()
 
 
-class _Nowhere:
-    def write(self, text: str) -> int:
-        return len(text)
-
-
-def _write_samples(servers: str, stop: threading.Event) -> None:
-    """A shop's clicks, as they come."""
-    from itertools import cycle
-
+def _run_samples(servers: str, stop: threading.Event) -> None:
+    """Write a shop's clicks in slow waves, and read them in a group."""
     from ottla.cli.sample_logs import click_lines
-    from ottla.client.sync import Producer
+    from ottla.client import NewTopic
+    from ottla.client.sync import Admin, Consumer, Producer
+    from ottla.errors import KafkaError
 
-    with Producer(servers, client_id="ottla-dev") as producer:
-        for user, line in cycle(click_lines()):
-            producer.send(TOPIC, line.encode(), key=user.encode())
-            if stop.wait(random.expovariate(RECORDS_A_SECOND)):
-                return
+    try:
+        with Admin(servers) as admin:
+            if all(topic.name != TOPIC for topic in admin.topics.list_topics()):
+                admin.topics.create([NewTopic(name=TOPIC, partitions=3)])
+        with (
+            Producer(servers, client_id="ottla-dev") as producer,
+            Consumer(servers, client_id="ottla-dev", group_id=GROUP, auto_offset_reset="earliest") as consumer,
+        ):
+            consumer.subscribe([TOPIC])
+            clicks = cycle(click_lines())
+            while not stop.wait(0.25):
+                for _ in range(round(RECORDS_A_SECOND / 4 * (1 + math.sin(time.monotonic() / 8) / 2))):
+                    user, line = next(clicks)
+                    producer.send(TOPIC, line.encode(), key=user.encode())
+                consumer.poll(10)
+    except KafkaError as error:
+        if not stop.is_set():
+            print(f"ottla: the sample data has stopped: {error}", file=sys.stderr)
 
 
-def _worker_settings(servers: str, port: int) -> str:
+def _worker_settings(servers: str, url: str) -> str:
     topics = "".join(
         f"{name}.storage.topic=connect-{name}\n{name}.storage.replication.factor=1\n"
         for name in ("config", "offset", "status")
     )
-    return f"bootstrap.servers={servers}\ngroup.id=connect\nlisteners=http://127.0.0.1:{port}\n{topics}"
+    partitions = "offset.storage.partitions=1\nstatus.storage.partitions=1\n"
+    return f"bootstrap.servers={servers}\ngroup.id=connect\nlisteners={url}\n{topics}{partitions}"
 
 
 @app.command()
 def dev(
-    port: Annotated[int, typer.Option("--port", "-p", help="Of the broker. A free one, where it is in use.")] = 9092,
+    port: Annotated[
+        int, typer.Option("--port", "-p", min=0, max=65_535, help="Of the broker. 0 picks free ports for all parts.")
+    ] = 9092,
     data_dir: Annotated[
         Path | None, typer.Option("--data-dir", "-d", help="Where records are kept. Default: gone at the end.")
     ] = None,
@@ -116,41 +140,49 @@ def dev(
 ) -> None:
     """Start a broker, a schema registry, a Connect worker and the console, until Ctrl-C.
 
+    A port that is in use is replaced by a free one.
+
     Example: ottla dev, then open the console's address
     """
-    directory = Path(tempfile.mkdtemp(prefix="ottla-dev-"))
-    ports = [_port(wanted) for wanted in (port, 8081, 8083, 8080)]
+    reserved = _reserve([port, 8080, 8081, 8083] if port else [0] * 4)
+    ports = [str(held.getsockname()[1]) for held in reserved]
     servers = f"127.0.0.1:{ports[0]}"
-    registry, worker, console = (f"http://127.0.0.1:{at}" for at in ports[1:])
-    settings = directory / "worker.properties"
-    settings.write_text(_worker_settings(servers, ports[2]))
-    parts, stop = _Parts(directory), threading.Event()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    try:
-        parts.start("broker", "serve", "--port", str(ports[0]), "--data-dir", str(data_dir or directory / "data"))
-        parts.start("schema registry", "registry", "-b", servers, "--port", str(ports[1]))
-        parts.start("connect worker", "connect", "worker", str(settings))
-        addresses = ["--connect", worker, "--registry", registry]
-        parts.start("console", "console", "-b", servers, "--port", str(ports[3]), *addresses)
-        parts.wait_until_ready()
-        _say(servers, registry, worker, console)
-        if samples:
-            threading.Thread(target=_write_samples, args=(servers, stop), daemon=True).start()
-        while (ended := parts.ended()) is None:
-            time.sleep(0.5)
-        print(f"The {ended} ended; see {directory}", file=sys.stderr)
-        raise typer.Exit(1)
-    except KeyboardInterrupt:
-        print("Stopping.")
-    finally:
-        stop.set()
-        signal.signal(signal.SIGINT, signal.SIG_IGN)
-        parts.stop()
-        shutil.rmtree(directory, ignore_errors=True)
-
-
-def _say(*addresses: str) -> None:
-    names = ("broker", "schema registry", "connect worker", "console")
-    for name, address in zip(names, addresses, strict=True):
-        print(f"{name:<16} {address}")
-    print("Ctrl-C stops them all.", flush=True)
+    console, registry, worker = (f"http://127.0.0.1:{at}" for at in ports[1:])
+    endings = [signal.SIGINT, signal.SIGTERM]
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup
+        endings.append(signal.SIGHUP)
+    for number in endings:
+        signal.signal(number, signal.default_int_handler)
+    with tempfile.TemporaryDirectory(prefix="ottla-dev-") as temporary:
+        directory, stop = Path(temporary), threading.Event()
+        parts, settings = _Parts(directory), directory / "worker.properties"
+        sampler = threading.Thread(target=_run_samples, args=(servers, stop), daemon=True)
+        try:
+            # The first page needs only these two, so they get the processors first.
+            data = str(data_dir or directory / "data")
+            parts.start("broker", "serve", "--host", "127.0.0.1", "--port", ports[0], "--data-dir", data)
+            parts.start(
+                "console", "console", "-b", servers, "--port", ports[1], "--connect", worker, "--registry", registry
+            )
+            parts.announce("broker", servers)
+            parts.announce("console", console)
+            if samples:
+                sampler.start()
+            settings.write_text(_worker_settings(servers, worker))
+            parts.start("schema registry", "registry", "-b", servers, "--port", ports[2])
+            parts.start("connect worker", "connect", "worker", str(settings))
+            parts.announce("schema registry", registry)
+            parts.announce("connect worker", worker)
+            print("Ctrl-C stops them all.", flush=True)
+            while True:
+                parts.check()
+                time.sleep(0.5)
+        except KeyboardInterrupt:
+            print("Stopping.")
+        finally:
+            for number in endings:
+                signal.signal(number, signal.SIG_IGN)
+            stop.set()
+            if sampler.is_alive():
+                sampler.join(3)
+            parts.stop()

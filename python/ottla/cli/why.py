@@ -1,61 +1,118 @@
-"""`ottla why`: what the console's "Why?" says, in the terminal."""
+"""`ottla why`: the answers of the console's "Why?", in the terminal."""
 
 from __future__ import annotations
 
-from typing import Annotated
+import sys
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Annotated, Final
 
+import anyio
 import typer
 
 from ottla.cli.clients import open_admin
-from ottla.cli.completion import complete_groups
+from ottla.cli.completion import complete_groups, complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_json, run
+from ottla.console.words import printable
 
-WATCHED_S = 3.0
-"""How long the lag is watched, to see whether it grows."""
+if TYPE_CHECKING:
+    from ottla.console.picture import Finding, Picture
+
+SHORT_S: Final = 1.0
+LONG_S: Final = 7.0
+"""A group that lags is watched for longer than a commit interval."""
+_COLOURS: Final = {"bad": "red", "warning": "yellow", "note": "blue", "good": "green"}
+
+Watch = Annotated[
+    float | None, typer.Option("--watch", min=0, help="Seconds to watch. Default: 1, or 7 if members are behind.")
+]
 
 app = typer.Typer(add_completion=False, no_args_is_help=True, help="Say why something stands still, and what to do.")
 
 
-@app.callback()
-def why() -> None:
-    """Say why something stands still, and what to do."""
+def _watch(servers: str, seconds: float | None, *, topic: str | None = None, group: str | None = None) -> Picture:
+    """Look at least twice: at one topic, at one group with its topics, or at everything."""
+    from ottla.console.watch import Watcher
+
+    async def main() -> Picture:
+        async with open_admin(servers, topics=[topic] if topic else [], group=group) as admin:
+            watcher = Watcher(admin, servers)
+            if topic is not None:
+                await admin.topics.describe([topic])
+                watcher = Watcher(admin, servers, topics=[topic], groups=[])
+            elif group is not None:
+                lags = await admin.groups.lag(await admin.groups.describe(group))
+                watcher = Watcher(admin, servers, topics={lag.partition.topic for lag in lags}, groups=[group])
+            await watcher.look()
+            is_late = any(g.lag_ms and g.state != "Empty" for g in watcher.picture.groups.values())
+            watched_s = seconds if seconds is not None else LONG_S if is_late else SHORT_S
+            for _ in range(max(1, round(watched_s))):
+                await anyio.sleep(min(1, watched_s))
+                await watcher.look()
+            return watcher.picture
+
+    picture = run(main)
+    for part, error in picture.gaps.items():
+        print(f"ottla: could not read {part}: {error}", file=sys.stderr)
+    if group is not None and group not in picture.groups:
+        raise typer.Exit(1)
+    return picture
+
+
+def _print(findings: list[Finding], *, as_json: bool, otherwise: str = "") -> None:
+    if as_json:
+        print_json([asdict(finding) for finding in findings])
+        return
+    if not findings:
+        print(otherwise)
+    for finding in findings:
+        typer.secho(f"{printable(finding.what)}.", fg=_COLOURS[finding.severity], bold=True)
+        for line in filter(
+            None, (*finding.why.split("\n"), finding.remedy, finding.command and f"  {finding.command}")
+        ):
+            print(f"  {printable(line)}")
 
 
 @app.command()
 def group(
     name: Annotated[str, typer.Argument(help="The group's id.", autocompletion=complete_groups)],
     bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
+    watch: Watch = None,
     as_json: AsJson = False,
 ) -> None:
-    """Say why a group lags, stands still or keeps rebalancing, and what to do. It looks for some seconds.
+    """Say why a group lags or keeps rebalancing: which members left or were removed, and after what silence.
 
     Example: ottla why group orders
     """
-    import anyio
+    _print(list(_watch(bootstrap_server, watch, group=name).groups[name].findings), as_json=as_json)
 
-    from ottla.client import Admin
-    from ottla.client.groups import PartitionLag
-    from ottla.console.diagnosis import why_group
-    from ottla.console.health import Finding
 
-    async def look(admin: Admin) -> tuple[int, int, list[PartitionLag]]:
-        lags = await admin.groups.lag(await admin.groups.describe(name))
-        return sum(lag.log_end_offset for lag in lags), sum(lag.lag or 0 for lag in lags), lags
+@app.command()
+def topic(
+    name: Annotated[str, typer.Argument(help="TOPIC, or TOPIC:PARTITION.", autocompletion=complete_topics)],
+    bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
+    watch: Watch = None,
+    as_json: AsJson = False,
+) -> None:
+    """Say why partitions are offline or under-replicated, and why a last stable offset stands still.
 
-    async def main() -> list[Finding]:
-        async with open_admin(bootstrap_server, group=name) as admin:
-            written, behind, _ = await look(admin)
-            await anyio.sleep(WATCHED_S)
-            written_now, behind_now, lags = await look(admin)
-            growth = {"written": (written_now - written) / WATCHED_S, "lag": (behind_now - behind) / WATCHED_S}
-            return await why_group(admin, await admin.groups.describe(name), lags, growth=growth)
+    Example: ottla why topic payments:0
+    """
+    from ottla.console.health import of_topic
 
-    findings = run(main)
-    if as_json:
-        print_json([{field: getattr(finding, field) for field in finding.__slots__} for finding in findings])
-        return
-    for finding in findings:
-        print(f"{finding.what}.\n  {finding.why}")
-        if finding.remedy:
-            print(f"  {finding.remedy}")
+    topic_name, colon, index = name.partition(":")
+    picture = _watch(bootstrap_server, watch, topic=topic_name)
+    if colon and index not in map(str, picture.topics[topic_name].view.partitions):
+        raise typer.BadParameter(f"{topic_name} has no partition {index!r}")
+    found = of_topic(picture, topic_name, picture.seen_ms, index=int(index) if colon else None)
+    _print(found, as_json=as_json, otherwise=f"Found nothing wrong with the replicas and transactions of {name}.")
+
+
+@app.command()
+def cluster(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, watch: Watch = None, as_json: AsJson = False) -> None:
+    """Say what is unhealthy in the whole cluster, and why.
+
+    Example: ottla why cluster
+    """
+    otherwise = "Found nothing wrong with brokers, replicas, transactions and groups."
+    _print(_watch(bootstrap_server, watch).findings, as_json=as_json, otherwise=otherwise)

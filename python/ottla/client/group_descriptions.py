@@ -13,11 +13,13 @@ from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest, Member
 from ottla.protocol.messages.describe_groups import DescribedGroup, DescribeGroupsRequest
 from ottla.protocol.messages.share_group_describe import ShareGroupDescribeRequest
+from ottla.protocol.messages.streams_group_describe import StreamsGroupDescribeRequest
 from ottla.protocol.versions import ApiKey
 
 CLASSIC: Final = "classic"
 CONSUMER: Final = "consumer"
 SHARE: Final = "share"
+STREAMS: Final = "streams"
 
 MEMBER_UNKNOWN: Final = -1
 MEMBER_CLASSIC: Final = 0
@@ -47,7 +49,7 @@ class GroupMember:
 class GroupDescription:
     group_id: str
     kind: str
-    """classic, consumer or share."""
+    """classic, consumer, share or streams."""
     state: str
     protocol_type: str
     assignor: str
@@ -75,6 +77,7 @@ async def describe_group(network: Network, node_id: int, group_id: str) -> Group
     requests: tuple[tuple[str, ApiKey, Any], ...] = (
         (CONSUMER, ApiKey.CONSUMER_GROUP_DESCRIBE, ConsumerGroupDescribeRequest(group_ids=(group_id,))),
         (SHARE, ApiKey.SHARE_GROUP_DESCRIBE, ShareGroupDescribeRequest(group_ids=(group_id,))),
+        (STREAMS, ApiKey.STREAMS_GROUP_DESCRIBE, StreamsGroupDescribeRequest(group_ids=(group_id,))),
     )
     for kind, api, request in requests:
         try:
@@ -118,7 +121,7 @@ def _modern(group: Any, kind: str, node_id: int) -> GroupDescription:
         kind=kind,
         state=group.group_state,
         protocol_type=kind,
-        assignor=group.assignor_name,
+        assignor=group.assignor_name or "",
         coordinator_id=node_id,
         epoch=group.group_epoch,
         assignment_epoch=group.assignment_epoch,
@@ -128,15 +131,43 @@ def _modern(group: Any, kind: str, node_id: int) -> GroupDescription:
                 group_instance_id=getattr(m, "instance_id", None),  # members of share groups have none
                 client_id=m.client_id,
                 client_host=m.client_host,
-                topics=tuple(m.subscribed_topic_names),
-                assignment=tuple(_partitions(m.assignment.topic_partitions)),
                 rack=m.rack_id,
                 epoch=m.member_epoch,
+                **(_of_streams(m, group.topology) if kind == STREAMS else _of_subscriber(m)),
                 **(_of_consumer(m) if kind == CONSUMER else {}),
             )
             for m in group.members
         ),
     )
+
+
+def _of_subscriber(member: Any) -> dict[str, Any]:
+    assignment = tuple(_partitions(member.assignment.topic_partitions))
+    return {"topics": tuple(member.subscribed_topic_names), "assignment": assignment}
+
+
+def _of_streams(member: Any, topology: Any) -> dict[str, Any]:
+    """A task reads the same partition of each source topic of its subtopology."""
+    sources = {
+        part.subtopology_id: (*part.source_topics, *(topic.name for topic in part.repartition_source_topics))
+        for part in (topology and topology.subtopologies) or ()
+    }
+
+    def partitions(tasks: Iterable[Any]) -> tuple[TopicPartition, ...]:
+        return tuple(
+            sorted(
+                TopicPartition(topic, i)
+                for t in tasks
+                for topic in sources.get(t.subtopology_id, ())
+                for i in t.partitions
+            )
+        )
+
+    return {
+        "topics": tuple(sorted({topic for topics in sources.values() for topic in topics})),
+        "assignment": partitions(member.assignment.active_tasks),
+        "target": partitions(member.target_assignment.active_tasks),
+    }
 
 
 def _of_consumer(member: Member) -> dict[str, Any]:

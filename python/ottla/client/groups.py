@@ -14,6 +14,7 @@ from ottla.client.network import Network
 from ottla.client.offsets import EARLIEST, LATEST, OffsetsClient
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
+from ottla.protocol.messages import alter_share_group_offsets as altering
 from ottla.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
 from ottla.protocol.messages.delete_share_group_offsets import (
     DeleteShareGroupOffsetsRequest,
@@ -150,6 +151,25 @@ class GroupsClient:
     async def set_offsets(self, group_id: str, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
         """Set committed offsets from outside. Raises KafkaError UNKNOWN_MEMBER_ID while members are there."""
         await self._network.retrying(lambda: self._offsets.commit(group_id, offsets))
+
+    async def set_share_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
+        """Set the start offsets of a share group. Raises KafkaError NON_EMPTY_GROUP while members are there."""
+        by_topic: dict[str, list[altering.AlterShareGroupOffsetsRequestPartition]] = {}
+        for (topic, index), offset in offsets.items():
+            entry = altering.AlterShareGroupOffsetsRequestPartition(partition_index=index, start_offset=offset)
+            by_topic.setdefault(topic, []).append(entry)
+        topics = (
+            altering.AlterShareGroupOffsetsRequestTopic(topic_name=t, partitions=tuple(ps))
+            for t, ps in by_topic.items()
+        )
+        request = altering.AlterShareGroupOffsetsRequest(group_id=group_id, topics=tuple(topics))
+
+        async def once() -> None:
+            response = await self._network.send_to_coordinator(group_id, ApiKey.ALTER_SHARE_GROUP_OFFSETS, request)
+            for answer in (response, *(p for topic in response.responses for p in topic.partitions)):
+                self._check(answer.error_code, group_id, answer.error_message)
+
+        await self._network.retrying(once)
 
     async def delete_offsets(self, group_id: str, partitions: Collection[TopicPartition]) -> None:
         """Raises KafkaError GROUP_SUBSCRIBED_TO_TOPIC for topics that members read."""

@@ -362,6 +362,7 @@ class Groups(_Blocking[GroupsClient]):
     delete_offsets = _blocking(GroupsClient.delete_offsets)
     share_offsets = _blocking(GroupsClient.share_offsets)
     delete_share_offsets = _blocking(GroupsClient.delete_share_offsets)
+    set_share_offsets = _blocking(GroupsClient.set_share_offsets)
     remove_members = _blocking(GroupsClient.remove_members)
     delete = _blocking(GroupsClient.delete)
 

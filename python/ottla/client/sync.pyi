@@ -405,9 +405,13 @@ class Offsets:
     ) -> tuple[dict[TopicPartition, ListedOffset], dict[TopicPartition, KafkaError]]:
         """One attempt; returns what was found and what failed. Raises ConnectionLost."""
     def committed(
-        self, group_id: str, partitions: Collection[TopicPartition] | None
+        self, group_id: str, partitions: Collection[TopicPartition] | None, *, require_stable: bool = True
     ) -> dict[TopicPartition, OffsetAndMetadata]:
-        """A group's committed offsets, of these partitions or of all (None)."""
+        """A group's committed offsets, of these partitions or of all (None).
+
+        Args:
+            require_stable: Wait while an open transaction holds offsets of the group (KIP-447).
+        """
     def commit(
         self,
         group_id: str,
@@ -434,6 +438,8 @@ class Groups:
         """The start offsets of a share group."""
     def delete_share_offsets(self, group_id: str, topics: str | Collection[str]) -> None:
         """Make a share group forget topics. Raises KafkaError NON_EMPTY_GROUP while members are there."""
+    def set_share_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
+        """Set the start offsets of a share group. Raises KafkaError NON_EMPTY_GROUP while members are there."""
     def remove_members(self, group_id: str, group_instance_ids: Collection[str] | None = None) -> None:
         """Remove these static members, or all members, without waiting for their sessions to end. Raises KafkaError."""
     def delete(self, group_id: str) -> None:

@@ -1,158 +1,273 @@
-"""PURE. What is unhealthy, why, and what to do about it."""
+"""PURE. What is unhealthy, why, and what helps: the answers of the console's "Why?" and of `ottla why`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Final, Literal
+import shlex
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from typing import Final
 
-from ottla.client.core.cluster import TopicView
-from ottla.client.group_descriptions import GroupDescription
-from ottla.client.groups import PartitionLag
-from ottla.client.transactions import ProducerState
+from ottla.client.group_descriptions import SHARE, GroupDescription
+from ottla.common.member_events import MemberChange
 from ottla.common.topic_partition import TopicPartition
+from ottla.console.picture import SEVERITIES, Finding, GroupState, OpenTransaction, Picture, Severity
+from ottla.console.words import counted, duration, number, printable, size, some
+from ottla.errors import ErrorCode
+from ottla.protocol.messages.describe_groups import MemberEvent
 
-Severity = Literal["bad", "warning", "note"]
-_SHOWN: Final = 3
+LATE_MS: Final = 30_000
+"""A transaction or a controller that is silent for longer is worth a warning."""
+LAG_EXPLAINED_MS: Final = 10_000
+LAG_ALARMING_MS: Final = 70_000
+"""Lag between these two is explained, but not red: by default consumers commit every 5 s, Connect every 60 s."""
+STUCK_MS: Final = 6_000
+"""An offset has to stand still for longer than a commit interval before it counts as stuck."""
+RECENT_MS: Final = 10 * 60 * 1000
+STORM: Final = 3
+"""So many separate disturbances within `RECENT_MS` mean that a group keeps rebalancing."""
+DISK_FULL_SHARE: Final = 0.9
+REBALANCING: Final = ("PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling")
+REMOVALS: Final = (MemberChange.SESSION_TIMEOUT, MemberChange.REBALANCE_TIMEOUT)
 
-
-@dataclass(frozen=True, slots=True)
-class Finding:
-    """One sentence on what is so, one on why, and a command or step that helps."""
-
-    severity: Severity
-    what: str
-    why: str
-    remedy: str = ""
-
-
-def _some(partitions: Sequence[TopicPartition]) -> str:
-    shown = ", ".join(f"{p.topic}-{p.partition}" for p in partitions[:_SHOWN])
-    return shown + (f" and {len(partitions) - _SHOWN} more" if len(partitions) > _SHOWN else "")
-
-
-def of_partitions(topics: Iterable[TopicView], brokers: Iterable[int]) -> list[Finding]:
-    """Partitions without a leader, and such that have lost replicas."""
-    offline, behind = [], []
-    alive = set(brokers)
-    missing: set[int] = set()
-    for topic in topics:
-        for index, partition in topic.partitions.items():
-            if partition.leader_id < 0:
-                offline.append(TopicPartition(topic.name, index))
-            elif len(partition.isr) < len(partition.replicas):
-                behind.append(TopicPartition(topic.name, index))
-            else:
-                continue
-            missing |= set(partition.replicas) - set(partition.isr)
-    dead = sorted(missing - alive)
-    reason = f"Broker {', '.join(map(str, dead))} is not there" if dead else "Replicas are further behind than allowed"
-    remedy = (
-        "Start it again, or move its replicas to others." if dead else "Look at the disks and links of these brokers."
-    )
-    findings = []
-    if offline:
-        what = f"{len(offline)} partitions have no leader: {_some(offline)}"
-        findings.append(Finding("bad", what, f"{reason}; nobody can read or write them.", remedy))
-    if behind:
-        what = f"{len(behind)} partitions have fewer replicas in sync than they should: {_some(behind)}"
-        findings.append(Finding("warning", what, f"{reason}.", remedy))
-    return findings
+_REMEDIES: Final[Mapping[str, str]] = {
+    MemberChange.SESSION_TIMEOUT: "Its process died, stalled or lost the network. If it only pauses, raise the "
+    "session timeout.",
+    MemberChange.REBALANCE_TIMEOUT: "It was still handling records. Lower max.poll.records or raise "
+    "max.poll.interval.ms.",
+    MemberChange.LEFT: "Members leave when they close or exceed max.poll.interval.ms. With group.instance.id a restart "
+    "causes no rebalance.",
+    MemberChange.REJOINED: "Members rejoin when subscriptions or topics change, and after a cooperative handover.",
+    MemberChange.GONE: "This broker does not tell clients why a member went. The coordinator's log has the reason.",
+}
 
 
-def of_group(
-    group: GroupDescription,
-    lags: Sequence[PartitionLag],
-    *,
-    growth: Mapping[str, float] | None = None,
-    open_transactions: Sequence[ProducerState] = (),
-    hanging: Sequence[ProducerState] = (),
-) -> list[Finding]:
-    """Why a group lags, or does not read.
+def worst_first(findings: Iterable[Finding]) -> list[Finding]:
+    return sorted(findings, key=lambda finding: SEVERITIES.index(finding.severity))
 
-    Args:
-        growth: Records a second that are written ("written") and by which the lag grows ("lag"), where that is known.
-        open_transactions: Of the partitions where it lags: readers of committed records wait in front of them.
-        hanging: Those among them that no coordinator will end.
-    """
-    name, total = group.group_id, sum(lag.lag or 0 for lag in lags)
-    findings = []
-    if group.state in ("PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling"):
-        late = [m.client_id for m in group.members if m.target is not None and m.assignment != m.target]
-        waits = f": it waits for {', '.join(sorted(set(late))[:_SHOWN])}" if late else ""
-        why = "Members came, left or were put out a moment ago, and partitions are being handed over"
-        findings.append(
-            Finding(
-                "warning",
-                f"Group {name} is rebalancing",
-                f"{why}{waits}.",
-                "If it goes on: a member needs more than max.poll.interval.ms for its records, or its process stalls "
-                "for longer than session.timeout.ms.",
-            )
-        )
-    if not group.members and total:
-        findings.append(
-            Finding("bad", f"{total} records wait for group {name}", "It has no members.", "Start its consumers.")
-        )
-    lost = [lag.partition for lag in lags if lag.committed is not None and lag.committed < lag.log_start_offset]
-    if lost:
-        findings.append(
-            Finding(
-                "bad",
-                f"Records that group {name} has not read are gone: {_some(lost)}",
-                "Retention deleted them before they were read; consumers go on by auto.offset.reset.",
-                "Raise retention.ms of the topic, or add consumers.",
-            )
-        )
-    findings += _of_transactions(name, open_transactions, hanging)
-    if group.members:
-        findings += _of_members(group, lags, total, growth or {})
-    return findings or [
-        Finding("note", f"Group {name} is well", "It has read all there is." if not total else "Its lag is moving.")
+
+def of_cluster(picture: Picture, now_ms: int) -> list[Finding]:
+    """Everything that needs attention. Groups have been judged before."""
+    found = [
+        *of_brokers(picture, now_ms),
+        *of_partitions(picture, picture.degraded, now_ms),
+        *(of_transaction(picture, transaction, now_ms) for transaction in picture.transactions.values()),
+        *(finding for group in picture.groups.values() for finding in group.findings if finding.group is not None),
     ]
+    return worst_first(finding for finding in found if finding.severity in ("bad", "warning"))
 
 
-def _of_transactions(
-    name: str, open_transactions: Sequence[ProducerState], hanging: Sequence[ProducerState]
-) -> list[Finding]:
-    findings = []
-    for producer in hanging or open_transactions[:1]:
-        place = f"{producer.partition.topic}-{producer.partition.partition}"
-        what = f"Readers of committed records stand still in {place} at offset {producer.transaction_start_offset}"
-        if hanging:
-            why = f"Producer {producer.producer_id} left a transaction open that no coordinator knows."
-            start = producer.transaction_start_offset
-            topic, partition = producer.partition
-            remedy = f"ottla transactions abort {topic}:{partition} --start-offset {start}"
-        else:
-            why = f"Producer {producer.producer_id} has a transaction open there."
-            remedy = "It ends with its producer, or after transaction.timeout.ms."
-        findings.append(Finding("bad" if hanging else "warning", what, why, remedy))
-    return findings
+def of_topic(picture: Picture, name: str, now_ms: int, *, index: int | None = None) -> list[Finding]:
+    """Replicas and open transactions of a topic, or of one of its partitions."""
+    found = list(
+        of_partitions(picture, {name: [i for i in picture.degraded.get(name, ()) if index in (None, i)]}, now_ms)
+    )
+    for partition, transaction in picture.transactions.items():
+        if partition.topic == name and index in (None, partition.partition):
+            found.append(of_transaction(picture, transaction, now_ms))
+    return worst_first(found)
 
 
-def _of_members(
-    group: GroupDescription, lags: Sequence[PartitionLag], total: int, growth: Mapping[str, float]
-) -> list[Finding]:
-    findings = []
-    idle = [member.client_id for member in group.members if not member.assignment]
-    if idle and group.kind != "share" and group.state == "Stable":
-        what = f"{len(idle)} members of group {group.group_id} have nothing to do: {', '.join(idle[:_SHOWN])}"
-        why = f"There are {len(lags)} partitions for {len(group.members)} members."
-        findings.append(Finding("note", what, why, "Add partitions, or stop these members."))
-    if growth.get("lag", 0) > 0 and total:
-        written = growth.get("written", 0)
-        what = f"Group {group.group_id} falls behind by {growth['lag']:.0f} records a second"
-        why = f"{written:.0f} a second are written, and it reads {max(0.0, written - growth['lag']):.0f}."
-        more = len(lags) > len(group.members)
-        remedy = "Add consumers." if more else "Each partition has a consumer: add partitions, or make handling faster."
-        findings.append(Finding("warning", what, why, remedy))
-    largest = max(lags, key=lambda lag: lag.lag or 0, default=None)
-    if largest is not None and largest.lag and len(lags) > 1 and largest.lag * 10 >= total * 9 and total > 100:
-        place = f"{largest.partition.topic}-{largest.partition.partition}"
-        who = ", ".join(member.client_id for member in largest.members) or "nobody"
-        why = f"{who} reads it. Either that member is stuck, or most records have a few keys."
-        findings.append(
-            Finding("warning", f"Nearly all of the lag is in {place}", why, f"Look at {who}, and at the keys.")
+def of_brokers(picture: Picture, now_ms: int) -> Iterator[Finding]:
+    """Silent brokers, disks and controllers."""
+    for broker_id, error in picture.silent.items():
+        remedy = "Check the process, and whether its advertised.listeners can be reached from here."
+        yield Finding("bad", f"Broker {broker_id} does not answer", f"The cluster lists it, but {error}.", remedy)
+    for broker_id, directories in picture.log_dirs.items():
+        for disk in directories:
+            name = f"Log directory {disk.log_dir} of broker {broker_id}"
+            if disk.error_code is not ErrorCode.NONE:
+                why = f"The broker reports {disk.error_code.name}."
+                yield Finding("bad", f"{name} is offline", why, "Repair the disk and restart the broker.")
+            elif 0 <= disk.usable_bytes < disk.total_bytes * (1 - DISK_FULL_SHARE):
+                why = f"{size(disk.usable_bytes)} of {size(disk.total_bytes)} are free."
+                yield Finding("warning", f"{name} is nearly full", why, "Lower the retention of the largest topics.")
+    if (quorum := picture.quorum) is not None:
+        newest_ms = max((voter.last_fetch_ms for voter in quorum.voters), default=now_ms)
+        for voter in quorum.voters:
+            behind, heard_ms = quorum.high_watermark - voter.log_end_offset, voter.last_fetch_ms
+            if behind > 0 and newest_ms - heard_ms > LATE_MS:
+                heard = "since its election" if heard_ms < 0 else f"for {duration(newest_ms - heard_ms)}"
+                why = f"It lacks {counted(behind, 'metadata record')}, and the leader has not heard from it {heard}."
+                remedy = "Start it again: metadata can change only while a majority of the voters runs."
+                yield Finding("warning", f"Controller {voter.node_id} is behind", why, remedy)
+
+
+def of_partitions(picture: Picture, degraded: Mapping[str, Iterable[int]], now_ms: int) -> Iterator[Finding]:
+    """One finding for each cause and broker, however many partitions it concerns."""
+    causes: dict[tuple[bool, str, int], list[TopicPartition]] = {}
+    for name, indexes in degraded.items():
+        for index in indexes:
+            partition, view = TopicPartition(name, index), picture.topics[name].view.partitions[index]
+            is_offline, moving = view.leader_id not in picture.brokers, picture.reassignments.get(partition)
+            for replica in view.replicas:
+                if replica not in picture.brokers:
+                    cause = "down"
+                elif replica in view.offline_replicas:
+                    cause = "disk"
+                elif replica in view.isr:
+                    continue
+                else:
+                    cause = "moving" if moving is not None and replica in moving.adding else "slow"
+                causes.setdefault((is_offline, cause, replica), []).append(partition)
+    for (is_offline, cause, broker_id), partitions in causes.items():
+        copies = [picture.copied(partition, broker_id) for partition in partitions]
+        has = f"{size(sum(done for done, _ in copies))} of the leader's {size(sum(total for _, total in copies))}"
+        lost_ms = picture.lost_ms.get(broker_id)
+        since = "" if lost_ms is None else f" It left the cluster {duration(now_ms - lost_ms)} ago."
+        why, remedy = {
+            "down": (f"Broker {broker_id} is down or fenced.{since}", "Start it again, or reassign its replicas."),
+            "disk": (f"The log directory on broker {broker_id} is offline.", "Repair the disk and restart the broker."),
+            "moving": (f"A reassignment copies to broker {broker_id}, which has {has}.", "This ends by itself."),
+            "slow": (
+                f"Broker {broker_id} runs but is out of sync"
+                + (", so it may not lead." if is_offline else f": it has {has}."),
+                "After a restart it catches up by itself. Otherwise check its disk, network and replication throttles.",
+            ),
+        }[cause]
+        severity: Severity = "bad" if is_offline else "note" if cause == "moving" else "warning"
+        state = f"{'is' if len(partitions) == 1 else 'are'} {'offline' if is_offline else 'under-replicated'}"
+        partitions.sort(key=lambda partition: partition.topic.startswith("_"))
+        what = f"{counted(len(partitions), 'partition')} {state}: {some(partitions)}"
+        yield Finding(severity, what, why, remedy, topic=partitions[0].topic)
+
+
+def of_transaction(picture: Picture, transaction: OpenTransaction, now_ms: int) -> Finding:
+    """Why a last stable offset stands still: which producer, since when, and the command that ends it."""
+    producer, known, age_ms = transaction.producer, transaction.known_as, now_ms - transaction.since_ms
+    partition, start = producer.partition, producer.transaction_start_offset
+    what = f"The last stable offset of {partition} stands at {start}"
+    blocked = f"read_committed consumers cannot see {counted(transaction.blocked_records, 'record')}"
+    severity: Severity
+    if known is None:
+        severity = "bad"
+        why = f"Producer {producer.producer_id} opened a transaction {duration(age_ms)} ago that no coordinator lists"
+        remedy = "It hangs, unless ACLs hide its transactional id from you. This aborts it:"
+        verb, target = ["abort", "--start-offset", str(start)], f"{partition.topic}:{partition.partition}"
+    else:
+        severity = "warning" if age_ms > LATE_MS else "note"
+        why = f"Producer {producer.producer_id} ({known.transactional_id}) opened a transaction {duration(age_ms)} ago"
+        remedy = f"It times out in {duration(known.timeout_ms - age_ms)}. This aborts it now, and fences the producer:"
+        verb, target = ["fence"], known.transactional_id
+    targets = ["--", target] if target.startswith("-") else [target]
+    command = shlex.join(["ottla", "transactions", *verb, "-b", picture.servers, *targets])
+    return Finding(severity, what, f"{why}, so {blocked}.", remedy, command, topic=partition.topic)
+
+
+def describe_event(event: MemberEvent) -> str:
+    """What a member did, without its name: `was removed after 45 s without a heartbeat`."""
+    waited = duration(event.waited_ms)
+    texts: dict[str, str] = {
+        MemberChange.REJOINED: "asked for a rebalance",
+        MemberChange.SESSION_TIMEOUT: f"was removed after {waited} without a heartbeat",
+        MemberChange.REBALANCE_TIMEOUT: f"was removed after it held up a rebalance for {waited}",
+        MemberChange.GONE: "left or was removed"
+        + (f" after {waited} without a new commit" if event.waited_ms >= STUCK_MS else ""),
+    }
+    is_telling = event.reason and event.change != MemberChange.JOINED
+    return texts.get(event.change, event.change) + (f' ("{event.reason}")' if is_telling else "")
+
+
+def of_group(picture: Picture, group: GroupState, now_ms: int) -> list[Finding]:
+    """Why a group lags, stands still or keeps rebalancing."""
+    if group.description is None:
+        return []
+    lagging = list(_of_lag(picture, group, group.description))
+    own = [*lagging, *_of_membership(group, group.description, now_ms)]
+    found = [replace(finding, group=group.group_id) for finding in own]
+    for lag in group.lags:
+        transaction = picture.transactions.get(lag.partition)
+        if transaction is not None and (lag.committed or 0) <= (transaction.producer.transaction_start_offset or 0):
+            found.insert(0, of_transaction(picture, transaction, now_ms))
+    topics = {lag.partition.topic for lag in group.lags} | {t for m in group.description.members for t in m.topics}
+    degraded = {name: picture.degraded[name] for name in sorted(topics & picture.degraded.keys())}
+    found += [finding for finding in of_partitions(picture, degraded, now_ms) if finding.severity == "bad"]
+    if not lagging and all(finding.severity == "note" for finding in found):
+        behind = f"It is {counted(group.lag, 'record')} and {duration(group.lag_ms)} behind."
+        why = behind if group.lag else "No record waits for it."
+        found.append(Finding("good", f"Group {group.group_id} is healthy", why, group=group.group_id))
+    return worst_first(found)
+
+
+def _of_membership(group: GroupState, description: GroupDescription, now_ms: int) -> Iterator[Finding]:
+    name, members = group.group_id, description.members
+    recent = [e for e in group.events if e.time_ms > now_ms - RECENT_MS and e.change != MemberChange.JOINED]
+    removed = [event for event in recent if event.change in REMOVALS]
+    if recent:
+        told = sorted({*recent[-3:], *removed[-2:]}, key=lambda event: -event.time_ms)
+        why = "\n".join(
+            f"{duration(now_ms - e.time_ms)} ago {printable(e.client_id)} at {e.client_host.lstrip('/')} "
+            f"{printable(describe_event(e))}."
+            for e in told
         )
-    return findings
+        remedy = _REMEDIES.get((removed or recent)[-1].change, "")
+        if len({event.time_ms // 2000 for event in recent}) >= STORM:
+            what = f"Group {name} keeps rebalancing: {len(recent)} changes in {duration(now_ms - recent[0].time_ms)}"
+            yield Finding("warning", what, why, remedy)
+        elif removed:
+            yield Finding("warning", f"Group {name} lost {counted(len(removed), 'member')}", why, remedy)
+        else:
+            yield Finding("note", f"The members of group {name} changed", why, remedy)
+    if description.state in REBALANCING:
+        late = sorted({m.client_id for m in members if m.target is not None and m.assignment != m.target})
+        why = f"It waits for {some(late) or 'all members'} to take the new assignment."
+        yield Finding("warning", f"Group {name} is rebalancing", why, "A busy member can take max.poll.interval.ms.")
+    idle = [member.client_id for member in members if not member.assignment]
+    if idle and description.state == "Stable" and 0 < len(group.lags) < len(members) and group.kind != SHARE:
+        why = f"It has {len(members)} members for {counted(len(group.lags), 'partition')}."
+        yield Finding("note", f"Group {name} has idle members: {some(idle)}", why, "Add partitions, or stop them.")
+
+
+def _of_lag(picture: Picture, group: GroupState, description: GroupDescription) -> Iterator[Finding]:
+    name, total, lags = group.group_id, group.lag, group.lags
+    if lost := [lag.partition for lag in lags if lag.committed is not None and lag.committed < lag.log_start_offset]:
+        why = "They were deleted before the group read them. Its consumers continue by auto.offset.reset."
+        yield Finding("bad", f"Group {name} missed records of {some(lost)}", why, "Raise retention.ms, or read faster.")
+    if lags and all(lag.committed is None for lag in lags):
+        yield Finding("note", f"Group {name} has committed no offsets", "Its lag is not known before a member commits.")
+    if not total or group.lag_ms == 0:
+        return
+    behind = (
+        f"Group {name} is {counted(total, 'record')}{f' and {duration(group.lag_ms)}' if group.lag_ms else ''} behind"
+    )
+    if not description.members and group.seen_ms - group.outside_commits_ms[0] > 2 * LAG_ALARMING_MS:
+        yield Finding(
+            "bad", behind, "It has no members.", "Start its consumers, or delete the group if it is obsolete."
+        )
+    elif group.lag_ms is None:
+        yield Finding("note", behind, "Their age is not known: they have no timestamps, or may not be read from here.")
+    elif group.lag_ms > LAG_EXPLAINED_MS:
+        for finding in _of_slow_readers(picture, group, description, behind):
+            yield finding if group.lag_ms > LAG_ALARMING_MS else replace(finding, severity="note")
+
+
+def _of_slow_readers(
+    picture: Picture, group: GroupState, description: GroupDescription, behind: str
+) -> Iterator[Finding]:
+    total, lags = group.lag, group.lags
+    late = [lag for lag in lags if group.waits_ms.get(lag.partition, 0) > LAG_EXPLAINED_MS]
+    stuck = [lag for lag in late if group.seen_ms - group.committed_ms[lag.partition] >= STUCK_MS]
+    trend, largest = group.lag_history.trend(), max(lags, key=lambda lag: lag.lag or 0)
+    if trend < 0:
+        why = f"It catches up by {number(-trend)} records a second, and needs about {duration(total / -trend * 1000)}."
+        yield Finding("note", behind, why)
+    elif stuck:
+        places = some([lag.partition for lag in stuck])
+        if readers := sorted({member.client_id for lag in stuck for member in lag.members}):
+            still = duration(group.seen_ms - max(group.committed_ms[lag.partition] for lag in stuck))
+            why = f"{some(readers)} sent heartbeats but committed nothing in {places} for at least {still}."
+            remedy = f"Read the member's log, and the record at offset {stuck[0].committed} of {stuck[0].partition}."
+        else:
+            why, remedy = f"No member is assigned {places}.", "Subscribe to the topic again, or delete these offsets."
+        yield Finding("bad", behind, why, remedy)
+    elif len(lags) > 1 and (largest.lag or 0) * 10 >= total * 9:
+        reader = some([member.client_id for member in largest.members]) or "no member"
+        why = f"Nearly all of the lag is in {largest.partition}, which {reader} reads."
+        yield Finding("warning", behind, why, "Check whether that member is slow, or a few keys have most records.")
+    else:
+        written = sum(
+            picture.topics[t].rate.last for t in {lag.partition.topic for lag in lags} & picture.topics.keys()
+        )
+        why = f"Producers write {number(written)} records a second, and it reads {number(max(0, written - trend))}."
+        has_room = len(lags) > len(description.members) or group.kind == SHARE
+        remedy = "Add consumers." if has_room else "Every partition has a consumer: add partitions, or handle faster."
+        yield Finding("warning", behind, why, remedy)

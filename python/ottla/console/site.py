@@ -1,104 +1,232 @@
-"""What all pages share: templates, who may write, and errors as sentences."""
+"""What all pages share: templates, limits, and errors as sentences.
+
+A page is one handler and one template. The browser asks for its own address again every two seconds, and htmx morphs
+the parts that the template marks as `live`.
+"""
 
 from __future__ import annotations
 
-import time
-from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
-from functools import cached_property
-from typing import Any
+import math
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property, partial
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import quote, unquote, urlencode
 
+import anyio
 import jinja2
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from ottla.client import Admin
-from ottla.console.messages import BadFilter
-from ottla.console.watch import Picture, Watcher
-from ottla.errors import KafkaError
+from ottla.console import drawing, health, markup, words
+from ottla.console.filters import BadInput
+from ottla.console.picture import Picture
+from ottla.console.watch import Watcher, now_ms
+from ottla.errors import ErrorCode, KafkaError
 
-Handler = Callable[[Request], Awaitable[Response]]
+if TYPE_CHECKING:
+    import httpx
+
+STATIC: Final = Path(__file__).with_name("static")
+PAGE_TIMEOUT_S: Final = 10.0
+CHANGE_TIMEOUT_S: Final = 60.0
+ASKING_MAX: Final = 4
+"""Pages that ask brokers at the same time. Further ones wait."""
+ROWS_A_PAGE: Final = 100
+_MISSING: Final = (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+
+Handler = Callable[["Site", Request], Awaitable[Response]]
+
+
+class PageError(Exception):
+    """A sentence for the user, with an HTTP status."""
+
+    def __init__(self, status: int, message: str) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """`connect` and `registry` are the URLs of HTTP servers."""
+
+    read_only: bool = False
+    connect: str | None = None
+    registry: str | None = None
+    allowed_hosts: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Rows:
+    """One page of a list. Pages count from 1."""
+
+    shown: list[Any]
+    total: int
+    page: int
+    pages: int
 
 
 @dataclass(frozen=True)
 class Site:
-    """The cluster that is shown, and by what addresses. `connect` and `registry` are those of their REST APIs."""
-
-    servers: str
     admin: Admin
     watcher: Watcher
-    read_only: bool = False
-    connect: str | None = None
-    registry: str | None = None
+    options: Options
+    _asking: anyio.Semaphore = field(default_factory=lambda: anyio.Semaphore(ASKING_MAX))
 
     @property
     def picture(self) -> Picture:
         return self.watcher.picture
 
     @cached_property
-    def _templates(self) -> jinja2.Environment:
+    def templates(self) -> jinja2.Environment:
         loader = jinja2.PackageLoader("ottla.console", "templates")
-        environment = jinja2.Environment(loader=loader, autoescape=True, trim_blocks=True, lstrip_blocks=True)
-        environment.globals |= {"site": self}
-        environment.filters |= {"size": size, "ago": ago, "number": number, "duration": duration}
-        return environment
+        made = jinja2.Environment(
+            loader=loader, autoescape=True, trim_blocks=True, lstrip_blocks=True, auto_reload=False
+        )
+        made.globals |= {
+            "options": self.options,
+            "picture": self.picture,
+            "assets": max(int(path.stat().st_mtime) for path in STATIC.iterdir()),
+        }
+        for function in (
+            words.size,
+            words.number,
+            words.duration,
+            words.counted,
+            words.some,
+            markup.line,
+            markup.block,
+            words.short_name,
+            drawing.plot_data,
+            drawing.spark_points,
+            health.describe_event,
+            segment,
+        ):
+            made.filters[function.__name__] = function
+        made.filters["ago"] = lambda at_ms: f"{words.duration(now_ms() - at_ms)} ago" if at_ms else words.UNKNOWN
+        return made
 
     def page(self, request: Request, template: str, *, status: int = 200, **values: Any) -> Response:
-        """A whole page, or its part `NAME.html` where the browser asks for that alone."""
-        values |= {"path": request.url.path, "query": request.query_params}
-        return HTMLResponse(self._templates.get_template(template).render(**values), status)
+        query = request.query_params
+        values |= {"path": request.scope["path"], "query": query, "link": partial(_link, query)}
+        text = self.templates.get_template(template).render(**values)
+        return HTMLResponse(text.encode(errors="replace"), status, {"cache-control": "no-store"})
 
-    def guarded(self, handler: Handler, *, writes: bool = False) -> Handler:
-        """Errors become sentences. What writes needs a form of this console, and a console that may write."""
+    def done(self, request: Request, message: str, *, go: str | None = None, status: int = 200) -> Response:
+        """The outcome of a form, as a toast. The browser then goes to `go`, or refreshes its page."""
+        response = self.page(request, "toast.html", status=status, message=message, go=go, failed=status >= 400)
+        response.headers.update({"hx-retarget": "#toast", "hx-reswap": "innerHTML", "hx-reselect": ".toast"})
+        return response
 
-        async def handle(request: Request) -> Response:
-            if writes and self.read_only:
-                return self.page(request, "error.html", status=403, message="This console only reads (--read-only).")
-            if writes and request.headers.get("hx-request") != "true":  # other sites' forms cannot send it
-                return self.page(
-                    request, "error.html", status=403, message="This address is for the console's own forms."
-                )
-            try:
-                return await handler(request)
-            except (KafkaError, BadFilter, OSError, LookupError) as error:
-                message = f"There is no {error}" if isinstance(error, LookupError) else str(error)
-                return self.page(request, "error.html", status=200 if writes else 404, message=message)
+    async def handle(self, handler: Handler, request: Request) -> Response:
+        """Run a handler within its time. Only POST changes something."""
+        is_change = request.method == "POST"
+        limit_s = CHANGE_TIMEOUT_S if is_change else PAGE_TIMEOUT_S
+        try:
+            if is_change and self.options.read_only:
+                raise PageError(403, "This console is read-only.")
+            with anyio.fail_after(limit_s):
+                response = await handler(self, request)
+        except TimeoutError:
+            status, message = (
+                504,
+                f"No answer came within {limit_s:.0f} s." + " The change may still happen." * is_change,
+            )
+        except KafkaError as error:
+            status, message = 404 if error.code in _MISSING else 503 if error.retriable else 400, str(error)
+        except (PageError, BadInput) as error:
+            status, message = error.status if isinstance(error, PageError) else 400, str(error)
+        else:
+            if request.headers.get("hx-trigger") == "retry":
+                response.headers["hx-refresh"] = "true"
+            return response
+        if is_change or (
+            "hx-request" in request.headers and request.headers.get("hx-trigger") not in ("poll", "retry")
+        ):
+            return self.done(request, message, status=status)
+        return self.page(request, "error.html", status=status, failure=message, code=status)
 
-        return handle
+    def asking(self) -> anyio.Semaphore:
+        """Hold this to ask a broker. Raises PageError at once while the cluster is known not to answer."""
+        if self.picture.trouble is not None:
+            raise PageError(503, "The cluster does not answer.")
+        return self._asking
+
+    @cached_property
+    def _http(self) -> httpx.AsyncClient:
+        import httpx  # takes a tenth of a second, which the first page does not need
+
+        return httpx.AsyncClient(timeout=None)
+
+    async def rest(self, base: str | None, path: str, method: str = "GET", body: Any = None) -> Any:
+        """The JSON that a Connect worker, a registry or an application answers. Raises: PageError."""
+        import httpx
+
+        if base is None:
+            raise PageError(404, "The console was not given the address of this service. See ottla console --help.")
+        name = base.rpartition("@")[2]  # without credentials
+        try:
+            response = await self._http.request(method, base.rstrip("/") + path, json=body)
+            found = response.json() if response.content else None
+        except (httpx.HTTPError, httpx.InvalidURL) as error:
+            raise PageError(503, f"{name} does not answer: {str(error) or type(error).__name__}.") from error
+        except ValueError as error:
+            raise PageError(502, f"{name} does not answer {path} with JSON.") from error
+        if not response.is_success:
+            message = found.get("message") if isinstance(found, dict) else None
+            raise PageError(max(response.status_code, 400), str(message or f"{name} answers {response.status_code}."))
+        return found
 
 
-def size(count: float | None) -> str:
-    if count is None:
-        return "?"
-    for unit in ("B", "KiB", "MiB", "GiB"):
-        if count < 1024:
-            return f"{count:.0f} {unit}" if unit == "B" or count >= 100 else f"{count:.1f} {unit}"
-        count /= 1024
-    return f"{count:.1f} TiB"
+def segment(name: str) -> str:
+    """A name as one part of a path."""
+    return quote(name, safe="", errors="replace")
 
 
-def number(count: float | None) -> str:
-    if count is None:
-        return "?"
-    return f"{count:,.0f}".replace(",", "\u202f") if count >= 10 or count == int(count) else f"{count:.1f}"
+def name_of(request: Request) -> str:
+    return unquote(request.path_params["name"])
 
 
-def duration(milliseconds: float | None) -> str:
-    if milliseconds is None:
-        return "long"
-    seconds = milliseconds / 1000
-    for limit, unit, length in ((120, "s", 1), (7200, "min", 60), (172_800, "h", 3600)):
-        if seconds < limit:
-            return f"{seconds / length:.0f} {unit}"
-    return f"{seconds / 86_400:.0f} days"
+def is_poll(request: Request) -> bool:
+    """Whether only the live parts of the answer will be used."""
+    return request.headers.get("hx-trigger") == "poll"
 
 
-def ago(time_ms: int | None) -> str:
-    return "never" if not time_ms else f"{duration(max(0, time.time() * 1000 - time_ms))} ago"
+def _link(query: Mapping[str, str], **changes: object) -> str:
+    return "?" + urlencode({name: value for name, value in {**query, **changes}.items() if value not in (None, "")})
 
 
-def sorted_by(rows: list[Any], query: Mapping[str, str], keys: Mapping[str, Callable[[Any], Any]]) -> list[Any]:
-    """Rows in the order that a column's head asks for: `sort=lag`, `sort=-lag`."""
-    wanted = query.get("sort", "")
-    key = keys.get(wanted.removeprefix("-"))
-    return rows if key is None else sorted(rows, key=key, reverse=wanted.startswith("-"))
+def integer(values: Mapping[str, Any], name: str, default: int, *, bits: int = 31) -> int:
+    """A field that is empty or a number from 0 on. Raises: BadInput."""
+    text = str(values.get(name, "")).strip()
+    if text and not (text.isdecimal() and len(text) < 20 and int(text) < 1 << bits):
+        raise BadInput(f"The {name} must be a whole number from 0 to {(1 << bits) - 1}, not {text!r}.")
+    return int(text) if text else default
+
+
+def pairs(text: object, separator: str) -> list[tuple[str, str]]:
+    """Lines of a name, a separator and a value. Raises: BadInput."""
+    parts = [line.partition(separator) for line in str(text).splitlines() if line.strip()]
+    for name, found, _ in parts:
+        if not found:
+            raise BadInput(f"{name!r} is not of the form name{separator}value.")
+    return [(name.strip(), value.strip()) for name, _, value in parts]
+
+
+def matching(request: Request, names: Iterable[str]) -> list[str]:
+    """The names that contain the text of the search box."""
+    text = request.query_params.get("q", "").strip().lower()
+    return [name for name in names if text in name.lower()]
+
+
+def paged(request: Request, rows: Collection[Any], **keys: Callable[[Any], Any]) -> Rows:
+    """The rows that `?page=2&sort=-lag` asks for; `keys` are the possible orders."""
+    wanted = request.query_params.get("sort", "")
+    if (key := keys.get(wanted.removeprefix("-"))) is not None:
+        rows = sorted(rows, key=key, reverse=wanted.startswith("-"))
+    pages = max(1, math.ceil(len(rows) / ROWS_A_PAGE))
+    page = min(max(1, integer(request.query_params, "page", 1)), pages)
+    return Rows(list(islice(rows, (page - 1) * ROWS_A_PAGE, page * ROWS_A_PAGE)), len(rows), page, pages)

@@ -1,164 +1,313 @@
-"""Looks at the cluster again and again, so that a page costs no broker anything."""
+"""SHELL. Reads the cluster in rounds and keeps a `Picture` of it, for the console, `ottla top` and `ottla why`.
+
+Lists and plots are drawn from the picture, so ten browsers cost a broker what one does.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections import Counter
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from itertools import islice
 from typing import Final
 
-import trio
+import anyio
 
 from ottla.client import Admin
-from ottla.client.admin import ClusterDescription
-from ottla.client.core.cluster import TopicView
-from ottla.client.group_descriptions import GroupDescription
-from ottla.client.groups import GroupListing, PartitionLag
-from ottla.client.offsets import LATEST, MAX_TIMESTAMP
+from ottla.client.offsets import EARLIEST, LATEST, MAX_TIMESTAMP
+from ottla.client.peek import FETCH_VERSION_MAX, fetch, list_offsets
+from ottla.client.transactions import ProducerState
+from ottla.common.batch_times import PEEK_BYTES, first_timestamp_ms
 from ottla.common.topic_partition import TopicPartition
-from ottla.console.health import Finding, of_group, of_partitions
-from ottla.console.history import History
+from ottla.console import health
+from ottla.console.history import Series
+from ottla.console.picture import GroupState, OpenTransaction, Picture, TopicState
 from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest, DescribeLogDirsResponse
+from ottla.protocol.messages.describe_groups import DescribeGroupsRequest
+from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
+from ottla.protocol.messages.fetch import FetchRequest
 from ottla.protocol.versions import ApiKey
 
+REQUEST_TIMEOUT_MS: Final = 5_000
 INTERVAL_S: Final = 2.0
-SHARE_OF_TIME: Final = 0.1
-"""The pause is at least so long that looking takes no more than this part of the time: a slow cluster is asked less."""
-SLOWLY_S: Final = 30.0
-"""Sizes and times of the last write are looked at once in so many seconds."""
-GROUPS_A_ROUND: Final = 50
+PAUSE_FACTOR: Final = 5
+PAUSE_MAX_S: Final = 20.0
+"""The pause is `PAUSE_FACTOR` times as long as the round was: a large or slow cluster is asked less often."""
+SLOW_EVERY: Final = 5
+"""Sizes and log start offsets are read in every fifth round."""
+GROUPS_FOR_S: Final = 1.0
+"""A round describes groups for so long, those first that have waited longest."""
+TIMESTAMPS_A_GROUP: Final = 4
+TIMESTAMPS_IN_DETAIL: Final = 50
+LAST_WRITES_A_ROUND: Final = 500
+TRANSACTIONS_A_ROUND: Final = 20
 
 
 def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-@dataclass(frozen=True, slots=True)
-class GroupState:
-    listing: GroupListing
-    description: GroupDescription | None = None
-    lags: Sequence[PartitionLag] = ()
-    lag_ms: int | None = None
-
-    @property
-    def lag(self) -> int:
-        return sum(lag.lag or 0 for lag in self.lags)
-
-
-@dataclass(slots=True)
-class Picture:
-    """The cluster as it was seen last."""
-
-    cluster: ClusterDescription | None = None
-    topics: dict[str, TopicView] = field(default_factory=dict)
-    ends: dict[TopicPartition, int] = field(default_factory=dict)
-    sizes: dict[str, int] = field(default_factory=dict)
-    written_ms: dict[str, int] = field(default_factory=dict)
-    groups: dict[str, GroupState] = field(default_factory=dict)
-    findings: list[Finding] = field(default_factory=list)
-    trouble: str | None = None
-    """Why nothing newer is known."""
-    seen_ms: int = 0
-
-    def groups_of(self, topic: str) -> list[GroupState]:
-        """Those that read a topic."""
-        return [group for group in self.groups.values() if any(lag.partition.topic == topic for lag in group.lags)]
-
-
 class Watcher:
-    """`picture` and `history` are there for pages; `run` keeps them young."""
+    def __init__(
+        self,
+        admin: Admin,
+        servers: str,
+        *,
+        topics: Collection[str] | None = None,
+        groups: Collection[str] | None = None,
+    ) -> None:
+        """Args: topics, groups: Only these are read; None means all."""
+        self._admin, self._network = admin, admin.network
+        self._topics, self._groups = topics, groups
+        self.picture = Picture(servers)
+        self._rounds = 0
+        self._stable: dict[TopicPartition, int] = {}
+        """Last stable offsets of the round before."""
+        self._explained_ms: dict[TopicPartition, int] = {}
+        self._asked_ms: dict[str, int] = {}
 
-    def __init__(self, admin: Admin) -> None:
-        self._admin = admin
-        self.picture, self.history = Picture(), History()
-        self._slow_due = 0.0
-        self._turn = 0
-
-    async def run(self) -> None:
+    async def run(self, interval_s: float = INTERVAL_S) -> None:
+        """Look until cancelled. A cluster that does not answer is named in `picture.trouble` and asked again."""
         while True:
-            began = trio.current_time()
+            began_s = anyio.current_time()
             try:
-                await self._look()
-                self.picture.trouble = None
+                await self.look()
             except (KafkaError, OSError) as error:
                 self.picture.trouble = str(error)
-            took = trio.current_time() - began
-            await trio.sleep(max(INTERVAL_S, took / SHARE_OF_TIME - took))
+            pause_s = min(PAUSE_MAX_S, (anyio.current_time() - began_s) * PAUSE_FACTOR)
+            has_waited = self.picture.trouble or self.picture.silent or self._rounds == 1
+            await anyio.sleep(interval_s / 2 if has_waited else max(interval_s, pause_s))
 
-    async def _look(self) -> None:
-        admin, picture = self._admin, self.picture
-        picture.cluster = await admin.describe_cluster()
-        topics = {topic.name: topic for topic in await admin.topics.list_topics(internal=True)}
-        led = [TopicPartition(t.name, i) for t in topics.values() for i, p in t.partitions.items() if p.leader_id >= 0]
-        ends = {p: at.offset for p, at in (await admin.offsets.list_offsets(dict.fromkeys(led, LATEST))).items()}
-        picture.topics, picture.ends, picture.seen_ms = topics, ends, now_ms()
-        self.history.on_ends(picture.seen_ms, ends)
-        await self._look_at_groups()
-        if trio.current_time() >= self._slow_due:
-            await self._look_slowly(led)
-            self._slow_due = trio.current_time() + SLOWLY_S
-        self.history.forget_others(ends, picture.groups)
-        brokers = [broker.node_id for broker in picture.cluster.brokers]
-        picture.findings = of_partitions(topics.values(), brokers) + [
-            finding
-            for group in picture.groups.values()
-            if group.description is not None
-            for finding in of_group(group.description, group.lags, growth=self.growth(group))
-            if finding.severity != "note"
+    async def look(self) -> None:
+        """One round. Parts that fail are named in `picture.gaps`. Raises KafkaError if no broker gives metadata."""
+        picture, gaps = self.picture, {}
+        await self.look_at_metadata()
+        picture.trouble = None
+        async with anyio.create_task_group() as tasks:
+            for broker_id in picture.brokers:
+                tasks.start_soon(self._measure_round_trip, broker_id)
+        for name, step in (
+            ("offsets", self._look_at_offsets),
+            ("transactions", self._look_at_transactions),
+            ("groups", self._look_at_groups),
+            ("the quorum", self._look_at_quorum),
+            ("reassignments", self._look_at_reassignments),
+            ("log directories", self._look_at_log_dirs),
+        ):
+            try:
+                await step()
+            except KafkaError as error:
+                gaps[name] = str(error)
+                if error.retriable:
+                    await self._network.refresh(())  # ends the round if the whole cluster is gone
+        picture.gaps, picture.findings = gaps, health.of_cluster(picture, now_ms())
+        picture.seen_ms = now_ms()
+        self._rounds += 1
+
+    async def look_at_metadata(self) -> None:
+        """Brokers, topics and replicas. Raises: KafkaError."""
+        await self._network.refresh(self._topics)
+        picture, view = self.picture, self._network.view
+        lost_ms = dict.fromkeys(picture.brokers, now_ms()) | picture.lost_ms
+        picture.cluster_id, picture.brokers = view.cluster_id, dict(sorted(view.brokers.items()))
+        picture.lost_ms = {broker_id: at_ms for broker_id, at_ms in lost_ms.items() if broker_id not in view.brokers}
+        picture.silent = {broker_id: error for broker_id, error in picture.silent.items() if broker_id in view.brokers}
+        known, picture.topics = picture.topics, {}
+        picture.leaders, picture.replicas, picture.degraded = Counter(), Counter(), {}
+        for name, topic in sorted(view.topics.items()):
+            state = known.get(name)
+            if state is None or state.view.topic_id != topic.topic_id:
+                state = TopicState(topic)
+            state.view, picture.topics[name] = topic, state
+            for index, partition in topic.partitions.items():
+                picture.leaders[partition.leader_id] += 1
+                for replica in partition.replicas:
+                    picture.replicas[replica] += 1
+                if partition.leader_id not in view.brokers or len(partition.isr) < len(partition.replicas):
+                    picture.degraded.setdefault(name, []).append(index)
+
+    async def _measure_round_trip(self, broker_id: int) -> None:
+        """An empty Fetch goes the way of a consumer's requests, and reads nothing."""
+        try:
+            await self._network.connection(broker_id, ApiKey.FETCH)
+            began_s = time.perf_counter()
+            await self._network.send(broker_id, ApiKey.FETCH, FetchRequest(), version_max=FETCH_VERSION_MAX)
+        except KafkaError as error:
+            self.picture.silent[broker_id] = str(error)
+        else:
+            self.picture.silent.pop(broker_id, None)
+            self.picture.round_trips.setdefault(broker_id, Series()).add(
+                now_ms(), (time.perf_counter() - began_s) * 1000
+            )
+
+    def _reachable(self, topics: Iterable[TopicState]) -> list[TopicPartition]:
+        return [
+            TopicPartition(topic.view.name, index)
+            for topic in topics
+            for index, partition in topic.view.partitions.items()
+            if partition.leader_id not in self.picture.silent
         ]
 
-    def growth(self, group: GroupState) -> Mapping[str, float]:
-        series = self.history.lags.get(group.listing.group_id)
-        time_ms = self.picture.seen_ms
-        partitions = [lag.partition for lag in group.lags]
-        return {
-            "lag": 0.0 if series is None else series.rate(time_ms),
-            "written": self.history.rate(time_ms, partitions),
-        }
+    async def _look_at_offsets(self) -> None:
+        topics, network = self.picture.topics, self._network
+        ends: dict[str, dict[int, int]] = {}
+        for (name, index), found in (await list_offsets(network, self._reachable(topics.values()), LATEST)).items():
+            ends.setdefault(name, {})[index] = found.offset
+        time_ms, is_slow = now_ms(), self._rounds % SLOW_EVERY == 0
+        due = (topics[name] for name in ends if any(ends[name].values()) and (is_slow or not topics[name].starts))
+        for (name, index), found in (await list_offsets(network, self._reachable(due), EARLIEST)).items():
+            topics[name].starts[index] = found.offset
+        for name, topic in topics.items():
+            topic.on_ends(ends.get(name, {}), time_ms)
+        if self._rounds:
+            self.picture.rate.add(time_ms, sum(t.rate.last for t in topics.values() if not t.view.is_internal))
+        unknown = islice((topics[name] for name in ends if topics[name].written_ms is None), LAST_WRITES_A_ROUND)
+        for (name, _), found in (await list_offsets(network, self._reachable(unknown), MAX_TIMESTAMP)).items():
+            topics[name].written_ms = max(topics[name].written_ms or 0, found.timestamp)
+
+    async def _look_at_transactions(self) -> None:
+        """A last stable offset stands still if it is the same in two rounds, and below the high watermark."""
+        picture, before = self.picture, self._stable
+        ends = {p: picture.topics[p.topic].ends.get(p.partition, 0) for p in self._reachable(picture.topics.values())}
+        unsettled = [p for p, end in ends.items() if before.get(p, 0) != end]
+        listed = await list_offsets(self._network, unsettled, LATEST, read_committed=True)
+        self._stable = {p: at for p, at in before.items() if p in ends} | {p: at.offset for p, at in listed.items()}
+        standing = {p: self._explained_ms.get(p, 0) for p, at in listed.items() if before.get(p) == at.offset < ends[p]}
+        self._explained_ms = standing
+        picture.transactions = {p: known for p, known in picture.transactions.items() if p in standing}
+        for partition in sorted(standing, key=standing.__getitem__)[:TRANSACTIONS_A_ROUND]:
+            standing[partition] = now_ms()
+            if (found := await self._open_transaction(partition, before[partition], ends[partition])) is not None:
+                picture.transactions[partition] = found
+
+    async def _open_transaction(self, partition: TopicPartition, offset: int, end: int) -> OpenTransaction | None:
+        transactions = self._admin.transactions
+
+        async def holder() -> ProducerState | None:
+            producers = [p for p in await transactions.producers(partition) if p.transaction_start_offset is not None]
+            return next((p for p in producers if (p.transaction_start_offset or 0) <= offset), None)
+
+        if (producer := await holder()) is None:
+            return None
+        for listing in await transactions.list_transactions(producer_ids=[producer.producer_id]):
+            known = await transactions.describe(listing.transactional_id)
+            if partition in known.partitions:
+                since_ms = known.start_timestamp_ms or producer.last_timestamp_ms
+                return OpenTransaction(producer, known, since_ms, end - offset)
+        if await holder() is None:  # it ended while the coordinator was asked
+            return None
+        since_ms = await self._timestamp_ms(partition, offset) or -1
+        return OpenTransaction(producer, None, since_ms if since_ms > 0 else producer.last_timestamp_ms, end - offset)
+
+    async def _timestamp_ms(self, partition: TopicPartition, offset: int) -> int | None:
+        return first_timestamp_ms((await fetch(self._network, partition, offset, bytes_max=PEEK_BYTES)).records or b"")
 
     async def _look_at_groups(self) -> None:
-        """All groups by name, and some of them each round in detail."""
-        listings = {listing.group_id: listing for listing in await self._admin.groups.list_groups()}
-        groups = {name: self.picture.groups.get(name) or GroupState(listing) for name, listing in listings.items()}
-        names = sorted(groups)
-        turn = [names[(self._turn + i) % len(names)] for i in range(min(GROUPS_A_ROUND, len(names)))]
-        self._turn = (self._turn + len(turn)) % max(1, len(names))
-        for name in turn:
+        picture = self.picture
+        if self._groups is not None:
+            for name in self._groups:
+                await self.look_at_group(name)
+            return
+        listings = await self._admin.groups.list_groups()
+        picture.groups = {g.group_id: picture.groups.get(g.group_id) or GroupState(g.group_id) for g in listings}
+        for listing in listings:
+            group = picture.groups[listing.group_id]
+            group.kind, group.state = listing.kind.lower(), listing.state
+        asked_ms = self._asked_ms = {name: self._asked_ms.get(name, 0) for name in picture.groups}
+        deadline_s, failure = anyio.current_time() + GROUPS_FOR_S, None
+        for name in sorted(asked_ms, key=asked_ms.__getitem__):
+            asked_ms[name] = now_ms()
             try:
-                groups[name] = await self.look_at_group(listings[name])
+                await self.look_at_group(name, timestamps_max=TIMESTAMPS_A_GROUP)
             except KafkaError as error:
-                if error.code is not ErrorCode.GROUP_ID_NOT_FOUND:
-                    groups[name] = GroupState(listings[name])
-        self.picture.groups = groups
+                failure = failure if error.code is ErrorCode.GROUP_ID_NOT_FOUND else error
+            if anyio.current_time() > deadline_s:
+                break
+        for topic in picture.topics.values():
+            topic.readers = {}
+        for name, group in picture.groups.items():
+            for lag in group.lags:
+                if (read := picture.topics.get(lag.partition.topic)) is not None:
+                    read.readers[name] = read.readers.get(name, 0) + (lag.lag or 0)
+        if failure is not None:
+            raise failure
 
-    async def look_at_group(self, listing: GroupListing) -> GroupState:
-        """Describe a group now. Raises KafkaError."""
-        description = await self._admin.groups.describe(listing.group_id)
-        lags = await self._admin.groups.lag(description)
-        time_ms = now_ms()
-        waits = [
-            self.history.lag_ms(time_ms, lag.partition, lag.committed) for lag in lags if lag.committed is not None
-        ]
-        longest = None if None in waits else max((wait for wait in waits if wait is not None), default=0)
-        state = GroupState(listing, description, lags, longest)
-        self.history.on_lag(time_ms, listing.group_id, state.lag)
-        return state
+    async def look_at_group(self, name: str, *, timestamps_max: int = TIMESTAMPS_IN_DETAIL) -> GroupState:
+        """Describe and judge a group now. Raises: KafkaError (GROUP_ID_NOT_FOUND)."""
+        asked_s = time.monotonic()
+        try:
+            description = await self._admin.groups.describe(name)
+            request = DescribeGroupsRequest(groups=(name,), include_member_events=True)
+            (told,) = (await self._network.send(description.coordinator_id, ApiKey.DESCRIBE_GROUPS, request)).groups
+            lags = await self._admin.groups.lag(description)
+        except KafkaError:
+            self._network.forget_coordinator(name)
+            raise
+        group = self.picture.groups.setdefault(name, GroupState(name))
+        if asked_s < group.asked_s:  # a page that asked later got its answer first
+            return group
+        group.asked_s = asked_s
+        group.on_described(description, lags, told.member_events if told.has_member_events else None, now_ms())
+        await self._look_at_waits(group, timestamps_max)
+        group.findings = health.of_group(self.picture, group, now_ms())
+        return group
 
-    async def _look_slowly(self, led: Sequence[TopicPartition]) -> None:
-        sizes: dict[str, int] = {}
-        network = self._admin.network
-        for node_id in sorted(network.view.brokers):
-            answer: DescribeLogDirsResponse = await network.send(
-                node_id, ApiKey.DESCRIBE_LOG_DIRS, DescribeLogDirsRequest(topics=None)
-            )
-            for directory in answer.results:
-                for topic in directory.topics:
-                    sizes[topic.name] = sizes.get(topic.name, 0) + sum(p.partition_size for p in topic.partitions)
-        self.picture.sizes = sizes
-        newest = await self._admin.offsets.list_offsets(dict.fromkeys(led, MAX_TIMESTAMP))
-        written: dict[str, int] = {}
-        for partition, found in newest.items():
-            if found.offset >= 0:
-                written[partition.topic] = max(written.get(partition.topic, 0), found.timestamp_ms)
-        self.picture.written_ms = written
+    async def _look_at_waits(self, group: GroupState, timestamps_max: int) -> None:
+        """Lag in time. Partitions that stand still come first; their timestamps are read once."""
+        waits_ms = {lag.partition: 0 for lag in group.lags if lag.lag == 0}
+        timestamps_ms = {}
+        behind = [lag for lag in group.lags if lag.lag]
+        for lag in sorted(
+            behind, key=lambda lag: (-min(lag.lag or 0, 2), group.committed_ms[lag.partition], -(lag.lag or 0))
+        ):
+            position = lag.partition, max(lag.committed or 0, lag.log_start_offset)
+            written_ms: int | None = group.timestamps_ms.get(position, -1)
+            if position not in group.timestamps_ms and timestamps_max:
+                timestamps_max -= 1
+                with suppress(KafkaError):  # the console may be allowed to describe a topic, and not to read it
+                    written_ms = await self._timestamp_ms(*position)
+            if written_ms is None:
+                waits_ms[lag.partition] = 0
+            elif written_ms >= 0:
+                timestamps_ms[position], waits_ms[lag.partition] = written_ms, max(1, now_ms() - written_ms)
+        group.waits_ms, group.timestamps_ms = waits_ms, timestamps_ms
+        if group.lag_ms is not None:
+            group.wait_history.add(group.seen_ms, group.lag_ms / 1000)
+
+    async def _look_at_quorum(self) -> None:
+        """Only DescribeQuorum names the active controller: Metadata names a random broker."""
+        try:
+            self.picture.quorum = await self._admin.cluster.describe_quorum()
+        except KafkaError:
+            self.picture.quorum = None
+            raise
+
+    async def _look_at_reassignments(self) -> None:
+        self.picture.reassignments = await self._admin.replicas.reassignments()
+
+    async def _look_at_log_dirs(self) -> None:
+        picture = self.picture
+        is_known = all(topic.size is not None for topic in picture.topics.values())
+        if self._rounds % SLOW_EVERY and is_known and not picture.reassignments:
+            return
+        log_dirs = {}
+        for broker_id in sorted(picture.brokers.keys() - picture.silent.keys()):
+            answer = await self._network.send(broker_id, ApiKey.DESCRIBE_LOG_DIRS, DescribeLogDirsRequest(topics=None))
+            if answer.error_code is not ErrorCode.NONE:
+                raise KafkaError(answer.error_code)
+            log_dirs[broker_id] = answer.results
+        picture.log_dirs = log_dirs
+        picture.sizes = {
+            (TopicPartition(topic.name, partition.partition_index), broker_id): partition.partition_size
+            for broker_id, directories in log_dirs.items()
+            for directory in directories
+            for topic in directory.topics
+            for partition in topic.partitions
+            if not partition.is_future_key
+        }
+        totals: Counter[str] = Counter()
+        for (partition, _), count in picture.sizes.items():
+            totals[partition.topic] += count
+        for name, state in picture.topics.items():
+            state.size = totals[name]

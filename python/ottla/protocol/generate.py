@@ -28,7 +28,7 @@ from typing import Any, TypeAlias, Union, get_args, get_origin
 
 from kio.schema.errors import ErrorCode as KioErrorCode
 
-from ottla.protocol.later_schemas import later_class
+from ottla.protocol.later_schemas import extended_class, later_class
 from ottla.protocol.schema import Side, message_name, unified_field_name
 from ottla.protocol.versions import API_VERSIONS, PRODUCE_VERSION_MIN, ApiKey
 
@@ -63,7 +63,7 @@ def kio_class(api: ApiKey, version: int, side: Side) -> type:
     if later is not None:
         return later
     module = import_module(f"kio.schema.{api.name.lower()}.v{version}.{side}")
-    return getattr(module, message_name(api) + side.title())  # type: ignore[no-any-return]
+    return extended_class(api, version, side, getattr(module, message_name(api) + side.title()))
 
 
 def _wire_type(f: dataclasses.Field[Any], rename: dict[str, str]) -> str:

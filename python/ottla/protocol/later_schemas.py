@@ -173,6 +173,45 @@ _CHANGED: Final[Mapping[tuple[ApiKey, int, Side], Mapping[str, Change]]] = {
 }
 """By message, what becomes of its classes; the others stay."""
 
+OWN_TAGS_FROM: Final = 20_000
+"""Ottla's own tagged fields (KIP-482) start far above Kafka's. Other brokers skip them."""
+
+
+def _own(number: int, annotation: Any, default: Any, **metadata: str) -> tuple[Any, dataclasses.Field[Any]]:
+    return annotation, dataclasses.field(default=default, metadata={"tag": OWN_TAGS_FROM + number, **metadata})
+
+
+_MEMBER_EVENT: Final = _made(
+    "MemberEvent",
+    {
+        "time_ms": _field("int64"),
+        "change": _field("string"),
+        "member_id": _field("string"),
+        "client_id": _field("string"),
+        "client_host": _field("string"),
+        "waited_ms": _field("int32"),
+        "reason": _field("string"),
+    },
+)
+_EXTENDED: Final[Mapping[tuple[ApiKey, int, Side], Mapping[str, Change]]] = {
+    (ApiKey.DESCRIBE_GROUPS, 6, "request"): {
+        "DescribeGroupsRequest": _after(include_member_events=_own(0, bool, False, kafka_type="bool"))
+    },
+    (ApiKey.DESCRIBE_GROUPS, 6, "response"): {
+        "DescribedGroup": _after(
+            has_member_events=_own(0, bool, False, kafka_type="bool"),
+            member_events=_own(1, _struct(_MEMBER_EVENT, is_array=True)[0], ()),
+        )
+    },
+}
+"""Ottla's own fields, which are on the wire only if a client asks for them (docs/decisions/member-events.md)."""
+
+
+def extended_class(api: ApiKey, version: int, side: Side, cls: type) -> type:
+    """Kafka's class of a message with Ottla's own tagged fields, if it has any."""
+    changes = _EXTENDED.get((api, version, side))
+    return cls if changes is None else _changed(cls, changes)
+
 
 def later_class(api: ApiKey, version: int, side: Side, before: Callable[[], type]) -> type | None:
     """The dataclass of a version that stands here, in kio's manner; None for all others.

@@ -368,6 +368,11 @@ async def handle_describe_groups(context: RequestContext, request: DescribeGroup
                     group_id, api_version=context.version
                 ),
             )
+            if request.include_member_events and len(request.groups) == 1:
+                events = coordinator.runtime.read(
+                    coordinator.partition_for(group_id), lambda machine, _: machine.history.of_group(request.groups[0])
+                )
+                group = replace(group, has_member_events=True, member_events=events)
         except KafkaError as failure:
             group = DescribedGroup(group_id=group_id, error_code=failure.code)
         if request.include_authorized_operations and group.error_code is ErrorCode.NONE:

@@ -1,33 +1,40 @@
-"""What `/metrics` shows of a broker: its counters, the data plane's, its logs and how far groups lag behind them."""
+"""What `/metrics` shows of a broker: its counters, the data plane's and its logs. `group_lag` adds the groups."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from ottla.broker.clock import wall_ms
 from ottla.broker.network.context import Broker
-from ottla.broker.observability.metrics import LATENCY_BUCKETS_US, Family
+from ottla.broker.observability.group_lag import GroupLag
+from ottla.broker.observability.http import Page
+from ottla.broker.observability.metrics import LATENCY_BUCKETS_US, Family, render
 from ottla.broker.observability.replication import controller_families, replication_families
-from ottla.errors import KafkaError
 from ottla.protocol.versions import ApiKey
 from ottla.share.acknowledgement import AcknowledgeType
 
 if TYPE_CHECKING:
     from ottla._native import DataPlaneMetrics
-    from ottla.coordinator.group.machine import GroupMachine
+    from ottla.broker.network.neighbours import Neighbours
 
 LATE_BUFFER_MS: Final = 300_000
 """How much longer than `transaction.max.timeout.ms` a transaction may be silent before it is late."""
 NATIVE: Final = {"produce": ApiKey.PRODUCE, "fetch": ApiKey.FETCH}
 
-Committed = tuple[str, str, int, int]
-"""(group, topic, partition, offset)."""
+
+def metrics_page(broker: Broker, neighbours: Neighbours | None, connections: Callable[[], int]) -> Page:
+    lag = GroupLag(broker, neighbours)
+
+    async def page() -> tuple[int, str]:
+        return 200, render([*await lag.families(), *families(broker, connections=connections())])
+
+    return page
 
 
 def families(broker: Broker, *, connections: int) -> Iterator[Family]:
-    """Everything, gathered now. Takes a few microseconds a partition and a committed offset."""
+    """Everything, gathered now. Takes a few microseconds a partition."""
     native = broker.plane.metrics()
     yield from _requests(broker, native)
     yield Family("ottla_connections", "gauge", "Open client connections.").add(connections)
@@ -53,7 +60,6 @@ def families(broker: Broker, *, connections: int) -> Iterator[Family]:
     yield from _log_dirs(broker)
     yield from _logs(broker)
     yield from _transactions(broker)
-    yield from _groups(broker)
     yield from _share_groups(broker)
     yield from _metadata(broker)
     yield Family("process_cpu_seconds_total", "counter", "CPU time of the process.").add(time.process_time())
@@ -136,35 +142,6 @@ def _transactions(broker: Broker) -> Iterator[Family]:
         "gauge",
         "Since the last write of the open transaction that waits longest.",
     ).add(max(ages_ms, default=0) / 1000)
-
-
-def _groups(broker: Broker) -> Iterator[Family]:
-    runtime = broker.coordinator.runtime
-    lag = Family("ottla_group_lag", "gauge", "Records between a group's committed offset and the high watermark.")
-    groups = 0
-    for shard in runtime.partitions():
-        try:
-            count, committed = runtime.read(shard, lambda machine, _now: _committed(machine))
-        except KafkaError:
-            continue  # it is being loaded
-        groups += count
-        for group, topic, index, offset in committed:
-            partition = broker.plane.partition(topic, index)
-            if partition is not None:
-                behind = max(0, partition.offsets().high_watermark - offset)
-                lag.add(behind, {"group": group, "topic": topic, "partition": str(index)})
-    yield Family("ottla_groups", "gauge", "Groups that this broker coordinates.").add(groups)
-    yield lag
-
-
-def _committed(machine: GroupMachine) -> tuple[int, list[Committed]]:
-    offsets = machine.table.offsets
-    found = [
-        (group, topic, index, value.offset)
-        for group in offsets.group_ids()
-        for (topic, index), value in offsets.committed_items(group)
-    ]
-    return len(machine.directory.list((), ())), found
 
 
 def _share_groups(broker: Broker) -> Iterator[Family]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 import trio
@@ -15,7 +15,7 @@ log = EventLog("http")
 HEAD_BYTES_MAX: Final = 8192
 REQUEST_TIMEOUT_S: Final = 10.0
 
-Page = Callable[[], tuple[int, str]]
+Page = Callable[[], tuple[int, str] | Awaitable[tuple[int, str]]]
 """Returns status and text."""
 
 _REASONS: Final = {
@@ -40,7 +40,7 @@ async def serve_pages(listening: socket.socket, pages: Mapping[str, Page]) -> No
 async def _serve(stream: trio.SocketStream, pages: Mapping[str, Page]) -> None:
     with trio.move_on_after(REQUEST_TIMEOUT_S):
         try:
-            status, text, with_body = _answer(await _head(stream), pages)
+            status, text, with_body = await _answer(await _head(stream), pages)
             body = text.encode()
             head = (
                 f"HTTP/1.1 {status} {_REASONS[status]}\r\nContent-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
@@ -63,7 +63,7 @@ async def _head(stream: trio.SocketStream) -> bytes:
     return head if b"\r\n\r\n" in head else b""
 
 
-def _answer(head: bytes, pages: Mapping[str, Page]) -> tuple[int, str, bool]:
+async def _answer(head: bytes, pages: Mapping[str, Page]) -> tuple[int, str, bool]:
     parts = head.split(b"\r\n", 1)[0].split(b" ")
     if len(parts) != 3 or not parts[2].startswith(b"HTTP/1."):
         return 400, "bad request\n", True
@@ -74,7 +74,8 @@ def _answer(head: bytes, pages: Mapping[str, Page]) -> tuple[int, str, bool]:
     if page is None:
         return 404, "not found\n", with_body
     try:
-        status, text = page()
+        answer = page()
+        status, text = answer if isinstance(answer, tuple) else await answer
     except Exception as error:
         log.error("page_failed", path=parts[1].decode("latin-1"), error=error)
         status, text = 500, "internal error\n"

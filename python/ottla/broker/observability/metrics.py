@@ -89,8 +89,7 @@ class Family:
 
     def add(self, value: float, labels: Labels | None = None, *, suffix: str = "") -> Family:
         shown = ",".join(f'{key}="{_escaped(text)}"' for key, text in (labels or {}).items())
-        number = value if isinstance(value, int) else f"{value:.6g}"
-        self._lines.append(f"{self.name}{suffix}{'{' + shown + '}' if shown else ''} {number}")
+        self._lines.append(f"{self.name}{suffix}{'{' + shown + '}' if shown else ''} {value}")
         return self
 
     def add_histogram(self, counts: Sequence[int], bounds_us: Sequence[int], sum_us: int, labels: Labels) -> Family:

@@ -100,6 +100,7 @@ class Pages:
     def __init__(self, worker: Worker, operations: Operations, cluster_id: str) -> None:
         self._worker, self._operations, self._cluster_id = worker, operations, cluster_id
         self._modified_ms: dict[str, int] = {}
+        self._replaying: set[str] = set()
 
     async def root(self, request: Request) -> Response:
         return answer({"version": version_of("ottla"), "commit": "", "kafka_cluster_id": self._cluster_id})
@@ -181,6 +182,32 @@ class Pages:
     async def converters(self, request: Request) -> Response:
         """The worker's converters, for `preview` and `replay`: Kafka Connect has nothing like it."""
         return answer(masked(self._worker.settings.converter_settings()))
+
+    async def replay(self, request: Request) -> Response:
+        """Send a connector's dead letters through it again. Kafka Connect has nothing like it."""
+        from ottla.connect.api import ConnectError
+        from ottla.connect.runtime.parts import make_parts
+        from ottla.connect.runtime.replay import replay
+        from ottla.connect.tasks import resolved
+
+        name, settings = _name(request), self._worker.settings
+        config = self._operations.config(name)
+        if name in self._replaying:
+            raise RestError(409, f"The dead letters of {name} are being replayed already.")
+        self._replaying.add(name)
+        try:
+            texts = await _in_thread(resolved, config, settings.texts)
+            sent, failed = await replay(
+                await _in_thread(make_parts, texts, settings.texts),
+                settings.consumer_settings(texts),
+                settings.producer_settings(texts),
+                on_failure=lambda letter, error: log.warning("%s: a dead letter failed again: %s", name, error),
+            )
+        except (ConnectError, ValueError) as error:
+            raise bad_request(str(error)) from error
+        finally:
+            self._replaying.discard(name)
+        return answer({"sent": sent, "failed": failed})
 
     async def tasks(self, request: Request) -> Response:
         return answer(self._operations.tasks(_name(request)))
@@ -373,6 +400,7 @@ def _routes(pages: Pages, forwarding: _Forwarding) -> list[Route]:
         one + "/tasks/{task}/status": {"GET": pages.task_status},
         one + "/tasks/{task}/restart": {"POST": pages.restart_task},
         one + "/restart": {"POST": pages.restart},
+        one + "/replay": {"POST": pages.replay},
         one + "/pause": {"PUT": pages.pause},
         one + "/resume": {"PUT": pages.resume},
         one + "/stop": {"PUT": pages.stop},

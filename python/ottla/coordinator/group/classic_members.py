@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from ottla.common.member_events import MemberChange
 from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.group.config import MigrationPolicy
 from ottla.coordinator.group.consumer import ConsumerGroup, ConsumerMember, MemberState, Refused
@@ -172,6 +173,9 @@ class ClassicMembers:
             else:
                 errors.append(ErrorCode.NONE)
                 leaving[member.member_id] = member
+                self._rebalancing.history.add(
+                    group.group_id, member.member_id, member.metadata, MemberChange.LEFT, now, reason=identity.reason
+                )
         out = Outcome()
         if leaving:
             self._heartbeats.put_out(group, leaving.values(), now, out)

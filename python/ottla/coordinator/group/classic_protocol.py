@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from ottla.common.member_events import MemberChange
 from ottla.coordinator.group import records
 from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.group.classic import ClassicGroup, GroupState, Member
@@ -227,8 +228,14 @@ class Membership:
             # for a rebalance this way, for reasons of its own, such as new partitions.
             join.out.reply(join.caller.token, self._rebalancing.joined(group, member))
             return
+        if group.state is GroupState.STABLE:
+            self._record(join, member, MemberChange.REJOINED)
         self._update(join, member)
         self._rebalancing.prepare_or_complete(group, join.now, join.out)
+
+    def _record(self, join: _Join, member: Member, change: MemberChange) -> None:
+        history = self._rebalancing.history
+        history.add(join.group.group_id, member.member_id, member, change, join.now, reason=join.request.reason)
 
     def _add(self, join: _Join, member_id: str) -> None:
         group, request, caller = join.group, join.request, join.caller
@@ -251,6 +258,7 @@ class Membership:
             join_token=caller.token,
         )
         group.add(member)
+        self._record(join, member, MemberChange.JOINED)
         # It cannot send heartbeats before it is answered. But clients that vanish and come again while a long
         # rebalance goes on must not pile up, so the wait has an end of its own.
         timeout_ms = self._rebalancing.config.new_member_join_timeout_ms
@@ -385,7 +393,7 @@ class Membership:
             errors, changes = self._classic_members.leave(consumers, identities, now)
         else:
             errors = [
-                ErrorCode.UNKNOWN_MEMBER_ID if group is None else self._leave_one(group, identity, out)
+                ErrorCode.UNKNOWN_MEMBER_ID if group is None else self._leave_one(group, identity, now, out)
                 for identity in identities
             ]
         if group is not None and ErrorCode.NONE in errors:
@@ -409,7 +417,7 @@ class Membership:
             out.reply(caller.token, response)
         return out.add(changes)
 
-    def _leave_one(self, group: ClassicGroup, identity: MemberIdentity, out: Outcome) -> ErrorCode:
+    def _leave_one(self, group: ClassicGroup, identity: MemberIdentity, now: Instant, out: Outcome) -> ErrorCode:
         member_id = identity.member_id
         if not member_id:
             # An administrator removes a static member by its instance id alone (KIP-345).
@@ -423,7 +431,9 @@ class Membership:
             error = group.check_member(member_id, identity.group_instance_id)
             if error is not ErrorCode.NONE:
                 return error
-        self._rebalancing.drop(group, group.members[member_id], out)
+        member = group.members[member_id]
+        self._rebalancing.history.add(group.group_id, member_id, member, MemberChange.LEFT, now, reason=identity.reason)
+        self._rebalancing.drop(group, member, out)
         return ErrorCode.NONE
 
     # What became of writes

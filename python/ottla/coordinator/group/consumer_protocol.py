@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
+from ottla.common.member_events import MemberChange
 from ottla.coordinator.group import consumer_records, expressions, records
 from ottla.coordinator.group.assignors.model import Target
 from ottla.coordinator.group.caller import Caller
@@ -36,6 +37,7 @@ from ottla.coordinator.group.consumer_records import (
 )
 from ottla.coordinator.group.consumer_sessions import ConsumerSessions, session_timeout_ms
 from ottla.coordinator.group.events import (
+    ConsumerSessionEnds,
     GroupDowngraded,
     MemberOverdue,
     MembersPutOut,
@@ -94,6 +96,7 @@ class ConsumerHeartbeats:
                 self._beat(request, caller, now, out)
         except Refused as refused:
             return Outcome().reply(caller.token, _refusal(refused))
+        self._rebalancing.history.on_heartbeat(request.group_id, request.member_id, request.member_epoch, caller, now)
         return out
 
     # Staying
@@ -405,6 +408,12 @@ class ConsumerHeartbeats:
             if member is None or (isinstance(event, RevocationOverdue) and event.member_epoch != member.member_epoch):
                 continue
             fenced.setdefault(event.group_id, {})[event.member_id] = member
+            change, waited_ms = MemberChange.REBALANCE_TIMEOUT, member.metadata.rebalance_timeout_ms
+            if isinstance(event, ConsumerSessionEnds):
+                change = MemberChange.SESSION_TIMEOUT
+                waited_ms = session_timeout_ms(self._rebalancing.config, event.group_id, member)
+            history = self._rebalancing.history
+            history.add(event.group_id, event.member_id, member.metadata, change, now, waited_ms=waited_ms)
         for group_id, members in fenced.items():
             self.put_out(self._table.consumers.get_or_blank(group_id), members.values(), now, out)
 

@@ -6,6 +6,7 @@ import uuid
 from collections.abc import Mapping
 from typing import Final, assert_never
 
+from ottla.common.member_events import MemberChange
 from ottla.coordinator.group.classic_members import ClassicMembers
 from ottla.coordinator.group.classic_protocol import Membership
 from ottla.coordinator.group.config import GroupConfig
@@ -60,6 +61,7 @@ class GroupMachine:
         self.table = GroupTable()
         self._timers: Timers[TimerEvent] = Timers()
         self._rebalancing = Rebalancing(self._timers, config)
+        self.history = self._rebalancing.history
         self._expiry: Deadline[TimerEvent] = Deadline(ExpiryCheckDue())
         self._sessions = ConsumerSessions(self._timers)
         self.heartbeats = ConsumerHeartbeats(self.table, self._rebalancing, self._sessions, self._timers)
@@ -205,8 +207,10 @@ class GroupMachine:
                     overdue.append(event)
                 case ShareSessionEnds():
                     sharers_overdue.append(event)
+                    self._record_silence(event, now)
                 case StreamsSessionEnds():
                     streamers_overdue.append(event)
+                    self._record_silence(event, now)
                 case TargetsDue(group_id):
                     out.add(self.heartbeats.serve_waiting(group_id, now))
                 case AdoptionDue():
@@ -225,6 +229,15 @@ class GroupMachine:
         self.share_heartbeats.on_overdue(sharers_overdue, out)
         self.streams_heartbeats.on_overdue(streamers_overdue, out)
         return out
+
+    def _record_silence(self, event: ShareSessionEnds | StreamsSessionEnds, now: Instant) -> None:
+        group_id, config, is_share = event.group_id, self._rebalancing.config, isinstance(event, ShareSessionEnds)
+        group = self.table.shares.get(group_id) if is_share else self.table.streams.get(group_id)
+        member = None if group is None else group.members.get(event.member_id)
+        if member is not None and member.metadata is not None:
+            settings = config.share_group(group_id) if is_share else config.streams_group(group_id)
+            change, waited_ms = MemberChange.SESSION_TIMEOUT, settings.session_timeout_ms
+            self.history.add(group_id, event.member_id, member.metadata, change, now, waited_ms=waited_ms)
 
     def next_deadline_ms(self) -> int | None:
         return self._timers.next_deadline_ms()

@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from ottla.common.member_events import MemberChange
 from ottla.coordinator.group import records
 from ottla.coordinator.group.classic import ClassicGroup, GroupState, Member
 from ottla.coordinator.group.config import GroupConfig
 from ottla.coordinator.group.events import TimerEvent
+from ottla.coordinator.group.member_history import MemberHistory
 from ottla.coordinator.shard import Instant, Outcome, Reply
 from ottla.coordinator.timers import Timers
 from ottla.errors import ErrorCode
@@ -23,11 +25,12 @@ FIRST_GENERATION: Final = 1
 
 
 class Rebalancing:
-    """Moves groups through the phases. It remembers nothing itself."""
+    """Moves groups through the phases. It also holds what all group protocols share: settings and history."""
 
     def __init__(self, timers: Timers[TimerEvent], config: GroupConfig) -> None:
         self._timers = timers
         self.config = config
+        self.history = MemberHistory()
 
     def renew_session(self, member: Member, now: Instant) -> None:
         self._timers.schedule(member.session, now.now_ms + member.session_timeout_ms)
@@ -90,6 +93,7 @@ class Rebalancing:
         group.initial_delay_ms = None
         group.member_added = group.awaits_newcomers = False
         for member in [m for m in group.not_rejoined() if not m.is_static]:
+            self._record_late(group, member, now)
             group.remove(member.member_id)
         if group.members and not group.elect_joined_leader():
             # Only silent static members are left: wait on, until their sessions end or one of them rejoins.
@@ -162,6 +166,7 @@ class Rebalancing:
         """Members that did not ask for their assignment within the rebalance timeout are out."""
         assert group.state in (GroupState.COMPLETING_REBALANCE, GroupState.STABLE)
         for member_id in list(group.pending_sync):
+            self._record_late(group, group.members[member_id], now)
             self.drop(group, group.members[member_id], out)
         self.prepare(group, now, out)
 
@@ -172,7 +177,13 @@ class Rebalancing:
             return
         member = group.members[member_id]
         if not member.is_excused:
+            waited_ms = self.config.new_member_join_timeout_ms if member.is_new else member.session_timeout_ms
+            self.history.add(group.group_id, member_id, member, MemberChange.SESSION_TIMEOUT, now, waited_ms=waited_ms)
             self.remove(group, member, now, out)
+
+    def _record_late(self, group: ClassicGroup, member: Member, now: Instant) -> None:
+        change = MemberChange.REBALANCE_TIMEOUT
+        self.history.add(group.group_id, member.member_id, member, change, now, waited_ms=group.rebalance_timeout_ms)
 
     def remove(self, group: ClassicGroup, member: Member, now: Instant, out: Outcome) -> None:
         """Take a member out and go on without it."""

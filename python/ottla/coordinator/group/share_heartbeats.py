@@ -87,6 +87,7 @@ class ShareHeartbeats:
         except Refused as refused:
             response = ShareGroupHeartbeatResponse(error_code=refused.code, error_message=refused.message)
             return Outcome().reply(caller.token, response)
+        self._rebalancing.history.on_heartbeat(request.group_id, request.member_id, request.member_epoch, caller, now)
         return out
 
     # Staying

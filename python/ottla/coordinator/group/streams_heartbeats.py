@@ -93,6 +93,7 @@ class StreamsHeartbeats:
                 error_code=refused.code, error_message=refused.message, **_nothing(caller.api_version)
             )
             return Outcome().reply(caller.token, response)
+        self._rebalancing.history.on_heartbeat(request.group_id, request.member_id, request.member_epoch, caller, now)
         return out
 
     # Staying

@@ -10,6 +10,7 @@ from ottla.errors import ErrorCode
 class DescribeGroupsRequest:
     groups: tuple[str, ...] = ()
     include_authorized_operations: bool = False
+    include_member_events: bool = False
 
 
 @frozen
@@ -23,6 +24,17 @@ class DescribedGroupMember:
 
 
 @frozen
+class MemberEvent:
+    time_ms: int = 0
+    change: str = ""
+    member_id: str = ""
+    client_id: str = ""
+    client_host: str = ""
+    waited_ms: int = 0
+    reason: str = ""
+
+
+@frozen
 class DescribedGroup:
     error_code: ErrorCode = ErrorCode.NONE
     group_id: str = ""
@@ -32,6 +44,8 @@ class DescribedGroup:
     members: tuple[DescribedGroupMember, ...] = ()
     authorized_operations: int = -2147483648
     error_message: str | None = None
+    has_member_events: bool = False
+    member_events: tuple[MemberEvent, ...] = ()
 
 
 @frozen
@@ -46,6 +60,7 @@ SCHEMA = """\
 DescribeGroupsRequest
   groups [string] 0-6
   include_authorized_operations bool 3-6
+  include_member_events bool 6 tag20000
 DescribedGroupMember
   member_id string 0-6
   group_instance_id string? 4-6
@@ -53,6 +68,14 @@ DescribedGroupMember
   client_host string 0-6
   member_metadata bytes 0-6
   member_assignment bytes 0-6
+MemberEvent
+  time_ms int64 6
+  change string 6
+  member_id string 6
+  client_id string 6
+  client_host string 6
+  waited_ms int32 6
+  reason string 6
 DescribedGroup
   error_code error_code 0-6
   error_message string? 6
@@ -62,6 +85,8 @@ DescribedGroup
   protocol_data string 0-6
   members [DescribedGroupMember] 0-6
   authorized_operations int32 3-6
+  has_member_events bool 6 tag20000
+  member_events [MemberEvent] 6 tag20001
 DescribeGroupsResponse
   throttle_time_ms timedelta_i32 1-6
   groups [DescribedGroup] 0-6

@@ -1,0 +1,163 @@
+"""How far the groups of this coordinator are behind, in records and in seconds.
+
+Lag in seconds is the age of the oldest record that a group has not committed. Its timestamp is read from the log once
+for each committed offset. Partitions that another broker leads are asked there. A scrape waits `BUDGET_S` for each of
+the two; a series that is not known by then is left out.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from ottla.broker.clock import wall_ms
+from ottla.broker.observability.metrics import Family
+from ottla.common.batch_times import PEEK_BYTES, first_timestamp_ms
+from ottla.common.topic_partition import TopicPartition
+from ottla.errors import ErrorCode, KafkaError
+from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from ottla.protocol.versions import ApiKey
+
+if TYPE_CHECKING:
+    from ottla.broker.network.context import Broker
+    from ottla.broker.network.neighbours import Neighbours
+    from ottla.coordinator.group.machine import GroupMachine
+
+BUDGET_S: Final = 2.0
+READS_MAX: Final = 1000
+"""Batches that one scrape reads."""
+_LATEST: Final = -1
+_EARLIEST: Final = -2
+
+Position = tuple[TopicPartition, int]
+
+
+class GroupLag:
+    def __init__(self, broker: Broker, neighbours: Neighbours | None) -> None:
+        self._broker, self._neighbours = broker, neighbours
+        self._timestamps_ms: dict[Position, int] = {}
+        self._wanted_before: set[Position] = set()
+        self._scraping = trio.Lock()
+
+    async def families(self) -> list[Family]:
+        async with self._scraping:
+            count, committed = self._committed()
+            ranges = await self._ranges({partition for _, partition, _ in committed})
+            unread = {
+                (group, p): (p, max(offset, ranges[p][0]))
+                for group, p, offset in committed
+                if p in ranges and max(offset, ranges[p][0]) < ranges[p][1]
+            }
+            timestamps_ms = await self._read_timestamps(set(unread.values()))
+        records = Family(
+            "ottla_group_lag", "gauge", "Records between a group's committed offset and the high watermark."
+        )
+        seconds = Family("ottla_group_lag_seconds", "gauge", "Age of the oldest record that a group has not committed.")
+        now_ms = wall_ms()
+        for group, partition, offset in committed:
+            if partition in ranges:
+                labels = {"group": group, "topic": partition.topic, "partition": str(partition.partition)}
+                records.add(max(0, ranges[partition][1] - offset), labels)
+                position = unread.get((group, partition))
+                written_ms = None if position is None else timestamps_ms.get(position, -1)
+                if written_ms != -1:
+                    seconds.add(0 if written_ms is None else max(0, now_ms - written_ms) / 1000, labels)
+        return [Family("ottla_groups", "gauge", "Groups that this broker coordinates.").add(count), records, seconds]
+
+    def _committed(self) -> tuple[int, list[tuple[str, TopicPartition, int]]]:
+        """The number of groups, and their committed offsets."""
+        found: list[tuple[str, TopicPartition, int]] = []
+
+        def read(machine: GroupMachine, _now: object) -> int:
+            offsets = machine.table.offsets
+            for group in offsets.group_ids():
+                found.extend((group, TopicPartition(*at), value.offset) for at, value in offsets.committed_items(group))
+            return len(machine.directory.list((), ()))
+
+        runtime, count = self._broker.coordinator.runtime, 0
+        for shard in runtime.partitions():
+            with suppress(KafkaError):  # the shard is loading
+                count += runtime.read(shard, read)
+        return count, found
+
+    def _leader(self, partition: TopicPartition) -> int:
+        registration = self._broker.metadata.image.partition(*partition)
+        return -1 if registration is None else registration.leader
+
+    async def _ask(self, leader: int, api: ApiKey, request: object) -> Any:
+        if self._neighbours is None:
+            raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE)
+        return await self._neighbours.peers.request(leader, api, request)
+
+    async def _ranges(self, partitions: set[TopicPartition]) -> dict[TopicPartition, tuple[int, int]]:
+        """Log start offset and high watermark of the partitions whose leaders answer."""
+        found: dict[TopicPartition, tuple[int, int]] = {}
+        elsewhere: dict[int, dict[str, list[int]]] = {}
+        for partition in partitions:
+            leader = self._leader(partition)
+            if leader != self._broker.node_id:
+                elsewhere.setdefault(leader, {}).setdefault(partition.topic, []).append(partition.partition)
+            elif (log := self._broker.plane.partition(*partition)) is not None:
+                offsets = log.offsets()
+                found[partition] = offsets.log_start_offset, offsets.high_watermark
+
+        async def ask(leader: int) -> None:
+            with suppress(KafkaError):
+                starts = await self._list_offsets(leader, elsewhere[leader], _EARLIEST)
+                ends = await self._list_offsets(leader, elsewhere[leader], _LATEST)
+                found.update({p: (starts[p], ends[p]) for p in starts.keys() & ends.keys()})
+
+        with trio.move_on_after(BUDGET_S):
+            async with trio.open_nursery() as nursery:
+                for leader in elsewhere.keys() - {-1}:
+                    nursery.start_soon(ask, leader)
+        return found
+
+    async def _list_offsets(self, leader: int, topics: dict[str, list[int]], which: int) -> dict[TopicPartition, int]:
+        asked = tuple(
+            ListOffsetsTopic(
+                name=name, partitions=tuple(ListOffsetsPartition(partition_index=i, timestamp=which) for i in indexes)
+            )
+            for name, indexes in topics.items()
+        )
+        response = await self._ask(leader, ApiKey.LIST_OFFSETS, ListOffsetsRequest(replica_id=-1, topics=asked))
+        return {
+            TopicPartition(topic.name, p.partition_index): p.offset
+            for topic in response.topics
+            for p in topic.partitions
+            if p.error_code is ErrorCode.NONE
+        }
+
+    async def _read_timestamps(self, wanted: set[Position]) -> dict[Position, int | None]:
+        """Groups that have not moved since the last scrape come first: alerts are about them."""
+        found: dict[Position, int | None] = {at: ms for at, ms in self._timestamps_ms.items() if at in wanted}
+        missing = sorted(wanted - found.keys(), key=lambda position: position not in self._wanted_before)
+        with trio.move_on_after(BUDGET_S):
+            for position in missing[:READS_MAX]:
+                with suppress(KafkaError, OSError):
+                    found[position] = first_timestamp_ms(await self._read(*position))
+        self._timestamps_ms = {at: ms for at, ms in found.items() if ms is not None}
+        self._wanted_before = wanted
+        return found
+
+    async def _read(self, partition: TopicPartition, offset: int) -> bytes:
+        """Raises: KafkaError, OSError."""
+        broker, leader = self._broker, self._leader(partition)
+        if leader < 0:
+            raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE)
+        if leader == broker.node_id and (log := broker.plane.partition(*partition)) is not None:
+            read = partial(log.read_records, offset, max_bytes=PEEK_BYTES)
+            return await trio.to_thread.run_sync(read, limiter=broker.disk_threads[log.log_dir], abandon_on_cancel=True)
+        asked = FetchPartition(partition=partition.partition, fetch_offset=offset, partition_max_bytes=PEEK_BYTES)
+        topic_id = broker.metadata.image.topic_ids[partition.topic]
+        request = FetchRequest(topics=(FetchTopic(topic=partition.topic, topic_id=topic_id, partitions=(asked,)),))
+        response = await self._ask(leader, ApiKey.FETCH, request)
+        for topic in response.responses:
+            for data in topic.partitions:
+                if data.error_code is ErrorCode.NONE:
+                    return bytes(data.records or b"")
+        raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)

@@ -1,0 +1,74 @@
+"""`ottla top`: the console's overview for terminals."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import ExitStack
+from typing import Annotated
+
+import anyio
+import typer
+
+from ottla.cli.clients import REACH_TIMEOUT_MS, reach
+from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
+from ottla.cli.output import print_json, run
+from ottla.client import Admin
+
+app = typer.Typer(add_completion=False)
+
+
+@app.command()
+def top(
+    bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
+    interval: Annotated[float, typer.Option(min=0.2, help="Seconds between two readings.")] = 2.0,
+    once: Annotated[bool, typer.Option("--once", help="Print one reading and end, as it does in a pipe.")] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Show brokers, the busiest topics and the groups with most lag, live. q ends it.
+
+    Example: ottla top -b localhost:9092
+    """
+    from rich.console import Console
+    from rich.live import Live
+
+    from ottla.console.terminal import as_dict, screen
+    from ottla.console.watch import REQUEST_TIMEOUT_MS, Watcher
+
+    async def main() -> None:
+        async with Admin(bootstrap_server, client_id="ottla-top", request_timeout_ms=REQUEST_TIMEOUT_MS) as admin:
+            await reach(admin.network, bootstrap_server, timeout_ms=REACH_TIMEOUT_MS)
+            watcher = Watcher(admin, bootstrap_server)
+            if once or as_json or not sys.stdout.isatty():
+                await watcher.look()
+                await anyio.sleep(interval)
+                await watcher.look()
+                if as_json:
+                    print_json(as_dict(watcher.picture))
+                else:
+                    Console().print(screen(watcher.picture, height=50))
+                return
+            with Live(screen=True, auto_refresh=False) as live:
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(watcher.run, interval)
+                    if sys.stdin.isatty():
+                        tasks.start_soon(_cancel_on_q, tasks.cancel_scope)
+                    while True:
+                        live.update(screen(watcher.picture, height=live.console.height), refresh=True)
+                        await anyio.sleep(min(interval, 1) if watcher.picture.seen_ms else 0.2)
+
+    run(main)
+
+
+async def _cancel_on_q(scope: anyio.CancelScope) -> None:
+    import termios
+    import tty
+
+    keys = sys.stdin.fileno()
+    with ExitStack() as restore:
+        restore.callback(termios.tcsetattr, keys, termios.TCSANOW, termios.tcgetattr(keys))
+        tty.setcbreak(keys, termios.TCSANOW)
+        while not scope.cancel_called:
+            await anyio.wait_readable(keys)
+            if os.read(keys, 1) in (b"q", b""):
+                scope.cancel()

@@ -1,0 +1,106 @@
+"""PURE. What people type to find records: filters and times."""
+
+from __future__ import annotations
+
+import json
+import operator
+import re
+from collections.abc import Callable
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from ottla.client import ConsumerRecord
+from ottla.common.expressions import InvalidExpression, compiled
+
+FILTER_LENGTH_MAX: Final = 1000
+_COMPARISON: Final = re.compile(r"([\w.\[\]@$-]+)\s*(==|!=|>=|<=|=|>|<|~)\s*(.+)", re.DOTALL)
+_AND: Final = re.compile(r' and (?=[^"]*(?:"[^"]*"[^"]*)*$)')
+_ORDERS: Final = {">": operator.gt, "<": operator.lt, ">=": operator.ge, "<=": operator.le}
+_UNITS_MS: Final = {"s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+
+Filter = Callable[[ConsumerRecord], bool]
+
+
+class BadInput(ValueError):
+    """Something that a person typed cannot be used. The message says what would do."""
+
+
+def parse_time(text: str, now_ms: int) -> int:
+    """Unix ms of `-15m` (s, m, h, d) or of an ISO 8601 time, which is UTC unless it has a zone. Raises: BadInput."""
+    if found := re.fullmatch(r"-([0-9]{1,9})([smhd])", text):
+        return max(0, now_ms - int(found[1]) * _UNITS_MS[found[2]])
+    try:
+        moment = datetime.fromisoformat(text)
+    except ValueError:
+        raise BadInput(
+            f"{text!r} is not latest, earliest, an offset, or a time like -15m or 2026-01-31T12:00Z."
+        ) from None
+    return max(0, round(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() * 1000))
+
+
+def parse_filter(text: str) -> Filter:
+    """Conditions joined by `and`. Each is a text that key, value or a header contains, or a comparison.
+
+    `total > 10`, `items[0].name = "tea"`, `key ~ ^user-`, `header.source != web`, `value = null`. Raises: BadInput.
+    """
+    if len(text) > FILTER_LENGTH_MAX:
+        raise BadInput(f"A filter has at most {FILTER_LENGTH_MAX} characters.")
+    conditions = [_condition(part.strip()) for part in _AND.split(text) if part.strip()]
+    return lambda record: all(condition(record) for condition in conditions)
+
+
+def _condition(text: str) -> Filter:
+    found = _COMPARISON.fullmatch(text)
+    if found is None:
+        word = (quoted if isinstance(quoted := _json(text), str) else text).encode(errors="replace")
+        return lambda r: any(word in (data or b"") for data in (r.value, r.key, *(value for _, value in r.headers)))
+    path, sign, literal = found.groups()
+    wanted = _json(literal)
+    if sign == "~":
+        try:  # this engine takes linear time, whatever the expression
+            pattern = compiled([f"(?s:.*)(?:{wanted if isinstance(wanted, str) else literal})(?s:.*)"])
+        except InvalidExpression as error:
+            raise BadInput(f"{literal!r} is not a regular expression: {error}") from None
+        return lambda r: (
+            (at := _field(path, r)) is not None and bool(pattern.matching(str(at).encode(errors="replace").decode()))
+        )
+    if sign not in _ORDERS:
+        return lambda record: (_field(path, record) in (wanted, literal)) != (sign == "!=")
+
+    def is_in_order(record: ConsumerRecord) -> bool:
+        at = _field(path, record)
+        try:
+            return bool(_ORDERS[sign](_json(at) if isinstance(at, str) and not isinstance(wanted, str) else at, wanted))
+        except TypeError:
+            return False
+
+    return is_in_order
+
+
+def _json(text: str) -> Any:
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        return text
+
+
+def _field(path: str, record: ConsumerRecord) -> Any:
+    first, _, rest = path.partition(".")
+    if first in ("header", "headers") and rest:
+        data, rest = dict(record.headers).get(rest), ""
+    elif first == "key":
+        data = record.key
+    else:
+        data, rest = record.value, rest if first == "value" else path
+    if data is None:
+        return None
+    text = data.decode(errors="replace")
+    at = _json(text) if rest else text
+    for step in re.findall(r"[^.\[\]]+", rest):
+        if isinstance(at, dict):
+            at = at.get(step)
+        elif isinstance(at, list) and step.isdecimal() and int(step) < len(at):
+            at = at[int(step)]
+        else:
+            return None
+    return at

@@ -1,0 +1,62 @@
+"""Refuses requests that another web site makes through the user's browser."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from ipaddress import ip_address
+from typing import Final
+from urllib.parse import urlsplit
+
+from starlette.datastructures import Headers
+from starlette.responses import PlainTextResponse
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+BODY_BYTES_MAX: Final = 4 << 20
+_POLICY: Final = (
+    b"default-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'"
+)
+_HEADERS: Final = (
+    (b"content-security-policy", _POLICY),
+    (b"x-content-type-options", b"nosniff"),
+    (b"referrer-policy", b"same-origin"),
+    (b"cross-origin-resource-policy", b"same-origin"),
+)
+
+
+class Guard:
+    def __init__(self, app: ASGIApp, hosts: Collection[str]) -> None:
+        """Args: hosts: Names for the Host header beside localhost. IP addresses pass: DNS cannot rebind them."""
+        self._app, self._hosts = app, {"localhost", *(host.lower() for host in hosts)}
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async def send_with_headers(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                message["headers"] = [*message["headers"], *_HEADERS]
+            await send(message)
+
+        refusal = self._refusal(scope["method"], Headers(scope=scope)) if scope["type"] == "http" else None
+        await (refusal or self._app)(scope, receive, send_with_headers)
+
+    def _refusal(self, method: str, headers: Headers) -> PlainTextResponse | None:
+        host, is_read = headers.get("host", "").lower(), method in ("GET", "HEAD")
+        if not self._is_own(host):
+            return PlainTextResponse("The console does not answer to this host name. See --allow-host.\n", 403)
+        is_link = is_read and headers.get("sec-fetch-dest") == "document"
+        is_foreign = headers.get("sec-fetch-site", "none") not in ("none", "same-origin") and not is_link
+        if is_foreign or headers.get("origin", f"http://{host}").lower() not in (f"http://{host}", f"https://{host}"):
+            return PlainTextResponse("The console refuses requests from other origins.\n", 403)
+        if is_read:
+            return None
+        if headers.get("hx-request") != "true":  # a form on another site cannot set a header
+            return PlainTextResponse("Only the console's own forms may change something.\n", 403)
+        length = headers.get("content-length", "")
+        if not length.isdecimal() or int(length) > BODY_BYTES_MAX or "transfer-encoding" in headers:
+            return PlainTextResponse(f"A form needs a Content-Length of at most {BODY_BYTES_MAX} bytes.\n", 413)
+        return None
+
+    def _is_own(self, host: str) -> bool:
+        try:
+            name = urlsplit(f"//{host}").hostname or ""
+            return "@" not in host and (name in self._hosts or bool(ip_address(name)))
+        except ValueError:
+            return False

@@ -1,0 +1,73 @@
+"""PURE. The bytes of records as HTML. Everything from a record is escaped here; what is not text becomes hex."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Final
+
+from markupsafe import Markup, escape
+
+LINE_BYTES: Final = 240
+SHOWN_BYTES: Final = 64 << 10
+_INDENT_MAX: Final = 20
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
+_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*"?(?:\s*:)?|\{\}|\[\]|[{}\[\],]|[^\s"{}\[\],]+')
+
+
+def text_of(data: bytes) -> str | None:
+    """None: the bytes are not UTF-8, or hold control characters."""
+    try:
+        text = data.decode()
+    except UnicodeDecodeError:
+        return None
+    return None if _CONTROL.search(text) else text
+
+
+def line(data: bytes | None) -> Markup:
+    """The beginning, for a row of a table."""
+    if not data:
+        return Markup('<i class="dim">{}</i>').format("null" if data is None else "empty")
+    text = text_of(data)
+    if text is None:
+        return Markup('<span class="badge">hex</span> {}').format(data[:64].hex(" ") + "…" * (len(data) > 64))
+    shown = _coloured(text[:LINE_BYTES], indent=False) if _is_json(text) else escape(text[:LINE_BYTES])
+    return shown + "…" * (len(text) > LINE_BYTES)
+
+
+def block(data: bytes | None) -> Markup:
+    """Up to `SHOWN_BYTES`, for a `pre`: indented JSON, text, or a hex dump."""
+    if not data:
+        return line(data)
+    text = text_of(data)
+    if text is None:
+        rows = ((at, data[at : at + 16]) for at in range(0, min(len(data), SHOWN_BYTES), 16))
+        shown = escape(
+            "\n".join(f"{at:04x}  {row.hex(' '):47}  {re.sub(rb'[^ -~]', b'.', row).decode()}" for at, row in rows)
+        )
+    else:
+        shown = _coloured(text, indent=True) if _is_json(text) else escape(text[:SHOWN_BYTES])
+    return shown + "\n… (the download has the rest)" * (len(text or data) > SHOWN_BYTES)
+
+
+def _is_json(text: str) -> bool:
+    try:
+        return len(text) <= SHOWN_BYTES and isinstance(json.loads(text), dict | list)
+    except (ValueError, RecursionError):
+        return False
+
+
+def _coloured(text: str, *, indent: bool) -> Markup:
+    """Works on tokens, so that numbers keep every digit that the producer wrote."""
+    parts, depth = [], 0
+    for token in _TOKEN.findall(text):
+        depth += (token in ("{", "[")) - (token in ("}", "]"))
+        gap = "\n" + "  " * min(depth, _INDENT_MAX) if indent else " " * (token == ",")
+        if token in ("{", "[", ","):
+            parts.append(token + gap)
+        elif token in ("}", "]"):
+            parts.append(gap + token)
+        else:
+            kind = "name" if token.endswith(":") else "text" if token.startswith('"') else "atom"
+            parts.append(f'<span class="json-{kind}">{escape(token)}</span>' + " " * (kind == "name"))
+    return Markup("".join(parts))

@@ -1,0 +1,94 @@
+"""The overview, brokers with the quorum and disks, transactions, security, and the search for names."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from ottla.client.configs import ResourceType
+from ottla.console import health
+from ottla.console.site import Handler, PageError, Site, integer, matching, paged
+from ottla.console.watch import now_ms
+from ottla.errors import KafkaError
+
+SHOWN: Final = 6
+
+
+async def overview(site: Site, request: Request) -> Response:
+    picture = site.picture
+    topics = [topic for topic in picture.topics.values() if not topic.view.is_internal]
+    return site.page(
+        request,
+        "overview.html",
+        topics=topics,
+        busiest=sorted(topics, key=lambda topic: (-topic.rate.last, -(topic.records or 0)))[:SHOWN],
+        groups=sorted(picture.groups.values(), key=lambda group: -group.lag),
+        round_trips={f"Broker {node}": series for node, series in sorted(picture.round_trips.items())},
+    )
+
+
+async def brokers(site: Site, request: Request) -> Response:
+    picture = site.picture
+    found = [*health.of_brokers(picture, now_ms()), *health.of_partitions(picture, picture.degraded, now_ms())]
+    disks = [
+        (node, disk, [partition.partition_size for topic in disk.topics for partition in topic.partitions])
+        for node, directories in picture.log_dirs.items()
+        for disk in directories
+    ]
+    rows = paged(request, picture.reassignments.items())
+    return site.page(request, "brokers.html", findings=health.worst_first(found), disks=disks, rows=rows)
+
+
+async def broker(site: Site, request: Request) -> Response:
+    node = integer(request.path_params, "name", 0)
+    async with site.asking():
+        if node not in site.picture.brokers:
+            raise PageError(404, f"Broker {node} is not in the cluster.")
+        configs = {entry.name: entry for entry in await site.admin.configs.describe(ResourceType.BROKER, str(node))}
+    return site.page(request, "broker.html", node=node, configs=[configs[n] for n in matching(request, configs)])
+
+
+async def transactions(site: Site, request: Request) -> Response:
+    async with site.asking():
+        listed = {t.transactional_id: t for t in await site.admin.transactions.list_transactions()}
+    rows = sorted((listed[name] for name in matching(request, listed)), key=lambda t: t.state != "Ongoing")
+    found = (health.of_transaction(site.picture, t, now_ms()) for t in site.picture.transactions.values())
+    return site.page(request, "transactions.html", rows=paged(request, rows), findings=health.worst_first(found))
+
+
+async def security(site: Site, request: Request) -> Response:
+    """Each of the three lists can be switched off or forbidden by itself."""
+    access = site.admin.access
+    found: dict[str, Any] = {}
+    refused = {}
+    async with site.asking():
+        for name in ("acls", "users", "quotas"):
+            try:
+                found[name] = await getattr(access, name)()
+            except KafkaError as error:
+                if error.retriable:
+                    raise
+                found[name], refused[name] = {}, str(error)
+    text = request.query_params.get("q", "").lower()
+    acls = [acl for acl in found["acls"] if text in f"{acl.principal} {acl.name} {acl.operation.name}".lower()]
+    return site.page(request, "security.html", rows=paged(request, acls), refused=refused, **found)
+
+
+async def find(site: Site, request: Request) -> Response:
+    topics, groups = (
+        sorted(matching(request, names), key=len)[:SHOWN] for names in (site.picture.topics, site.picture.groups)
+    )
+    return site.page(request, "find.html", topics=topics, groups=groups)
+
+
+ROUTES: Final[Mapping[str, Handler]] = {
+    "GET /": overview,
+    "GET /brokers": brokers,
+    "GET /brokers/{name}": broker,
+    "GET /transactions": transactions,
+    "GET /security": security,
+    "GET /find": find,
+}

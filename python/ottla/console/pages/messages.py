@@ -1,0 +1,179 @@
+"""The records of a topic: search, live tail, download, produce, send again."""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+from collections.abc import Mapping
+from itertools import islice
+from typing import Any, Final
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from ottla.client import ConsumerRecord
+from ottla.client.offsets import EARLIEST, LATEST
+from ottla.client.peek import list_offsets
+from ottla.common.topic_partition import TopicPartition
+from ottla.console.filters import BadInput, parse_filter, parse_time
+from ottla.console.markup import text_of
+from ottla.console.messages import search
+from ottla.console.pages.topics import topic_named
+from ottla.console.picture import TopicState
+from ottla.console.site import Handler, PageError, Site, integer, is_poll, name_of, pairs
+from ottla.console.watch import now_ms
+
+SHOWN: Final = 50
+DOWNLOADED: Final = 10_000
+PARTITIONS_MAX: Final = 200
+"""A search reads so many partitions at most. Others are chosen by number."""
+
+Ranges = dict[TopicPartition, range]
+
+
+async def ranges_of(site: Site, topic: TopicState, index: int = -1, *, read_committed: bool = False) -> Ranges:
+    """The offsets of one partition, or of the first `PARTITIONS_MAX`, whose leaders answer. Raises: PageError."""
+    name, network = topic.view.name, site.admin.network
+    if index >= 0 and index not in topic.view.partitions:
+        raise BadInput(f"{name} has no partition {index}.")
+    chosen = [TopicPartition(name, i) for i in islice(topic.view.partitions if index < 0 else [index], PARTITIONS_MAX)]
+    starts = await list_offsets(network, chosen, EARLIEST)
+    ends = await list_offsets(network, starts, LATEST, read_committed=read_committed)
+    if not ends:
+        raise PageError(503, f"No leader of {name} answers.")
+    return {partition: range(starts[partition].offset, end.offset) for partition, end in ends.items()}
+
+
+def _cursor(offsets: Mapping[TopicPartition, int]) -> str:
+    return "_".join(f"{partition.partition}.{offset}" for partition, offset in offsets.items())
+
+
+def _parse_cursor(topic: str, text: str) -> dict[TopicPartition, int]:
+    return {TopicPartition(topic, int(i)): int(at) for i, at in re.findall(r"([0-9]{1,9})\.([0-9]{1,18})", text)}
+
+
+async def _narrowed(site: Site, ranges: Ranges, start: str, cursor: Mapping[TopicPartition, int]) -> Ranges:
+    """What `from` leaves of the partitions, or the `cursor` of the page before."""
+    if start == "latest":
+        return {p: range(r.start, min(r.stop, cursor.get(p, 0))) for p, r in ranges.items()} if cursor else ranges
+    if cursor:
+        firsts = cursor
+    elif start == "earliest" or (start.isdecimal() and len(start) < 19):
+        firsts = dict.fromkeys(ranges, 0 if start == "earliest" else int(start))
+    else:
+        listed = await list_offsets(site.admin.network, ranges, parse_time(start, now_ms()))
+        firsts = {partition: found.offset for partition, found in listed.items() if found.offset >= 0}
+    return {p: range(max(r.start, firsts[p]), r.stop) for p, r in ranges.items() if p in firsts}
+
+
+async def messages(site: Site, request: Request) -> Response:
+    topic = await topic_named(site, name_of(request))
+    try:
+        return await _messages(site, request, topic)
+    except BadInput as error:
+        return site.page(request, "messages.html", status=400, topic=topic, mistake=str(error))
+
+
+async def _messages(site: Site, request: Request, topic: TopicState) -> Response:
+    """The poll of a live page sends `tail`, the offsets up to which it has read, and gets the newer records."""
+    query, name = request.query_params, topic.view.name
+    if is_poll(request) and "tail" not in query:
+        return site.page(request, "layout.html")
+    matches, start = parse_filter(query.get("where", "")), query.get("from", "").strip() or "latest"
+    backwards, committed, index = start == "latest", "committed" in query, integer(query, "partition", -1)
+    tail = _parse_cursor(name, query.get("tail", ""))
+    async with site.asking():
+        whole = await ranges_of(site, topic, index, read_committed=committed)
+        ranges = await _narrowed(site, whole, start, _parse_cursor(name, query.get("cursor", "")))
+        ranges = {p: range(max(r.start, tail.get(p, 0)), r.stop) for p, r in ranges.items()}
+        limit = DOWNLOADED if "download" in query else SHOWN
+        found = await search(
+            site.admin.network, ranges, matches, limit=limit, backwards=backwards, read_committed=committed
+        )
+    if "download" in query:
+        lines = (json.dumps(_exported(record)) + "\n" for record in found.records[:: -1 if backwards else 1])
+        headers = {"content-disposition": f'attachment; filename="{name}{"-partial" if found.left else ""}.jsonl"'}
+        return Response("".join(lines), media_type="application/jsonl", headers=headers)
+    return site.page(
+        request,
+        "messages_tail.html" if "tail" in query else "messages.html",
+        topic=topic,
+        found=found,
+        backwards=backwards,
+        unread=0 if index >= 0 else len(topic.view.partitions) - len(whole),
+        left=sum(map(len, found.left.values())),
+        cursor=_cursor({p: r.stop if backwards else r.start for p, r in found.left.items()}),
+        tail=_cursor(tail | {p: r.stop for p, r in whole.items()}) if backwards and "cursor" not in query else None,
+    )
+
+
+def _exported(record: ConsumerRecord) -> dict[str, Any]:
+    def data(raw: bytes | None) -> object:
+        text = None if raw is None else text_of(raw)
+        return {"base64": base64.b64encode(raw).decode()} if raw is not None and text is None else text
+
+    return {
+        "topic": record.topic,
+        "partition": record.partition,
+        "offset": record.offset,
+        "timestamp_ms": record.timestamp_ms,
+        "key": data(record.key),
+        "value": data(record.value),
+        "headers": [[name, data(value)] for name, value in record.headers],
+    }
+
+
+async def _record(site: Site, request: Request) -> tuple[TopicState, ConsumerRecord]:
+    topic = await topic_named(site, name_of(request))
+    index, offset = integer(request.path_params, "partition", 0), integer(request.path_params, "offset", 0, bits=62)
+    async with site.asking():
+        ranges = {p: range(offset, offset + 1) for p, r in (await ranges_of(site, topic, index)).items() if offset in r}
+        found = await search(site.admin.network, ranges, lambda _: True, limit=1)
+    if not found.records:
+        raise PageError(404, f"{topic.view.name}-{index} has no record at offset {offset}.")
+    return topic, found.records[0]
+
+
+async def message(site: Site, request: Request) -> Response:
+    if is_poll(request):
+        return site.page(request, "layout.html")
+    topic, record = await _record(site, request)
+    if "download" in request.query_params:
+        headers = {
+            "content-disposition": f'attachment; filename="{record.topic}-{record.partition}-{record.offset}.bin"'
+        }
+        return Response(record.value or b"", media_type="application/octet-stream", headers=headers)
+    return site.page(request, "message.html", topic=topic, record=record)
+
+
+async def send_again(site: Site, request: Request) -> Response:
+    """The same bytes go to the same partition."""
+    _, record = await _record(site, request)
+    return await _send(site, request, record.value, key=record.key, headers=record.headers, partition=record.partition)
+
+
+async def produce(site: Site, request: Request) -> Response:
+    topic, form = await topic_named(site, name_of(request)), await request.form()
+    headers = [(name, value.encode()) for name, value in pairs(form.get("headers", ""), ":")]
+    key, index = str(form.get("key", "")).encode() or None, integer(form, "partition", -1)
+    if index >= len(topic.view.partitions):
+        raise BadInput(f"{topic.view.name} has no partition {index}.")
+    value = None if "tombstone" in form else str(form.get("value", "")).encode()
+    return await _send(site, request, value, key=key, headers=headers, partition=None if index < 0 else index)
+
+
+async def _send(site: Site, request: Request, value: bytes | None, **fields: Any) -> Response:
+    from ottla.client import Producer
+
+    async with site.asking(), Producer(site.picture.servers, client_id="ottla-console") as producer:
+        written = await producer.send_and_wait(name_of(request), value, **fields)
+    return site.done(request, f"Written to {written.topic}-{written.partition} at offset {written.offset}.")
+
+
+ROUTES: Final[Mapping[str, Handler]] = {
+    "GET /topics/{name}/messages": messages,
+    "POST /topics/{name}/messages": produce,
+    "GET /topics/{name}/messages/{partition}/{offset}": message,
+    "POST /topics/{name}/messages/{partition}/{offset}": send_again,
+}

@@ -1,0 +1,74 @@
+"""Streams applications. Their groups name the instances, and each instance serves its status over HTTP."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+import anyio
+from starlette.requests import Request
+from starlette.responses import Response
+
+from ottla.client.core.consumer_protocol import MalformedSubscription, decode_subscription
+from ottla.console.site import Handler, PageError, Site, matching, name_of, paged
+from ottla.console.topology import Application
+from ottla.protocol.messages.describe_groups import DescribeGroupsRequest
+from ottla.protocol.messages.streams_group_describe import StreamsGroupDescribeRequest
+from ottla.protocol.versions import ApiKey
+
+ASSIGNORS: Final = ("ottla-streams", "stream")
+"""Of classic groups: Ottla's and Java's."""
+INSTANCES_MAX: Final = 50
+STATUS_TIMEOUT_S: Final = 3.0
+_ADDRESS: Final = re.compile(r"([a-zA-Z0-9._-]+|\[[0-9a-fA-F:]+\]):[0-9]{1,5}")
+"""Members choose their addresses. They cannot choose the path that the console asks for."""
+
+
+async def applications(site: Site, request: Request) -> Response:
+    groups = (site.picture.groups[name] for name in matching(request, site.picture.groups))
+    rows = [group for group in groups if group.kind == "streams" or group.assignor in ASSIGNORS]
+    return site.page(request, "streams.html", rows=paged(request, rows))
+
+
+async def application(site: Site, request: Request) -> Response:
+    name, network, described = name_of(request), site.admin.network, None
+    addresses: set[str] = set()
+    async with site.asking():
+        group = site.picture.groups.get(name) or await site.watcher.look_at_group(name)
+        if group.kind == "streams":
+            asked = StreamsGroupDescribeRequest(group_ids=(name,))
+            (described,) = (await network.send_to_coordinator(name, ApiKey.STREAMS_GROUP_DESCRIBE, asked)).groups
+            addresses = {f"{at.host}:{at.port}" for member in described.members if (at := member.user_endpoint)}
+        else:
+            answer = await network.send_to_coordinator(
+                name, ApiKey.DESCRIBE_GROUPS, DescribeGroupsRequest(groups=(name,))
+            )
+            for member in answer.groups[0].members:
+                with suppress(MalformedSubscription, ValueError, LookupError, TypeError, RecursionError):
+                    addresses.add(str(json.loads(decode_subscription(member.member_metadata).user_data or b"")["host"]))
+    if addresses or group.state == "Empty":  # a classic group hides its subscriptions during a rebalance
+        group.instances = sorted(filter(_ADDRESS.fullmatch, addresses))[:INSTANCES_MAX]
+    found, silent = Application(), set(group.instances)
+
+    async def ask(address: str) -> None:
+        with anyio.move_on_after(STATUS_TIMEOUT_S), suppress(PageError, LookupError, TypeError, ValueError):
+            status = await site.rest(f"http://{address}", "/status")
+            if status["application_id"] == name:
+                found.on_status(address, status)
+                silent.discard(address)
+
+    async with anyio.create_task_group() as tasks:
+        for address in group.instances:
+            tasks.start_soon(ask, address)
+    if described is not None and not found.graphs:
+        found.on_described(described)
+    found.tasks.sort(key=lambda task: (task.state != "restoring", len(task.task_id), task.task_id, task.instance))
+    return site.page(
+        request, "application.html", group=group, app=found, silent=sorted(silent), rows=paged(request, found.tasks)
+    )
+
+
+ROUTES: Final[Mapping[str, Handler]] = {"GET /streams": applications, "GET /streams/{name}": application}

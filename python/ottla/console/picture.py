@@ -1,0 +1,206 @@
+"""PURE. The cluster as the watcher saw it last. Times are Unix milliseconds."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, Literal
+
+from ottla.client.cluster import QuorumDescription
+from ottla.client.core.cluster import Broker, TopicView
+from ottla.client.group_descriptions import GroupDescription
+from ottla.client.groups import PartitionLag
+from ottla.client.replicas import Reassignment
+from ottla.client.transactions import ProducerState, TransactionDescription
+from ottla.common.member_events import MemberChange
+from ottla.common.topic_partition import TopicPartition
+from ottla.console.history import Series
+from ottla.protocol.messages.describe_groups import MemberEvent
+from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsResult
+
+EVENTS_MAX: Final = 200
+
+Severity = Literal["bad", "warning", "note", "good"]
+SEVERITIES: Final = ("bad", "warning", "note", "good")
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """What is the case, why, and what helps. `command` is a whole shell command."""
+
+    severity: Severity
+    what: str
+    why: str
+    remedy: str = ""
+    command: str = ""
+    topic: str | None = None
+    group: str | None = None
+
+
+@dataclass(slots=True)
+class TopicState:
+    view: TopicView
+    starts: dict[int, int] = field(default_factory=dict)
+    ends: dict[int, int] = field(default_factory=dict)
+    """High watermarks by partition."""
+    records: int | None = None
+    """Counted by offset, so transaction markers and compacted records count too."""
+    size: int | None = None
+    """Bytes of all replicas."""
+    written_ms: int | None = None
+    """0: the topic is empty. None: not known yet."""
+    rate: Series = field(default_factory=Series)
+    """Records a second."""
+    readers: dict[str, int] = field(default_factory=dict)
+    """The lag of each group in this topic."""
+    seen_ms: int = 0
+
+    def on_ends(self, ends: Mapping[int, int], now_ms: int) -> None:
+        """Partitions whose leaders did not answer are missing from `ends`."""
+        written = sum(max(0, end - self.ends.get(index, end)) for index, end in ends.items())
+        if self.seen_ms and now_ms > self.seen_ms:
+            self.rate.add(now_ms, written * 1000 / (now_ms - self.seen_ms))
+        self.ends.update(ends)
+        self.seen_ms = now_ms
+        self.records = sum(max(0, end - self.starts.get(index, 0)) for index, end in self.ends.items())
+        if written:
+            self.written_ms = now_ms
+        elif not self.records and self.written_ms is None and len(self.ends) == len(self.view.partitions):
+            self.written_ms = 0
+
+
+@dataclass(slots=True)
+class GroupState:
+    group_id: str
+    kind: str = ""
+    state: str = ""
+    assignor: str = ""
+    """The last one that was seen: a classic group names none while it rebalances."""
+    instances: Sequence[str] = ()
+    """Of a Streams application: the `application.server` of each instance."""
+    description: GroupDescription | None = None
+    lags: Sequence[PartitionLag] = ()
+    waits_ms: dict[TopicPartition, int] = field(default_factory=dict)
+    """The age of the oldest uncommitted record, where it was read."""
+    timestamps_ms: dict[tuple[TopicPartition, int], int] = field(default_factory=dict)
+    """Of the records at the committed offsets."""
+    lag_history: Series = field(default_factory=Series)
+    wait_history: Series = field(default_factory=Series)
+    """Lag in seconds."""
+    events: Sequence[MemberEvent] = ()
+    has_causes: bool = False
+    """Whether the coordinator reported `events`. Otherwise they come from comparing descriptions."""
+    committed_ms: dict[TopicPartition, int] = field(default_factory=dict)
+    """When a partition's committed offset was first seen as it is now."""
+    findings: Sequence[Finding] = ()
+    outside_commits_ms: tuple[int, int] = (0, 0)
+    """The last two times that offsets moved without members. Once is a reset; repeatedly, consumers use `assign`."""
+    asked_s: float = 0.0
+    """When `description` was asked for, by the monotonic clock."""
+    seen_ms: int = 0
+
+    @property
+    def lag(self) -> int:
+        return sum(lag.lag or 0 for lag in self.lags)
+
+    @property
+    def lag_ms(self) -> int | None:
+        waits = [self.waits_ms[lag.partition] for lag in self.lags if lag.lag and lag.partition in self.waits_ms]
+        return max(waits, default=None if self.lag or self.description is None else 0)
+
+    @property
+    def severity(self) -> str:
+        return self.findings[0].severity if self.findings else "good"
+
+    def on_described(
+        self, new: GroupDescription, lags: Sequence[PartitionLag], events: Sequence[MemberEvent] | None, now_ms: int
+    ) -> None:
+        """`events` are the coordinator's; None if it keeps none. Those of an earlier coordinator stay."""
+        self.has_causes = events is not None
+        merged = dict.fromkeys([*self.events, *(self._differences(new, now_ms) if events is None else events)])
+        self.events = sorted(merged, key=lambda event: event.time_ms)[-EVENTS_MAX:]
+        before = {lag.partition: lag.committed for lag in self.lags}
+        self.committed_ms = {
+            lag.partition: self.committed_ms[lag.partition]
+            if before.get(lag.partition, -1) == lag.committed
+            else now_ms
+            for lag in lags
+        }
+        was_empty = self.description is not None and not self.description.members
+        if was_empty and not new.members and now_ms in self.committed_ms.values():
+            self.outside_commits_ms = self.outside_commits_ms[1], now_ms
+        self.description, self.kind, self.state, self.lags = new, new.kind, new.state, lags
+        self.assignor = new.assignor or self.assignor
+        self.seen_ms = now_ms
+        self.lag_history.add(now_ms, self.lag)
+
+    def _differences(self, new: GroupDescription, now_ms: int) -> list[MemberEvent]:
+        """Of a member that is gone, `waited_ms` is the time since its partitions were last committed."""
+        if self.description is None:
+            return []
+        old, now = ({member.member_id: member for member in group.members} for group in (self.description, new))
+        return [
+            MemberEvent(
+                time_ms=now_ms,
+                change=MemberChange.JOINED if member_id in now else MemberChange.GONE,
+                member_id=member_id,
+                client_id=member.client_id,
+                client_host=member.client_host,
+                waited_ms=now_ms - max((self.committed_ms.get(p, now_ms) for p in member.assignment), default=now_ms),
+            )
+            for member_id, member in (old | now).items()
+            if (member_id in old) != (member_id in now)
+        ]
+
+
+@dataclass(frozen=True, slots=True)
+class OpenTransaction:
+    """The transaction that holds a partition's last stable offset back."""
+
+    producer: ProducerState
+    known_as: TransactionDescription | None
+    """None: it hangs, because no coordinator has it open in this partition."""
+    since_ms: int
+    blocked_records: int
+
+
+@dataclass(slots=True)
+class Picture:
+    servers: str
+    cluster_id: str | None = None
+    brokers: dict[int, Broker] = field(default_factory=dict)
+    lost_ms: dict[int, int] = field(default_factory=dict)
+    """When a broker left the metadata."""
+    leaders: Counter[int] = field(default_factory=Counter)
+    replicas: Counter[int] = field(default_factory=Counter)
+    """Partitions by broker."""
+    round_trips: dict[int, Series] = field(default_factory=dict)
+    """Milliseconds for an empty Fetch, by broker."""
+    silent: dict[int, str] = field(default_factory=dict)
+    """Brokers that are in the metadata and did not answer, with the error."""
+    quorum: QuorumDescription | None = None
+    log_dirs: dict[int, Sequence[DescribeLogDirsResult]] = field(default_factory=dict)
+    sizes: dict[tuple[TopicPartition, int], int] = field(default_factory=dict)
+    """Bytes by partition and broker."""
+    reassignments: dict[TopicPartition, Reassignment] = field(default_factory=dict)
+    topics: dict[str, TopicState] = field(default_factory=dict)
+    degraded: dict[str, list[int]] = field(default_factory=dict)
+    """By topic, the partitions that are offline or under-replicated."""
+    rate: Series = field(default_factory=Series)
+    """Records a second, without internal topics."""
+    groups: dict[str, GroupState] = field(default_factory=dict)
+    transactions: dict[TopicPartition, OpenTransaction] = field(default_factory=dict)
+    findings: list[Finding] = field(default_factory=list)
+    trouble: str | None = None
+    """Why the cluster as a whole does not answer."""
+    gaps: dict[str, str] = field(default_factory=dict)
+    """What could not be read in the last round, with the error."""
+    seen_ms: int = 0
+
+    def copied(self, partition: TopicPartition, broker_id: int) -> tuple[int, int]:
+        """The bytes that a replica has, and those that its leader has."""
+        topic = self.topics.get(partition.topic)
+        view = None if topic is None else topic.view.partitions.get(partition.partition)
+        total = 0 if view is None else self.sizes.get((partition, view.leader_id), 0)
+        return min(total, self.sizes.get((partition, broker_id), 0)), total

@@ -1,0 +1,59 @@
+"""PURE. Numbers, sizes and durations as people read them. An unknown value is a dash."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+UNKNOWN: Final = "–"
+
+
+def number(count: float | None) -> str:
+    if count is None:
+        return UNKNOWN
+    return f"{count:,.0f}" if abs(count) >= 10 or count == int(count) else f"{count:.1f}"
+
+
+def counted(count: int, noun: str) -> str:
+    """`1 record`, `1,200 records`."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+def size(count: float | None) -> str:
+    """Bytes."""
+    if count is None:
+        return UNKNOWN
+    for unit in ("B", "KiB", "MiB", "GiB"):
+        if count < 1024:
+            return f"{count:.0f} {unit}" if unit == "B" or count >= 100 else f"{count:.1f} {unit}"
+        count /= 1024
+    return f"{count:.1f} TiB"
+
+
+def duration(milliseconds: float | None) -> str:
+    if milliseconds is None:
+        return UNKNOWN
+    seconds = max(0.0, milliseconds / 1000)
+    for limit, unit, length in ((120, "s", 1), (7200, "min", 60), (172_800, "h", 3600)):
+        if seconds < limit:
+            return f"{seconds / length:.0f} {unit}"
+    return f"{seconds / 86_400:.0f} days"
+
+
+def some(things: Sequence[object], shown: int = 3) -> str:
+    """`a, b, c and 7 more`."""
+    more = f" and {len(things) - shown:,} more" if len(things) > shown else ""
+    return ", ".join(map(str, things[:shown])) + more
+
+
+def printable(text: str) -> str:
+    """For terminals. Clients choose their own ids, which must not move the cursor."""
+    return "".join(c if c.isprintable() else repr(c)[1:-1] for c in text)
+
+
+def short_name(name: str) -> str:
+    """A Streams node or topic in 28 characters: `KSTREAM-FILTER-0000000002` is `filter 2`."""
+    if generated := re.fullmatch(r"K(?:STREAM|TABLE)-([A-Z-]+)-([0-9]{10})", name):
+        name = f"{generated[1].lower()} {int(generated[2])}"
+    return name if len(name) <= 28 else f"{name[:10]}…{name[-17:]}"

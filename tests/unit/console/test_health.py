@@ -1,0 +1,117 @@
+"""The answers to "Why?", and pages of very large pictures."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import httpx
+import pytest
+import trio
+
+from ottla.client.core.cluster import Broker, PartitionView, TopicView
+from ottla.client.group_descriptions import GroupDescription, GroupMember
+from ottla.client.groups import PartitionLag
+from ottla.client.replicas import Reassignment
+from ottla.common.topic_partition import TopicPartition
+from ottla.console.health import of_group, of_topic
+from ottla.console.history import KEPT_MS, POINTS_MAX, Series
+from ottla.console.picture import Finding, GroupState, Picture, TopicState
+from ottla.console.server import application
+from ottla.console.site import Options, Site
+
+ORDERS = TopicPartition("orders", 0)
+START_MS = 1_000_000
+
+
+def watched(committed: Callable[[int], int], member_id: Callable[[int], str] = lambda _: "m") -> Finding:
+    """The worst finding after a minute. The partition has 1000 records, and gets 10 more a second."""
+    picture, group = Picture("host:1"), GroupState("g")
+    topic = picture.topics["orders"] = TopicState(TopicView("orders", None, False, {}))
+    for second in range(0, 61, 2):
+        now_ms, end, at = START_MS + second * 1000, 1000 + second * 10, committed(second)
+        members = (
+            GroupMember(
+                member_id=member_id(second),
+                group_instance_id=None,
+                client_id="app",
+                client_host="/h",
+                topics=(),
+                assignment=(ORDERS,),
+            ),
+        )
+        description = GroupDescription(
+            group_id="g",
+            kind="classic",
+            state="Stable",
+            protocol_type="",
+            assignor="",
+            coordinator_id=1,
+            members=members,
+        )
+        lag = PartitionLag(
+            partition=ORDERS, committed=at, log_start_offset=50, log_end_offset=end, lag=end - at, members=members
+        )
+        topic.on_ends({0: end}, now_ms)
+        group.on_described(description, [lag], None, now_ms)
+        group.waits_ms = {ORDERS: (end - at) * 100}
+    return of_group(picture, group, now_ms)[0]
+
+
+@pytest.mark.parametrize(
+    ("committed", "severity", "why"),
+    [
+        (lambda s: 1000 + s // 7 * 70, "good", "40 records and 4 s behind"),
+        (lambda s: 100, "bad", "app sent heartbeats but committed nothing in orders-0 for at least 60 s"),
+        (lambda s: 100 + s * 4, "warning", "Producers write 10 records a second, and it reads 4."),
+        (lambda s: 100 + s * 15, "note", "catches up by 5 records a second, and needs about 2 min"),
+        (lambda s: 0, "bad", "deleted before the group read them"),
+    ],
+)
+def test_why_a_group_lags(committed: Callable[[int], int], severity: str, why: str) -> None:
+    finding = watched(committed)
+    assert (finding.severity, why in finding.why) == (severity, True), finding
+
+
+def test_rebalances_are_observed_where_the_broker_tells_none() -> None:
+    finding = watched(lambda s: 1000 + s * 10, member_id=lambda s: f"m{s // 20}")
+    assert finding.what == "Group g keeps rebalancing: 3 changes in 40 s"
+    assert "20 s ago app at h left or was removed." in finding.why
+
+
+def test_each_missing_replica_has_its_own_cause() -> None:
+    picture = Picture("host:1", brokers={node: Broker(node, "host", node) for node in (1, 3, 4, 5)})
+    view = PartitionView(1, 0, replicas=(1, 2, 3, 4, 5), isr=(1,), offline_replicas=(2, 3))
+    picture.topics["orders"] = TopicState(TopicView("orders", None, False, {0: view}))
+    picture.degraded, picture.lost_ms, picture.sizes = {"orders": [0]}, {2: 1000}, {(ORDERS, 1): 900, (ORDERS, 4): 300}
+    picture.reassignments = {ORDERS: Reassignment(replicas=view.replicas, adding=(5,), removing=())}
+    assert [finding.why for finding in of_topic(picture, "orders", 8000)] == [
+        "Broker 2 is down or fenced. It left the cluster 7 s ago.",
+        "The log directory on broker 3 is offline.",
+        "Broker 4 runs but is out of sync: it has 300 B of the leader's 900 B.",
+        "A reassignment copies to broker 5, which has 0 B of the leader's 900 B.",
+    ]
+
+
+def test_a_series_keeps_half_an_hour_in_bounded_memory() -> None:
+    series = Series()
+    for now_ms in range(0, 3 * KEPT_MS, 2000):
+        series.add(now_ms, now_ms)
+        assert len(series.points) <= POINTS_MAX
+    assert now_ms - series.points[0][0] == pytest.approx(KEPT_MS, rel=0.02)
+
+
+def test_a_million_partitions_make_a_page_of_a_hundred_links() -> None:
+    partitions = dict.fromkeys(range(1_000_000), PartitionView(1, 0, (1,), (1,), ()))
+    picture = Picture("host:1", topics={"huge": TopicState(TopicView("huge", None, False, partitions))})
+    offline: Any = SimpleNamespace(picture=picture)  # these pages must not ask a broker
+
+    async def get(path: str) -> str:
+        transport = httpx.ASGITransport(application(Site(offline, offline, Options())))
+        async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
+            return (await client.get(path)).raise_for_status().text
+
+    last = trio.run(get, "/topics/huge?page=99999")
+    assert (last.count("?partition="), "?partition=999999" in last, "of 10,000" in last) == (100, True, True)
+    assert "1,000,000" in trio.run(get, "/topics")
