@@ -62,6 +62,8 @@ def test_config_resources_and_log_dirs(broker: Inspector, topic: str) -> None:
     at, node_id = TopicPartition(topic, 0), broker.admin.describe_cluster().brokers[0].node_id
     (replica,) = broker.admin.replicas.log_dirs(node_id, [at])
     assert (replica.partition, replica.is_future, replica.size_bytes > 0) == (at, False, True)
+    assert broker.admin.replicas.move_to_log_dir(node_id, [at], replica.path) == {}
+    assert broker.admin.replicas.move_to_log_dir(node_id, [at], "/absent")[at].code is ErrorCode.LOG_DIR_NOT_FOUND
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import signal
+import subprocess
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -298,3 +301,32 @@ def test_clients_follow_a_broker_to_a_new_address_and_to_an_empty_one(tmp_path: 
                 producer.send_and_wait("t", value)
                 assert [record.value for record in consumer.poll(60_000)] == [value]
                 broker.assert_records("t", "ab" if value == b"b" else [value])
+
+
+SLEEPER = """
+import sys
+from ottla.client.sync import Consumer, Producer
+with Producer(sys.argv[1]) as producer, Consumer(sys.argv[1], group_id="g", auto_offset_reset="earliest") as consumer:
+    consumer.subscribe("in")
+    for record in consumer:
+        producer.send_and_wait("out", record.value)
+        consumer.commit_nowait()
+"""
+
+
+def test_clients_go_on_after_their_process_slept_past_session_and_connections() -> None:
+    with ottla.embedded(port=free_ports(1)[0]) as broker, sync.Producer(broker.bootstrap_servers) as producer:
+        producer.send_and_wait("in", b"before")
+        with subprocess.Popen([sys.executable, "-c", SLEEPER, broker.bootstrap_servers]) as sleeper:
+            try:
+                broker.assert_committed("g", {"in": 1}, timeout_s=60)
+                sleeper.send_signal(signal.SIGSTOP)
+                wait_until(lambda: broker.clock.advance(minutes=1) or not broker.admin.groups.describe("g").members)
+                broker.stop()
+                broker.start()
+                sleeper.send_signal(signal.SIGCONT)
+                broker.assert_group("g", members=1, timeout_s=60)
+                producer.send_and_wait("in", b"after")
+                broker.assert_records("out", ["before", "after"], timeout_s=60)
+            finally:
+                sleeper.kill()

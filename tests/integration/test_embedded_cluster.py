@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import uuid
 from pathlib import Path
 
 import anyio
@@ -10,6 +11,7 @@ import pytest
 
 import ottla
 from ottla.client.sync import Consumer, Producer
+from ottla.errors import ErrorCode, KafkaError
 from ottla.testing.embedded_cluster import EmbeddedCluster
 from tests.kit.waiting import wait_until
 
@@ -71,6 +73,20 @@ def test_a_directory_keeps_the_cluster(tmp_path: Path) -> None:
     anyio.run(write)
     with ottla.embedded(tmp_path, brokers=2) as cluster:
         cluster.assert_records("kept", ["a"], timeout_s=60)
+
+
+def test_the_admin_client_reaches_the_controller() -> None:
+    with ottla.embedded(brokers=2) as cluster:
+        admin = cluster.admin.cluster
+        with pytest.raises(KafkaError) as added:
+            admin.add_voter(admin.describe_quorum().leader_id, uuid.uuid4(), {"CONTROLLER": ("127.0.0.1", 1)})
+        with pytest.raises(KafkaError) as removed:
+            admin.remove_voter(77, uuid.uuid4())
+        assert (added.value.code, removed.value.code) == (ErrorCode.DUPLICATE_VOTER, ErrorCode.VOTER_NOT_FOUND)
+        cluster.brokers[2].kill()
+        admin.unregister_broker(2)
+        with pytest.raises(KafkaError, match="broker 2"):
+            admin.unregister_broker(2)
 
 
 def test_no_brokers_are_no_cluster() -> None:

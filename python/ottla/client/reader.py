@@ -206,7 +206,8 @@ class Reader:
                 if self._is_joining:
                     await self._join()
                     self._is_joining = False
-                await self._find_positions()
+                if self._is_active:
+                    await self._find_positions()
             except Exception as error:
                 self._metadata_due_ms = 0
                 if self._network.may_pass(error):
