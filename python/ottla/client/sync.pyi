@@ -410,7 +410,8 @@ class Offsets:
         """A group's committed offsets, of these partitions or of all (None).
 
         Args:
-            require_stable: Wait while an open transaction holds offsets of the group (KIP-447).
+            require_stable: Wait for transactions that hold newer offsets. A reader that goes on from the offsets needs
+                that. A tool that only looks does not, and a busy application would keep it waiting.
         """
     def commit(
         self,
