@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import time
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+import ottla
 from ottla.client.sync import Producer
 from ottla.streams import (
     Materialized,
@@ -17,7 +19,7 @@ from ottla.streams import (
     Topology,
 )
 from ottla.streams.runtime.disk import TaskDatabase
-from tests.streams.lab import TEXT, TIMEOUT_S, Lab, until
+from tests.streams.lab import TEXT, TIMEOUT_S, Lab, until, word_count
 
 
 def failure(topology: Topology, config: dict[str, Any]) -> StreamsError:
@@ -92,3 +94,41 @@ def test_no_handler_skips_a_full_disk(lab: Lab, monkeypatch: pytest.MonkeyPatch,
     assert "disk is full" in str(error)
     with Streams(topology, config):
         lab.totals(counts, dict.fromkeys(names, 1))
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("commit.interval.ms", 60_000),
+        ("application.server", "nowhere"),
+        ("group.protocol", "consumer"),
+        ("main.consumer.session.timeout.ms", 0),
+        ("producer.transactional.id", "mine"),
+    ],
+)
+def test_a_setting_that_cannot_work_is_named(lab: Lab, key: str, value: object) -> None:
+    with pytest.raises(ValueError, match=key):
+        Streams(Topology(), lab.config() | {key: value})
+
+
+def test_all_clients_of_an_application_log_in(tmp_path: Path) -> None:
+    module = "org.apache.kafka.common.security.plain.PlainLoginModule"
+    settings = {
+        "listeners": "PLAINTEXT://127.0.0.1:0,LOGIN://127.0.0.1:0",
+        "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,LOGIN:SASL_PLAINTEXT",
+        "sasl.enabled.mechanisms": "PLAIN",
+        "listener.name.login.plain.sasl.jaas.config": f"{module} required user_ann=secret;",
+    }
+    with ottla.embedded(settings=settings) as broker:
+        lab = Lab(broker.bootstrap_servers, tmp_path)
+        lines, counts = lab.topic("lines"), lab.topic("counts")
+        config = lab.config(
+            bootstrap_servers=f"127.0.0.1:{broker.ready.listeners['LOGIN'].port}",
+            security_protocol="SASL_PLAINTEXT",
+            sasl_mechanism="PLAIN",
+            sasl_username="ann",
+        )
+        assert "auth" in str(failure(word_count(lines, counts), config | {"sasl.password": "wrong"})).lower()
+        lab.write(lines, "a a")
+        with Streams(word_count(lines, counts), config | {"sasl.password": "secret"}):
+            lab.totals(counts, {"a": 2})

@@ -67,6 +67,8 @@ class StreamsHeartbeats:
         self._rebalancing = rebalancing
         self._timers = timers
         self._sessions: dict[tuple[str, str], Deadline[TimerEvent]] = {}
+        self._release_by_ms: dict[tuple[str, str], int] = {}
+        """A member that has not let go of revoked tasks by then is put out, though it sends heartbeats."""
         self._missing: list[Topic] = []
         self.topics = Topics()
 
@@ -144,7 +146,13 @@ class StreamsHeartbeats:
             records.append(member.assignment_record(group.group_id))
         tells = joins or (member.active, member.standby) != (before.active, before.standby)
         tells |= request.member_epoch != before.member_epoch  # the member has missed an answer
-        self._renew(group.group_id, member.member_id, now, timeout_ms=config.session_timeout_ms)
+        timeout_ms, at = config.session_timeout_ms, (group.group_id, member.member_id)
+        if member.revoking != before.revoking:
+            self._release_by_ms.pop(at, None)
+        if member.revoking:
+            by_ms = self._release_by_ms.setdefault(at, now.now_ms + metadata.rebalance_timeout_ms)
+            timeout_ms = min(timeout_ms, max(0, by_ms - now.now_ms))
+        self._renew(*at, now, timeout_ms=timeout_ms)
         lag = self._rebalancing.config.streams_acceptable_recovery_lag
         response = StreamsGroupHeartbeatResponse(
             member_id=member.member_id,
@@ -310,6 +318,7 @@ class StreamsHeartbeats:
         found: list[CoordinatorRecord] = []
         for member in members:
             found += streams_member_tombstones(group.group_id, member.member_id)
+            self._release_by_ms.pop((group.group_id, member.member_id), None)
             session = self._sessions.pop((group.group_id, member.member_id), None)
             if session is not None:
                 self._timers.cancel(session)

@@ -15,6 +15,15 @@ from ottla.streams import config as topology_config
 _MIB: Final = 1024 * 1024
 _CLIENT_PREFIXES: Final = ("security.", "sasl.", "ssl.")
 _PREFIXES: Final = ("producer.", "consumer.", "topic.", "client.tag.")
+_OF_GROUP: Final = (
+    "session.timeout.ms",
+    "heartbeat.interval.ms",
+    "max.poll.interval.ms",
+    "group.instance.id",
+    "auto.offset.reset",
+)
+"""Kafka Streams takes these with `consumer.` or `main.consumer.` in front too."""
+_FIXED: Final = ("consumer.group.id", "consumer.enable.auto.commit", "producer.transactional.id")
 
 logger = logging.getLogger("ottla.streams")
 
@@ -75,8 +84,10 @@ class RuntimeSettings:
         parts: dict[str, dict[str, Any]] = {prefix: {} for prefix in _PREFIXES}
         common = {key: value for key, value in settings.items() if key.startswith(_CLIENT_PREFIXES)}
         for key, value in settings.items():
-            if key in _READERS:
-                name, read = _READERS[key]
+            if key in _FIXED:
+                raise ValueError(f"{key}: Streams sets this itself")
+            if (own := key.removeprefix("main.").removeprefix("consumer.")) in _OF_GROUP or key in _READERS:
+                name, read = _READERS[own]
                 try:
                     values[name] = read(value)
                 except (TypeError, ValueError) as error:
@@ -97,6 +108,10 @@ class RuntimeSettings:
                     logger.warning("%s has no effect in a streams group: set streams.%s of the group", key, key)
         if values.get("exactly_once"):
             values.setdefault("commit_interval_ms", 100)
+            parts["consumer."]["isolation.level"] = "read_committed"
+            timeout_ms = parts["producer."].get("transaction.timeout.ms", values.get("transaction_timeout_ms", 10_000))
+            if values["commit_interval_ms"] >= int(timeout_ms):
+                raise ValueError(f"commit.interval.ms must be below transaction.timeout.ms ({timeout_ms})")
         return cls(
             **values,
             producer=common | parts["producer."],

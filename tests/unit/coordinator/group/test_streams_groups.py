@@ -169,3 +169,15 @@ def test_topics_that_do_not_fit_are_named() -> None:
     lab.machine.follow(topics_with({"in": 2, "a-r": 3}))
     (status,) = lab.beat("m", 1).status or ()
     assert status.status_code == Status.INCORRECTLY_PARTITIONED_TOPICS
+
+
+def test_a_member_that_does_not_let_go_is_put_out_after_its_rebalance_timeout() -> None:
+    lab = Lab(topics_with({"in": 2, "a-r": 2, "a-c": 2}))
+    lab.beat("one", 0)
+    lab.beat("two", 0)
+    for lab.now_ms in (0, 900):
+        assert lab.beat("one", 1).error_code is ErrorCode.NONE
+        lab.beat("two", 2)
+    lab.now_ms = 1_000
+    lab.run(lab.machine.on_tick(Instant(1_000, 1_000)))
+    assert active(lab.beat("two", 2)) == {"0": (0, 1), "1": (0, 1)}
