@@ -26,13 +26,12 @@ from ottla.client.offsets import LATEST
 from ottla.client.sync import Admin, Consumer, Producer
 
 HERE = Path(__file__).parent
-KEYS = [b"customer-%05d" % number for number in range(10_000)]
 VALUE, ROW = b"an order of about fifty bytes, as plain text......", b" by a customer"
 GOALS = {"stateless": 0.5, "count": 0.5, "join": 0.5, "count-uncached": 0.25, "join-uncached": 0.25, "arrow": 1.0}
 """Ottla's records a CPU second, by those of Kafka Streams."""
 PYTHON_LOADS, PYTHON_GOAL = ("stateless", "count", "join"), 3.0
 """Ottla's records a second, by those of Quix Streams and of Faust."""
-SMALLER = {"ottla": 1, "kafka": 1, "quix": 10, "faust": 50}
+SMALLER = {"ottla": 1, "kafka": 1, "quix": 10, "faust": 100}
 """The slower libraries get fewer records, so that all rounds take seconds."""
 WARM_UPS = {"ottla": 1, "kafka": 3, "quix": 1, "faust": 1}
 ROUND_SECONDS_MAX = 180
@@ -42,8 +41,9 @@ class Application:
     """One load in one library, with topics of its own."""
 
     def __init__(
-        self, library: str, load: str, command: list[str], servers: str, admin: Admin, directory: Path
+        self, library: str, load: str, command: list[str], servers: str, admin: Admin, directory: Path, keys: int
     ) -> None:
+        self.keys = [b"customer-%05d" % number for number in range(keys)]
         self.library, self.load, self.name = library, load, f"{library}-{load}"
         self.servers, self.admin, self.written = servers, admin, 0
         self.rounds: list[tuple[float, float]] = []
@@ -62,7 +62,9 @@ class Application:
 
     def write(self, topic: str, value: bytes, records: int) -> None:
         with Producer(self.servers) as producer:
-            producer.send_many(islice(cycle([(key, value) for key in KEYS]), records), topic=f"{self.name}-{topic}")
+            producer.send_many(
+                islice(cycle([(key, value) for key in self.keys]), records), topic=f"{self.name}-{topic}"
+            )
 
     def ends(self, topic: str) -> dict[TopicPartition, int]:
         asked = {TopicPartition(f"{self.name}-{topic}", partition): LATEST for partition in range(2)}
@@ -79,9 +81,9 @@ class Application:
             time.sleep(0.05)
 
     def round(self, records: int) -> tuple[float, float]:
-        records = max(1, records // SMALLER[self.library] // len(KEYS)) * len(KEYS)
+        records = max(1, records // SMALLER[self.library] // len(self.keys)) * len(self.keys)
         if self.load.startswith("join") and not self.written:
-            self.write("table", ROW, len(KEYS))
+            self.write("table", ROW, len(self.keys))
             self.wait("table", 0)
         self.process.send_signal(signal.SIGSTOP)
         self.write("in", VALUE, records)
@@ -94,7 +96,7 @@ class Application:
 
     def check(self) -> None:
         """Raises RuntimeError unless the last result of each partition is right."""
-        results = {"count": b"%d" % (self.written // len(KEYS)), "join": VALUE + ROW}
+        results = {"count": b"%d" % (self.written // len(self.keys)), "join": VALUE + ROW}
         wanted = results.get(self.load.removesuffix("-uncached"), VALUE.upper())
         with Consumer(self.servers) as consumer:
             for partition, end in self.ends("out").items():
@@ -146,6 +148,7 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", choices=GOALS, default=list(GOALS))
     parser.add_argument("--against", nargs="*", choices=list(SMALLER)[1:], default=list(SMALLER)[1:])
     parser.add_argument("--records", type=int, default=1_000_000, help="in one round")
+    parser.add_argument("--keys", type=int, default=10_000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--jars", type=Path, default=Path(".tools/java/lib"), help="Kafka's: make compat-tools")
     parser.add_argument("--environment", type=Path, default=Path(".tools/streams"), help="for Quix Streams and Faust")
@@ -162,7 +165,9 @@ def main() -> None:
                     "ottla",
                     *(each for each in options.against if each == "kafka" or load in PYTHON_LOADS),
                 ]:
-                    applications.append(Application(library, load, how[library], servers, admin, directory))
+                    applications.append(
+                        Application(library, load, how[library], servers, admin, directory, options.keys)
+                    )
                     stack.callback(applications[-1].end)
                     for _ in range(WARM_UPS[library]):
                         applications[-1].round(options.records if library == "kafka" else 0)
