@@ -163,7 +163,7 @@ def acls(directory: Path, authority: Authority) -> None:
         clients = {user: Client(port, user) for user in ("alice", "admin")}
         for size, count in ((100, 200), (16_000, 50)):
             frame, found = wire.produce_frame(TOPIC, 0, bytes(size)), defaultdict(list)
-            for number in range(400):
+            for number in range(150):
                 for user in sorted(clients, reverse=number % 2 == 0):
                     before_s = time.clock_gettime(cpu_clock)
                     for _ in range(count):

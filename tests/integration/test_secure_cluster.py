@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 import trio
+from ottla.broker.metadata.admin_api import APIS
 
 from ottla.broker.metadata import messages
 from ottla.broker.security.controller_entrance import UNAUTHENTICATED_MAX
@@ -32,7 +33,8 @@ from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import LocalCluster, free_ports
 from ottla.transport.frames import request_frame
 from ottla.transport.values import decode_value, encode_value
-from tests.golden.wire import ClosedByBroker, Connection
+from tests.golden.authorization.filled import filled, refusals
+from tests.golden.wire import ClosedByBroker, Connection, newest
 from tests.kit.certificates import Authority
 from tests.kit.secure_cluster import ACLS, PATIENCE_S, log_of, node_login, secure_cluster, use_every_link
 from tests.kit.waiting import wait_until
@@ -140,6 +142,14 @@ def test_the_controller_authorizes_the_client_behind_a_forwarded_request(
     with connect(("127.0.0.1", mutual.nodes[3].port), authority, authority.issue("admin")) as client:
         assert client.call(ApiKey.CREATE_TOPICS, 7, request).topics[0].error_code is ErrorCode.NONE
     wait_logged(mutual, "administered principal=User:admin .*names=forwarded forwarded_by=User:node")
+
+
+def test_kafkas_apis_on_a_controller_are_authorized(mutual: LocalCluster, authority: Authority) -> None:
+    for user in ("mallory", "admin"):
+        with connect(controller_address(mutual), authority, authority.issue(user)) as connection:
+            for api in set(APIS) - {ApiKey.API_VERSIONS}:
+                answer = connection.call(api, newest(api), filled(api, group="none", topic="none"))
+                assert bool(refusals(answer)) == (user == "mallory"), (user, answer)
 
 
 def test_idle_connections_do_not_keep_a_node_out(mutual: LocalCluster, authority: Authority) -> None:

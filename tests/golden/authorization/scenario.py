@@ -2,7 +2,7 @@
 
 `python -m tests.golden.authorization.scenario HOST:PORT` asks an Apache Kafka that runs with `SETTINGS` and keeps its
 answers. Each principal has a topic, a group and a transactional id of its own, whose names begin with its name, and
-ACLs of its kind for them.
+ACLs of its kind for them. With the further argument `refusals` it records those, on a fresh Kafka as well.
 """
 
 from __future__ import annotations
@@ -20,10 +20,12 @@ from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
 from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from ottla.protocol.versions import ApiKey
 from ottla.security.acl import CLUSTER_NAME, Operation, PatternType, Permission, ResourceType
+from tests.golden.authorization.filled import VERSIONS, filled, refusals
 from tests.golden.authorization.requests import commit_of, requests
 from tests.golden.wire import CLOSED, ClosedByBroker, Connection, plain
 
 ANSWERS: Final = Path(__file__).parent / "kafka-4.3.1.json"
+REFUSALS: Final = ANSWERS.with_name("refusals-4.3.1.json")
 
 TOPIC, GROUP, CLUSTER = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.CLUSTER
 TRANSACTION = ResourceType.TRANSACTIONAL_ID
@@ -147,13 +149,25 @@ class World:
         connection.close()
         return found
 
+    def refusals(self, kind: str) -> dict[str, list[str]]:
+        """How a principal is refused by the APIs of `filled`, for its own topic and for another."""
+        found = {}
+        with log_in(self.address, kind) as connection:
+            for whose, topic in (("own", f"{kind}-t"), ("other", "other")):
+                for api, version in VERSIONS.items():
+                    request = filled(api, group=f"{kind}-{whose}", topic=topic, topic_id=self.topic_ids[topic])
+                    found[f"{api.name} {whose}"] = refusals(connection.call(api, version, request))
+        return found
 
-def main(bootstrap: str) -> None:
+
+def main(bootstrap: str, part: str = "answers") -> None:
     host, _, port = bootstrap.rpartition(":")
     world = World((host, int(port)))
     time.sleep(1)
-    answers = {kind: world.answers(kind) for kind in KINDS}
-    ANSWERS.write_text(json.dumps(answers, sort_keys=True, separators=(",", ":")) + "\n")
+    answers = {kind: getattr(world, part)(kind) for kind in KINDS}
+    {"answers": ANSWERS, "refusals": REFUSALS}[part].write_text(
+        json.dumps(answers, sort_keys=True, separators=(",", ":")) + "\n"
+    )
     print(f"{sum(map(len, answers.values()))} answers")
 
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 import pytest
 
 from ottla.testing.broker import EmbeddedBroker
-from tests.golden.authorization.scenario import ANSWERS, KINDS, SETTINGS, World
+from tests.golden.authorization.scenario import ANSWERS, KINDS, REFUSALS, SETTINGS, World
 from tests.golden.lab import differences
 
 DEVIATIONS: Final = {
@@ -32,11 +32,11 @@ def comparable(answer: Any) -> Any:
     return {key: comparable(value) for key, value in answer.items()} | hidden
 
 
-@pytest.fixture(scope="module")
-def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
+def _world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     settings = SETTINGS | {
         "listeners": "PLAINTEXT://127.0.0.1:0,LOGIN://127.0.0.1:0",
         "node.id": "1",
+        "share.coordinator.state.topic.num.partitions": "1",
         "offsets.topic.num.partitions": "4",
         "transaction.state.log.num.partitions": "4",
     }
@@ -45,6 +45,16 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
         world = World(("127.0.0.1", broker.ready.listeners["LOGIN"].port))
         yield world
         world.close()
+
+
+world = pytest.fixture(_world, scope="module", name="world")
+other_world = pytest.fixture(_world, scope="module", name="other_world")
+
+
+def test_the_remaining_apis_refuse_as_kafka_does(other_world: World) -> None:
+    found = {kind: other_world.refusals(kind) for kind in KINDS}
+    different = list(differences(json.loads(REFUSALS.read_text()), found, ""))
+    assert not different, "\n".join(different)
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -1,0 +1,66 @@
+"""Requests that are filled in by the names of their fields. Only the refusals in their answers are compared."""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+import sys
+import typing
+import uuid
+from collections.abc import Mapping
+from typing import Any, Final
+
+from ottla.protocol.codec import response_class
+from ottla.protocol.versions import ApiKey
+
+VERSIONS: Final = {
+    **{
+        api: 0
+        for api in ApiKey
+        if re.search("SHARE_GROUP_(STATE|OFFSETS)|STREAMS_GROUP_(DESCRIBE|HEARTBEAT)$", api.name)
+    },
+    **dict.fromkeys((ApiKey.ADD_RAFT_VOTER, ApiKey.REMOVE_RAFT_VOTER), 0),
+    **dict.fromkeys((ApiKey.SHARE_GROUP_HEARTBEAT, ApiKey.SHARE_GROUP_DESCRIBE, ApiKey.SHARE_FETCH), 1),
+    **dict.fromkeys((ApiKey.SHARE_ACKNOWLEDGE, ApiKey.ALTER_REPLICA_LOG_DIRS), 1),
+}
+
+
+def filled(api: ApiKey, *, group: str, topic: str, topic_id: uuid.UUID | None = None) -> Any:
+    """A request with one entry in each list, for this group and this topic."""
+    values = {
+        **dict.fromkeys(("name", "topic", "topic_name", "resource_name"), topic),
+        **dict.fromkeys(("subscribed_topic_names", "source_topics"), (topic,)),
+        "topic_id": topic_id,
+        "group_id": group,
+        "group_ids": (group,),
+        "member_id": group.replace("-", "").ljust(22, "A"),
+        "resource_type": 2,
+        "acknowledgement_batches": (),
+        "forgotten_topics_data": (),
+        "max_records": 1,
+        "batch_size": 1,
+    }
+    if api is ApiKey.SHARE_ACKNOWLEDGE:
+        values["share_session_epoch"] = 1
+    response = response_class(api)
+    return _fill(getattr(sys.modules[response.__module__], response.__name__.replace("Response", "Request")), values)
+
+
+def _fill(cls: type, values: Mapping[str, Any]) -> Any:
+    found = {}
+    for name, hint in typing.get_type_hints(cls).items():
+        if type(None) in typing.get_args(hint):
+            hint = typing.get_args(hint)[0]
+        item = typing.get_args(hint)[0] if typing.get_origin(hint) is tuple else None
+        if name in values:
+            found[name] = values[name]
+        elif dataclasses.is_dataclass(hint):
+            found[name] = _fill(hint, values)
+        elif item is int or dataclasses.is_dataclass(item):
+            found[name] = (0 if item is int else _fill(item, values),)
+    return cls(**found)
+
+
+def refusals(answer: Any) -> list[str]:
+    """The authorization errors anywhere in an answer."""
+    return sorted(set(re.findall(r"\w+_AUTHORIZATION_FAILED", repr(answer))))
