@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 import trio
-from ottla.broker.metadata.admin_api import APIS
 
 from ottla.broker.metadata import messages
+from ottla.broker.metadata.admin_api import APIS
 from ottla.broker.security.controller_entrance import UNAUTHENTICATED_MAX
 from ottla.broker.security.forwarding import Requester
 from ottla.client import Admin, Consumer, Producer

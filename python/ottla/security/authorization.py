@@ -257,3 +257,16 @@ def shown(operation: Operation, kind: ResourceType, array: str, name: str) -> Ru
         return Verdict(request, finish)
 
     return check
+
+
+def topics_of_group(group: Any) -> set[str]:
+    """The topics that the description of a consumer, share or streams group reveals."""
+    names: set[str] = set()
+    if hasattr(group, "topology"):
+        for part in (group.topology and group.topology.subtopologies) or ():
+            names.update(part.source_topics, part.repartition_sink_topics)
+            names.update(topic.name for topic in (*part.state_changelog_topics, *part.repartition_source_topics))
+    else:
+        for member in group.members:
+            names.update(member.subscribed_topic_names, (t.topic_name for t in member.assignment.topic_partitions))
+    return names

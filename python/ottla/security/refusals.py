@@ -47,7 +47,7 @@ _ARRAYS: Final[Mapping[str, tuple[str, ...]]] = {
     "partitions": ("partitions", "partition_indexes"),
     "replica_election_results": ("topic_partitions",),
     "responses": ("resources", "topics", "topic_names"),
-    "results": ("creations", "groups_names", "resources", "topics", "dirs", "deletions"),
+    "results": ("creations", "groups_names", "resources", "topics", "deletions"),
     "results_by_partition": ("partitions",),
     "results_by_topic_v3_and_below": ("v3_and_below_topics",),
     "topics": ("topics",),
@@ -56,7 +56,7 @@ _ARRAYS: Final[Mapping[str, tuple[str, ...]]] = {
 """Arrays of responses, and their counterparts in requests."""
 
 
-_UNKNOWN: Final[Mapping[str, int]] = {"low_watermark": -1, "transaction_start_time_ms": 0}
+_UNKNOWN: Final[Mapping[str, int]] = {"low_watermark": -1, "start_offset": -1, "transaction_start_time_ms": 0}
 """What stands for no value in refused entries, where it is not the field's default."""
 
 
@@ -74,6 +74,9 @@ def refused(
     if "error_code" in names and not in_full:
         said = {"error_message": message} if message and "error_message" in names else {}
         return response_class(api)(error_code=code, **said)
+    if api is ApiKey.ALTER_REPLICA_LOG_DIRS:  # the request goes by directory, the response by topic
+        topics = (topic for directory in request.dirs for topic in directory.topics)
+        return response_class(api)(results=refused_entries(api, version, "results", topics, code))
     return _entry(shape, request, code, message)
 
 

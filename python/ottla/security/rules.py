@@ -29,6 +29,7 @@ from ottla.security.authorization import (
     each,
     name_in,
     shown,
+    topics_of_group,
     unchanged,
     whole,
 )
@@ -389,15 +390,7 @@ def subscriptions_shown(rule: Rule) -> Rule:
         def hide(response: Any) -> Any:
             groups = []
             for group in response.groups:
-                names = {
-                    name
-                    for member in group.members
-                    for name in (
-                        *member.subscribed_topic_names,
-                        *(t.topic_name for t in member.assignment.topic_partitions),
-                    )
-                }
-                if all(_may_describe(asked, name) for name in names):
+                if all(_may_describe(asked, name) for name in topics_of_group(group)):
                     groups.append(group)
                 else:
                     denied = asked.refuse_entries("groups", [group], ErrorCode.TOPIC_AUTHORIZATION_FAILED)
@@ -445,11 +438,14 @@ def share_group_offsets(asked: Asked, request: Any) -> Verdict:
     request, finish = each(Operation.DESCRIBE, GROUP, "groups", name="group_id")(asked, request)
 
     def hide(response: Any) -> Any:
-        groups = tuple(
-            replace(group, topics=tuple(t for t in group.topics if _may_describe(asked, t.topic_name)))
-            for group in response.groups
-        )
-        return finish(replace(response, groups=groups))
+        refusals = asked.refuse_entries("groups", request.groups, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+        named = {group.group_id: group.topics for group in refusals}
+        groups = []
+        for group in response.groups:
+            shown = [t for t in group.topics if _may_describe(asked, t.topic_name)]
+            shown += [t for t in named[group.group_id] if not asked.allows(Operation.DESCRIBE, TOPIC, t.topic_name)]
+            groups.append(replace(group, topics=tuple(shown)))
+        return finish(replace(response, groups=tuple(groups)))
 
     return Verdict(request, finish if request is None else hide)
 
@@ -577,7 +573,7 @@ RULES: Final[Mapping[ApiKey, Rule]] = {
     ApiKey.DELETE_SHARE_GROUP_STATE: FOR_BROKERS,
     ApiKey.READ_SHARE_GROUP_STATE_SUMMARY: FOR_BROKERS,
     ApiKey.STREAMS_GROUP_HEARTBEAT: streams_heartbeat,
-    ApiKey.STREAMS_GROUP_DESCRIBE: _describe_consumers,
+    ApiKey.STREAMS_GROUP_DESCRIBE: subscriptions_shown(_describe_consumers),
     ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: share_group_offsets,
     ApiKey.ALTER_SHARE_GROUP_OFFSETS: both(
         _read_group, each(Operation.READ, TOPIC, "topics", into="responses", name="topic_name")

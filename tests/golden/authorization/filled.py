@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import dataclasses
 import re
-import sys
 import typing
 import uuid
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ottla.protocol.codec import response_class
+from ottla.protocol.codec import message_module, message_name
 from ottla.protocol.versions import ApiKey
 
 VERSIONS: Final = {
@@ -37,13 +36,13 @@ def filled(api: ApiKey, *, group: str, topic: str, topic_id: uuid.UUID | None = 
         "resource_type": 2,
         "acknowledgement_batches": (),
         "forgotten_topics_data": (),
+        "copartition_groups": (),
         "max_records": 1,
         "batch_size": 1,
     }
     if api is ApiKey.SHARE_ACKNOWLEDGE:
         values["share_session_epoch"] = 1
-    response = response_class(api)
-    return _fill(getattr(sys.modules[response.__module__], response.__name__.replace("Response", "Request")), values)
+    return _fill(getattr(message_module(api), f"{message_name(api)}Request"), values)
 
 
 def _fill(cls: type, values: Mapping[str, Any]) -> Any:

@@ -29,6 +29,7 @@ from ottla.protocol.messages.describe_cluster import (
     DescribeClusterResponse,
 )
 from ottla.protocol.versions import API_VERSIONS, ApiKey
+from ottla.security.acl import CLUSTER_NAME, Operation, ResourceType
 from ottla.transport.frames import RequestFrame
 from ottla.transport.server import Caller
 
@@ -85,6 +86,11 @@ class AdminApi:
             requester = Requester(principal=caller.principal, host=caller.address[0], api=api, version=version)
             if self._entrance.acls.authorizer is not None:
                 SERVED.set(Served(requester, type(request)))  # each request has a task of its own
+            # Every client may describe the brokers. For the controllers Kafka asks for ALTER on the cluster.
+            if api is ApiKey.DESCRIBE_CLUSTER and not self._entrance.acls.allows(
+                requester.principal, requester.host, Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME
+            ):
+                raise KafkaError(ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
             verdict = self._entrance.acls.check_for(requester, request)
             allowed = request if verdict is None else verdict.request
             response = None if allowed is None else await self._respond(api, version, allowed)
