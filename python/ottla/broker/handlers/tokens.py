@@ -101,7 +101,7 @@ async def handle_describe_delegation_token(
     asker = context.connection.principal
     found = []
     for token in context.broker.metadata.image.held_by(DelegationTokenRecord):
-        if owners is not None and owners.isdisjoint((token.owner, token.requester, *token.renewers)):
+        if owners is not None and token.owner not in owners:
             continue
         if (
             asker not in (token.owner, token.requester, *token.renewers)
