@@ -8,6 +8,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
+import socket
 import statistics
 import sys
 import tempfile
@@ -24,7 +25,11 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from bench.report import Figures, median, rows, table
 from bench.scenarios.model import GB, ClusterScenario, Goal
 from bench.servers import ApacheKafka, Ottla, Server
+from ottla.protocol.header import encode_request_frame
+from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
+from ottla.protocol.versions import ApiKey
 from ottla.testing.cluster import free_ports
+from ottla.transport.frames import framed
 
 VALUE = os.urandom(1000)
 RECORDS_PER_SECOND = 3000
@@ -87,6 +92,7 @@ class _Load:
     def __init__(self, cluster: Cluster, **settings: object) -> None:
         self.latencies_s: list[float] = []
         settings = {"enable_idempotence": True, "retry_backoff_ms": 50, "retry_backoff_max_ms": 200} | settings
+        settings["topic_metadata_propagation_max_ms"] = int(PATIENCE_S * 1000)
         dotted: dict[str, Any] = {key.replace("_", "."): value for key, value in settings.items()}
         servers = ",".join(node.bootstrap for node in cluster)
         self.producer = Producer(
@@ -147,21 +153,41 @@ def _throughput(cluster: Cluster, seconds: float) -> dict[str, float]:
     }
 
 
-def _latency(cluster: Cluster, seconds: float) -> dict[str, float]:
+def _latency(cluster: Cluster, seconds: float, topic: str = "load") -> dict[str, float]:
     load, count = _Load(cluster, linger_ms=0, socket_nagle_disable=True), int(RECORDS_PER_SECOND * seconds)
-    _touch(load, "load", 6)
+    _touch(load, topic, 6)
     for _ in ("warming", "measured"):
         load.latencies_s.clear()
         began_s, before_s = time.monotonic(), _cpu_s(cluster)
         for number in range(count):
             while time.monotonic() < began_s + number / RECORDS_PER_SECOND:
                 load.producer.poll(0.001)
-            load.send("load", number // 16 % 6)
+            load.send(topic, number // 16 % 6)
             load.producer.poll(0)
         load.finish()
     centiles = statistics.quantiles(load.latencies_s, n=100)
     cpu_us = (_cpu_s(cluster) - before_s) / count * 1e6
     return {"p50 ms": centiles[49] * 1000, "p99 ms": centiles[98] * 1000, "CPU µs a record": cpu_us}
+
+
+def _busy_follower(cluster: Cluster, seconds: float) -> dict[str, float]:
+    """Node 3 only follows. It describes thousands of configurations, rests half a second, and does it again."""
+    admin = _admin(cluster[0])
+    admin.create_topics([NewTopic("led-by-1", 6, replica_assignment=[[1, 2, 3]] * 6)])["led-by-1"].result()
+    resources = (DescribeConfigsResource(resource_type=2, resource_name="load", configuration_keys=None),) * 3000
+    frame = framed(
+        encode_request_frame(ApiKey.DESCRIBE_CONFIGS, 4, DescribeConfigsRequest(resources=resources), correlation_id=1)
+    )
+    quiet, busy_ms = _latency(cluster, seconds / 2, "led-by-1"), []
+    with ThreadPoolExecutor(1) as threads, socket.create_connection(("127.0.0.1", cluster[2].port)) as asking:
+        disturbed = threads.submit(_latency, cluster, seconds / 2, "led-by-1")
+        while not disturbed.done():
+            began_s = time.monotonic()
+            asking.sendall(frame)
+            asking.recv(int.from_bytes(asking.recv(4, socket.MSG_WAITALL)), socket.MSG_WAITALL)
+            busy_ms.append((time.monotonic() - began_s) * 1000)
+            time.sleep(0.5)
+    return {"busy ms": statistics.median(busy_ms), "added p99 ms": disturbed.result()["p99 ms"] - quiet["p99 ms"]}
 
 
 def _partitions(cluster: Cluster, seconds: float) -> dict[str, float]:
@@ -189,6 +215,7 @@ SCENARIOS = (
         _throughput,
         (Goal("MiB/s", ratio_min=2), Goal("CPU s/GB", ratio_max=0.25), Goal("resident MiB", absolute_max=300)),
     ),
+    ClusterScenario("busy-follower", _busy_follower, (Goal("added p99 ms", absolute_max=5),)),
     ClusterScenario("latency", _latency, (Goal("p50 ms", ratio_max=0.4), Goal("p99 ms", ratio_max=0.4))),
     ClusterScenario(
         "partitions", _partitions, (Goal("made s", absolute_max=15), Goal("led by others s", absolute_max=3))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 import uuid
 from pathlib import Path
@@ -10,9 +11,12 @@ import pytest
 
 from ottla.client import TopicPartition
 from ottla.client.sync import Admin
-from ottla.errors import KafkaError
+from ottla.errors import ErrorCode, KafkaError
+from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest
+from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from ottla.testing.cluster import LocalCluster
+from tests.integration.wire import Closed, Wire
 from tests.kit.operating import PATIENT, create, metrics, new_node, ottla, partition, wait_in_sync, wait_values, writing
 from tests.kit.waiting import wait_until
 
@@ -85,6 +89,20 @@ def test_a_lone_broker_grows_and_its_controller_is_replaced_under_load(tmp_path:
         assert {"active_controller": 1, "active_brokers": 1, "fenced_brokers": 0}.items() <= metrics(controller).items()
         with pytest.raises(BrokerFailed, match=r"cannot start: .* voters \[3\]"):
             BrokerProcess(one.data_dir).start()
+
+
+def test_a_controller_applies_acls_to_admin_requests(tmp_path: Path) -> None:
+    settings = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer"}
+    node = LocalCluster(tmp_path, brokers=1, settings=settings).nodes[1]
+    node.settings |= {"process.roles": "controller", "listeners": node.settings["listeners"].split(",")[1]}
+
+    def refusal() -> ErrorCode | None:
+        with Wire(node.port) as wire, contextlib.suppress(Closed):  # closed until it has loaded the ACLs
+            return wire.ask(ApiKey.UNREGISTER_BROKER, 0, UnregisterBrokerRequest(broker_id=9)).error_code
+        return None
+
+    with node:
+        assert wait_until(refusal) is ErrorCode.CLUSTER_AUTHORIZATION_FAILED
 
 
 @pytest.mark.soak

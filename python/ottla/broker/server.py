@@ -91,7 +91,7 @@ SWITCH_INTERVAL_S: Final = 0.0005
 
 def the_error(error: BaseException) -> BaseException:
     """The one error that ended a tree of tasks, out of the groups that nurseries wrap it in."""
-    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+    while isinstance(error, BaseExceptionGroup) and len({repr(the_error(e)) for e in error.exceptions}) == 1:
         error = error.exceptions[0]
     return error
 

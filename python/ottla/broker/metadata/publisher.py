@@ -484,8 +484,13 @@ class MetadataPublisher:
         rest = iter(work.openings)
 
         async def worker() -> None:
+            followed: list[_Opening] = []
             while chunk := list(islice(rest, PARTITIONS_PER_CALL)):
                 await in_thread(partial(self._open_chunk, work, chunk), limiter=self._threads)
+                followed += [opening for opening in chunk if not isinstance(opening.role, Leader)]
+            # Together: each addition to a fetcher costs its leader a look at all partitions of the fetch.
+            for opening in filter(self._is_served, followed):
+                self._enter(opening.topic, opening.partition, opening.role)
 
         async with trio.open_nursery() as nursery:
             for _ in range(min(WORKERS, len(work.openings) // PARTITIONS_PER_CALL + 1)):
@@ -536,7 +541,7 @@ class MetadataPublisher:
                 raise
             make_way(self._plane, opening.topic, opening.partition)
             create()
-        if not is_alone:
+        if isinstance(role, Leader) and not is_alone:
             self._enter(opening.topic, opening.partition, role)
 
     def _configure(self, image: MetadataImage, topic: TopicImage) -> None:

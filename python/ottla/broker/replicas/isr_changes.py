@@ -36,6 +36,8 @@ Proposal: TypeAlias = tuple[str, int, int, int, list[tuple[int, int]]]
 """Topic, partition, leader epoch, partition epoch, and the new ISR with broker epochs."""
 
 RETRY_S: Final = 0.05
+PROPOSALS_MAX: Final = 250
+"""In one request: the controller decides on all of them in one step, and sends no heartbeat meanwhile."""
 _TRIED_AGAIN: Final = frozenset({ErrorCode.NOT_CONTROLLER, ErrorCode.STALE_BROKER_EPOCH})
 """The controller that answered knows less than this leader, or this broker is about to register again."""
 _NOT_DONE: Final = frozenset({ErrorCode.INELIGIBLE_REPLICA, ErrorCode.OPERATION_NOT_ATTEMPTED})
@@ -69,8 +71,9 @@ class IsrChanges:
             await trio.lowlevel.wait_readable(fileno)
             proposals = self._plane.take_isr_changes()
             while proposals:
-                proposals = await self._propose(proposals)
-                if proposals:
+                again = await self._propose(proposals[:PROPOSALS_MAX])
+                proposals = proposals[PROPOSALS_MAX:] + again
+                if again:
                     await trio.sleep(RETRY_S)
                     proposals += self._plane.take_isr_changes()
 
