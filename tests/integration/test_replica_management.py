@@ -10,7 +10,7 @@ import pytest
 
 from ottla.client import TopicPartition
 from ottla.client.configs import ResourceType
-from ottla.client.sync import Admin
+from ottla.client.sync import Admin, Producer
 from ottla.errors import ErrorCode
 from ottla.protocol.messages import add_raft_voter, describe_quorum, elect_leaders, update_features
 from ottla.protocol.messages import alter_partition_reassignments as altering
@@ -21,6 +21,7 @@ from ottla.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
 from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest
 from ottla.protocol.versions import API_VERSIONS, ApiKey
 from ottla.testing.cluster import LocalCluster
+from tests.broken_disk import break_disk, mend_disk
 from tests.integration.wire import Wire
 from tests.kit.operating import PATIENT, controller_port, create, metrics, partition, wait_in_sync, wait_values
 from tests.kit.waiting import wait_until
@@ -124,6 +125,19 @@ def test_every_listener_answers_the_admin_apis_in_every_version(cluster: LocalCl
                         ApiKey.DESCRIBE_CLUSTER, version, DescribeClusterRequest(endpoint_type=endpoint_type)
                     )
                     assert port in {broker.port for broker in found.brokers}
+
+
+def test_a_leader_whose_log_fails_hands_over_and_comes_back(cluster: LocalCluster) -> None:
+    one, two, _ = cluster.nodes.values()
+    values = [b"a" * 600_000, b"b" * 600_000]
+    create(one, "failing", [1, 2], values[:1], segment_bytes="1048576")
+    break_disk(one.data_dir / "failing-0")
+    with Producer(cluster.bootstrap_servers) as producer:
+        producer.send_and_wait("failing", values[1])  # it needs a new segment
+    wait_in_sync(two, "failing", [2])
+    mend_disk(one.data_dir / "failing-0")
+    wait_values(one, "failing", values)
+    wait_until(lambda: partition(one, "failing").leader_id == 1)
 
 
 def test_metrics_follow_a_failure_and_the_preferred_leader_returns(cluster: LocalCluster) -> None:

@@ -511,6 +511,7 @@ class Server:
                     lambda: MaintenanceSettings.of(publisher.broker_config),
                     share_partitions.on_log_start,
                     on_high_watermark,
+                    assignments.set_failed,
                 )
                 page = metrics_page(broker, others, lambda: len(self.connections))
                 http = self._open_http(page, services, resources)

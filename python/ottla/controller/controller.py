@@ -39,6 +39,7 @@ from ottla.metadata.records import (
     Endpoint,
     FeatureRange,
     MetadataRecord,
+    PartitionChangeRecord,
     RegisterControllerRecord,
     UnregisterBrokerRecord,
 )
@@ -172,7 +173,10 @@ class Controller:
     def handle_assign_replicas_to_dirs(
         self, request: AssignReplicasToDirsRequest
     ) -> ControllerResult[AssignReplicasToDirsResponse]:
-        return self.directories.assign(request)
+        result = self.directories.assign(request)
+        last = {(r.topic_id, r.partition_id): r for r in result.records if isinstance(r, PartitionChangeRecord)}
+        changes = (self.partitions.on_replica_assigned(request.broker_id, record) for record in last.values())
+        return ControllerResult(response=result.response, records=[*result.records, *filter(None, changes)])
 
     def handle_alter_partition(self, request: AlterPartitionRequest) -> ControllerResult[AlterPartitionResponse]:
         return self.isrs.alter_partition(request)

@@ -17,7 +17,7 @@ from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.delta import MetadataDelta
 from ottla.metadata.features import ELR_VERSION_FEATURE
 from ottla.metadata.image import BrokerRegistration, PartitionRegistration, TopicImage
-from ottla.metadata.records import NO_LEADER, PartitionChangeRecord
+from ottla.metadata.records import DIRECTORY_LOST, NO_LEADER, PartitionChangeRecord
 from ottla.protocol.messages.elect_leaders import (
     ElectLeadersRequest,
     ElectLeadersResponse,
@@ -167,6 +167,19 @@ class PartitionControl:
 
         # The broker itself lives: it only cannot lead these.
         return self._changes(target_of, goes=broker_id)
+
+    def on_replica_assigned(self, broker_id: int, assignment: PartitionChangeRecord) -> PartitionChangeRecord | None:
+        """A broker reports a replica as lost, or as back. The last replica in sync stays in the ISR."""
+        topic, index = self._metadata.topics[assignment.topic_id], assignment.partition_id
+        before = topic.partitions[index]
+        after = before.merge(assignment)
+        if after.directory_of(broker_id) == DIRECTORY_LOST and (others := without(after.isr, (broker_id,))):
+            target = Target(isr=others, crashed=broker_id)
+        elif before.directory_of(broker_id) == DIRECTORY_LOST and after.leader == NO_LEADER:
+            target = Target()
+        else:
+            return None
+        return change_partition(topic.topic_id, index, after, self.surroundings(topic, after), target)
 
     def leads_any(self, broker_id: int) -> bool:
         return any(partition.leader == broker_id for _, _, partition in self._partitions())

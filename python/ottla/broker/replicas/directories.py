@@ -20,7 +20,7 @@ from ottla.broker.replicas.data_dirs import DataDirs
 from ottla.broker.replicas.held_partitions import HeldPartitions
 from ottla.errors import KafkaError
 from ottla.metadata.image import MetadataImage, PartitionRegistration, TopicImage
-from ottla.metadata.records import DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED
+from ottla.metadata.records import DIRECTORY_LOST, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED
 from ottla.replication.roles import Replica
 
 if TYPE_CHECKING:
@@ -119,6 +119,7 @@ class DirectoryAssignments:
         self._assign = assign
         self._node_id = node_id
         self._directory_ids = tuple(directory_ids.values())
+        self._failed: set[Replica] = set()
         self._pending: dict[Replica, uuid.UUID] = {}
         self._woken = trio.Event()
 
@@ -139,12 +140,22 @@ class DirectoryAssignments:
     def on_moved(self, topic: str, index: int) -> None:
         """A replica may be in another log directory now."""
         if (partition := self._plane.partition(topic, index)) is not None:
-            self._pending[uuid.UUID(bytes=partition.topic_id), index] = self._directory_ids[partition.log_dir]
+            replica = uuid.UUID(bytes=partition.topic_id), index
+            self._pending[replica] = (
+                DIRECTORY_LOST if replica in self._failed else self._directory_ids[partition.log_dir]
+            )
             self._woken.set()
+
+    def set_failed(self, topic: str, index: int, topic_id: bytes, has_failed: bool) -> None:
+        """A log cannot be recovered, or that is over. The controller lets another replica lead meanwhile."""
+        replica = uuid.UUID(bytes=topic_id), index
+        if has_failed != (replica in self._failed):
+            self._failed ^= {replica}
+            self.on_moved(topic, index)
 
     def _moved_to(self, topic: TopicImage, index: int, registration: PartitionRegistration) -> uuid.UUID | None:
         """Where a partition is, unless the metadata knows."""
-        if self._node_id not in registration.replicas:
+        if self._node_id not in registration.replicas or (topic.topic_id, index) in self._failed:
             return None
         known = registration.directory_of(self._node_id)
         if self._directory_ids == (known,):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -56,6 +56,7 @@ async def maintain_logs(
     settings: Callable[[], MaintenanceSettings],
     on_log_start: Callable[[str, int], None],
     on_log_back: Callable[[str, int, int], None],
+    set_failed: Callable[[str, int, bytes, bool], None],
 ) -> None:
     """Look after the logs of all partitions, until cancelled.
 
@@ -65,11 +66,12 @@ async def maintain_logs(
         settings: As they are now; asked again for every round.
         on_log_start: Told of partitions that have lost their beginning to retention.
         on_log_back: Told of partitions that were offline and may have lost their end, with the high watermark.
+        set_failed: Told (topic, partition, topic id, True) when a recovery fails, and False when that is over.
     """
     from ottla._native import LogMaintenance
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_tick, plane, nursery, on_log_back)
+        nursery.start_soon(_tick, plane, nursery, partial(_bring_back, plane, on_log_back, set_failed))
         for log_dir in range(len(plane.log_dirs())):
             maintenance = LogMaintenance(plane, log_dir, dedupe_buffer_bytes=settings().cleaner_dedupe_buffer_bytes)
             nursery.start_soon(_write_checkpoints, plane, log_dir)
@@ -98,7 +100,7 @@ async def tell_of_recoveries(plane: DataPlane) -> None:
         known = {(topic, partition) for topic, partition, _, _ in recovering}
 
 
-async def _tick(plane: DataPlane, nursery: trio.Nursery, on_log_back: Callable[[str, int, int], None]) -> None:
+async def _tick(plane: DataPlane, nursery: trio.Nursery, bring_back: Callable[[str, int], Awaitable[None]]) -> None:
     full: set[str] = set()
     while True:
         await trio.sleep(TICK_S)
@@ -111,26 +113,31 @@ async def _tick(plane: DataPlane, nursery: trio.Nursery, on_log_back: Callable[[
         log_warnings(plane)
         for topic, partition, reason in plane.take_offline():
             log.error("log_offline", topic=topic, partition=partition, reason=reason)
-            nursery.start_soon(_bring_back, plane, topic, partition, on_log_back)
+            nursery.start_soon(bring_back, topic, partition)
 
 
 async def _bring_back(
-    plane: DataPlane, topic: str, partition: int, on_log_back: Callable[[str, int, int], None]
+    plane: DataPlane,
+    on_log_back: Callable[[str, int, int], None],
+    set_failed: Callable[[str, int, bytes, bool], None],
+    topic: str,
+    partition: int,
 ) -> None:
     """Recover a log whose write or sync failed, as often as it takes, until it is back or deleted."""
-    while True:
-        offline = plane.partition(topic, partition)
-        if offline is None:
-            return
+    topic_id = bytes(16)
+    while (offline := plane.partition(topic, partition)) is not None:
+        topic_id = offline.topic_id
         try:
             await in_thread(partial(offline.reopen, wall_ms()))
         except (KafkaError, OSError) as error:
             log.error("log_not_recovered", topic=topic, partition=partition, reason=str(error))
+            set_failed(topic, partition, topic_id, True)
             await trio.sleep(RECOVERY_RETRY_S)
         else:
             log.info("log_back", topic=topic, partition=partition)
             on_log_back(topic, partition, offline.offsets().high_watermark)
-            return
+            break
+    set_failed(topic, partition, topic_id, False)
 
 
 async def _write_checkpoints(plane: DataPlane, log_dir: int) -> None:
