@@ -147,6 +147,8 @@ def remove_controller(
     async def main() -> None:
         async with open_admin(bootstrap_server) as admin:
             found = await admin.cluster.describe_quorum()
+            if node_id not in {voter.node_id for voter in found.voters}:
+                raise KafkaError(ErrorCode.VOTER_NOT_FOUND, f"node {node_id} is no voter")
             await admin.cluster.remove_voter(node_id, found.directory_id(node_id))
 
     run(main)
@@ -177,13 +179,11 @@ def recover(
 
     Example: ottla cluster recover /var/lib/ottla --execute
     """
-    from ottla._native import QuorumDamagedError
-    from ottla.broker.replicas.data_dirs import InvalidDataDirectory
-    from ottla.offline.recover_quorum import recover_quorum
+    from ottla.offline.recover_quorum import REFUSALS, recover_quorum
 
     try:
         found = recover_quorum(data_dir, execute=execute)
-    except (InvalidDataDirectory, QuorumDamagedError) as error:
+    except REFUSALS as error:
         raise typer.BadParameter(str(error)) from error
     voters = ", ".join(map(str, found.voters))
     print(f"node {found.node_id}: voters {voters}; epoch {found.epoch}; the log ends at offset {found.log_end_offset}")

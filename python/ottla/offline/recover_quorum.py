@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Final
 
-from ottla._native import Quorum, QuorumLog
+from ottla._native import Quorum, QuorumDamagedError, QuorumLog
 from ottla.broker.clock import wall_ms
 from ottla.broker.replicas.data_dirs import (
     META_PROPERTIES,
@@ -15,6 +16,9 @@ from ottla.broker.replicas.data_dirs import (
 )
 from ottla.common.frozen import frozen
 from ottla.common.topics import METADATA_PARTITION
+
+REFUSALS: Final = (InvalidDataDirectory, QuorumDamagedError)
+"""Their texts tell the operator what is wrong."""
 
 
 @frozen
