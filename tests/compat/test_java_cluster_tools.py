@@ -106,6 +106,7 @@ def test_reassign_partitions(run: Run, cluster: LocalCluster, tmp_path: Path) ->
     assert sorted(d["logDir"] for broker in brokers for d in broker["logDirs"] if d["partitions"]) == plan["log_dirs"]
 
 
+@pytest.mark.soak
 def test_listings_and_elections(run: Run, cluster: LocalCluster) -> None:
     """kafka-topics lists under-replicated and unavailable partitions; kafka-leader-election brings leaders back."""
     one, two, three = (cluster.nodes[n] for n in (1, 2, 3))
