@@ -63,6 +63,8 @@ def distributed(servers: str, directory: Path, **settings: str) -> Iterator[Conn
         "key.converter": TEXT,
         "value.converter": TEXT,
         "offset.flush.interval.ms": "500",
+        "heartbeat.interval.ms": "500",
+        "session.timeout.ms": "6000",
     }
     properties |= {name.replace("_", "."): text for name, text in settings.items()}
     directory.mkdir(exist_ok=True)

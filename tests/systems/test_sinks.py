@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import ssl
 import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
@@ -10,13 +11,19 @@ from typing import Any
 
 import httpx
 import pytest
+import trustme
+from aiosmtpd.controller import Controller
+from aiosmtpd.handlers import Mailbox
+from aiosmtpd.smtp import AuthResult
 
 from ottla.client import NewTopic
 from ottla.client.sync import Admin, Producer
-from tests.systems.pipes import Pipe, texts
-from tests.systems.servers import OpenSearch, Server
+from ottla.connect.api import ConnectError
+from ottla.connect.runtime.sink import Context
+from tests.systems.pipes import Pipe, connector, texts
+from tests.systems.servers import OpenSearch, Server, free_port
 from tests.systems.targets import Collector, Elasticsearch, Hdfs, MailServer, Minio, Prometheus
-from tests.unit.connect.test_file_sinks import rows_of
+from tests.unit.connect.test_file_sinks import records_of, rows_of
 
 pytestmark = pytest.mark.systems
 
@@ -194,3 +201,37 @@ def test_search_engine_and_http(feed: Feed, tmp_path: Path, kind: type[OpenSearc
         feed.arrives(numbers)
         feed.write(1, n="no number")
         feed.fails("search", "failed to parse field [n]")
+
+
+def test_email_logs_in_over_tls(tmp_path: Path) -> None:
+    authority, tls = trustme.CA(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    authority.issue_cert("127.0.0.1").configure_cert(tls)
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    server = Controller(
+        handler := Mailbox(tmp_path / "mails"),
+        "127.0.0.1",
+        free_port(),
+        ready_timeout=60,
+        tls_context=tls,
+        auth_required=True,
+        authenticator=lambda *asked: AuthResult(success=asked[-1].password == b"right", handled=False),
+    )
+    settings = {"connector.class": "EmailSink", "host": "127.0.0.1", "port": server.port, "from": "a@b", "to": "c@d"}
+
+    def send(**more: Any) -> None:
+        made = connector(settings, security="starttls", user="ann", subject="{value}", **more)
+        task = made.task_type(made.config, Context("mails", 0))
+        task.start()
+        task.put(records_of(["two\nlines"]))
+        task.finish([])
+
+    server.start()
+    try:
+        with pytest.raises(ConnectError, match=r"ssl\.ca"):
+            send(password="right")
+        with pytest.raises(ConnectError, match="refuses user and password"):
+            send(password="wrong", ssl_ca=tmp_path / "ca.pem")
+        send(password="right", ssl_ca=tmp_path / "ca.pem")
+    finally:
+        server.stop()
+    assert [mail["Subject"] for mail in handler.mailbox] == ["two lines"]

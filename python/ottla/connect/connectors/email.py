@@ -8,6 +8,7 @@ import smtplib
 import ssl
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from email.message import EmailMessage
 from email.utils import formatdate
@@ -66,15 +67,18 @@ class EmailTask(SinkTask[EmailConfig]):
     def _connect(self) -> smtplib.SMTP:
         config = self.config
         try:
-            context = ssl.create_default_context(cafile=config.ssl_ca)
+            context = None if config.security == "none" else ssl.create_default_context(cafile=config.ssl_ca)
             if config.security == "tls":
                 server: smtplib.SMTP = smtplib.SMTP_SSL(config.host, config.port, timeout=30, context=context)
             else:
                 server = smtplib.SMTP(config.host, config.port, timeout=30)
+            with ExitStack() as on_error:
+                on_error.callback(server.close)
                 if config.security == "starttls":
                     server.starttls(context=context)
-            if config.user is not None:
-                server.login(config.user, config.password.reveal() if config.password else "")
+                if config.user is not None:
+                    server.login(config.user, config.password.reveal() if config.password else "")
+                on_error.pop_all()
         except smtplib.SMTPAuthenticationError as error:
             raise ConnectError(f"{config.host} refuses user and password: {error.smtp_code}") from error
         except (ssl.SSLCertVerificationError, smtplib.SMTPNotSupportedError) as error:

@@ -8,6 +8,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from importlib.metadata import version as version_of
 from typing import Any, Final
 from urllib.parse import quote, unquote
@@ -369,7 +370,10 @@ class _Forwarding:
         headers = {"Content-Type": kind} if (kind := request.headers.get("content-type")) else {}
         target = f"{url}{request.scope['path']}?{query}"
         asked = urllib.request.Request(target, await request.body() or None, headers, method=request.method)
-        return await _in_thread(_ask, asked)  # type: ignore[no-any-return]
+        response: Response = await _in_thread(_ask, asked)
+        with suppress(KafkaError):
+            await self._worker.journal.catch_up()  # the caller's next request may read here what it has just written
+        return response
 
 
 def _ask(request: urllib.request.Request) -> Response:
