@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import signal
 import socket
 import subprocess
@@ -144,6 +145,7 @@ def dev(
 
     Example: ottla dev, then open the console's address
     """
+    os.environ.pop("OTTLA_CLIENT_CONFIG", None)  # the credentials of another cluster
     reserved = _reserve([port, 8080, 8081, 8083] if port else [0] * 4)
     ports = [str(held.getsockname()[1]) for held in reserved]
     servers = f"127.0.0.1:{ports[0]}"

@@ -84,18 +84,20 @@ function showToast() {
   place.hidePopover(); // shown anew, it lies above an open dialog
   place.showPopover();
   setTimeout(() => toast.remove(), isGood ? 8000 : 20000);
-  refresh();
+  if (isGood) refresh();
+}
+
+function say(severity, text) {
+  one("#toast").replaceChildren(Object.assign(document.createElement("p"), { className: `toast finding ${severity}`, textContent: text }));
+  showToast();
 }
 
 on("DOMContentLoaded", () => {
   Idiomorph.defaults.callbacks.beforeAttributeUpdated = (name) => name !== "open" && name !== "disabled";
   const current = one("header [aria-current]");
   if (current) current.parentElement.scrollLeft = current.offsetLeft - 140;
-  if (sessionStorage.toast) {
-    one("#toast").append(Object.assign(document.createElement("p"), { className: "toast finding good", textContent: sessionStorage.toast }));
-    delete sessionStorage.toast;
-    showToast();
-  }
+  if (sessionStorage.toast) say("good", sessionStorage.toast);
+  delete sessionStorage.toast;
   show();
   addEventListener("resize", show);
   prefersDark.addEventListener("change", show);
@@ -107,6 +109,11 @@ on("htmx:configRequest", (event) => {
   if (one("#live:not(:checked), .message[open]")) event.detail.formData.delete("tail"); // the tail pauses while a message is read
 });
 on("htmx:afterRequest", (event) => { one("#offline").hidden = event.detail.xhr.status !== 0; show(); });
+on("htmx:beforeSwap", ({ detail }) => { // refusals that come from no page: a form that is too large, a foreign origin
+  if (!detail.xhr.getResponseHeader("content-type")?.startsWith("text/plain")) return;
+  detail.shouldSwap = false;
+  say("bad", detail.xhr.responseText);
+});
 on("htmx:afterSwap", (event) => event.target.id === "toast" && showToast());
 
 on("input", ({ target }) => { // filters go into the address, so that the link can be shared

@@ -88,6 +88,8 @@ def test_a_silent_member_is_out_after_its_session() -> None:
         a.poll()
     assert len(group.describe_consumers().members) == 2
     group.advance(90)
+    last = group.machine.history.of_group(GROUP)[-1]
+    assert (last.member_id, last.change, last.waited_ms) == ("b", "session_timeout", 45_000)
     assert [m.member_id for m in group.describe_consumers().members] == ["a"]
     a.poll()
     assert a.owned == ALL
@@ -116,6 +118,8 @@ def test_who_does_not_let_go_in_time_is_fenced() -> None:
         b.poll()
         group.advance(4_999)
     assert group.beat("a", 2, owned=ALL).error_code is ErrorCode.UNKNOWN_MEMBER_ID
+    last = group.machine.history.of_group(GROUP)[-1]
+    assert (last.member_id, last.change, last.waited_ms) == ("a", "rebalance_timeout", 30_000)
     b.poll()
     assert b.owned == ALL
 

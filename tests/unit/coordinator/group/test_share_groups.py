@@ -172,6 +172,8 @@ def test_a_restart_gives_everybody_a_whole_session() -> None:
     other.advance(40_000)
     assert other.beat("a", 3).error_code is ErrorCode.NONE
     other.advance(45_000)
+    last = other.machine.history.of_group(GROUP)[-1]
+    assert (last.member_id, last.change, last.waited_ms) == ("a", "session_timeout", 45_000)
     assert other.beat("a", 3).error_code is ErrorCode.UNKNOWN_MEMBER_ID
 
 
