@@ -54,6 +54,8 @@ def bends(
 
 def _bent_fields(value: Any) -> Iterator[Bending]:
     for field in dataclasses.fields(value):
+        if field.name == "include_member_events":
+            continue  # Ottla's own tagged field: Kafka has no answer to compare
         for what, odd in _odd(getattr(value, field.name), is_nullable="None" in str(field.type)):
             yield f"{field.name} {what}", partial(_with_field, value, field.name, odd)
 

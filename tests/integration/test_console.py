@@ -197,6 +197,12 @@ def test_a_streams_group_is_drawn_from_what_its_coordinator_knows(
         wait_until(lambda: "count-counts-repartition-0, lines-0" in get(console, "/groups/count").text, pause_s=0.3)
 
 
+def test_a_share_group_shows_its_lag(console: httpx.Client, servers: str) -> None:
+    with Admin(servers) as admin:
+        admin.groups.set_share_offsets("workers", {TopicPartition("orders", 0): 50})
+    wait_until(lambda: "Group workers is 10 records" in get(console, "/groups/workers").text, timeout_s=90, pause_s=0.3)
+
+
 def test_top_in_a_pipe_and_on_a_terminal(servers: str) -> None:
     reading = json.loads(ottla("top", "-b", servers, "--json", "--interval", "0.2"))
     assert (reading["groups"][0]["name"], reading["groups"][0]["lag"]) == ("billing", 100)
