@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import socket
+import time
 from collections import Counter
 from pathlib import Path
 
@@ -33,6 +34,7 @@ def test_nginx_through_rotations_and_kills(tmp_path: Path) -> None:
     paths, log = [], tmp_path / "nginx/access.log"
 
     def write() -> None:
+        time.sleep(0.05)  # rotated files are ordered by their times, which tick in steps of some ms
         log.rename(f"{log}-{len(paths)}")
         log.touch()
         visit(nginx, paths)  # into the renamed file

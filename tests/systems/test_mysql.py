@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import itertools
+import random
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -48,7 +51,8 @@ TYPES = [
     ("JSON", """'{"a": [1, "ü", null, {"b": 1.5}]}'""", '{"a": [1, "ü", null, {"b": 1.5}]}'),
     ("JSON", "'null'", "null"),
     ("JSON", "NULL", None),
-    ("POINT", "POINT(0, 0)", "AAAAAAEBAAAAAAAAAAAAAAAAAAAAAAAAAA=="),
+    ("POINT", "POINT(0, 0)", {"x": 0, "y": 0, "wkb": "AQE" + "A" * 25, "srid": None}),
+    ("GEOMETRY", "POINT(0, 0)", {"wkb": "AQE" + "A" * 25, "srid": None}),
 ]
 UUID = "123e4567-e89b-12d3-a456-426655440000"
 MARIADB_TYPES = [("UUID", f"'{UUID}'", UUID), ("INET6", "'2001:db8::'", "2001:db8::")]
@@ -149,6 +153,47 @@ def test_a_restart_behind_every_record(server: MariaDb) -> None:
             run(server, "INSERT v VALUES (8)")
         with source:
             assert [value["after"]["n"] for value in source.values(1)] == [n]
+
+
+def test_no_row_goes_back_in_time_while_a_snapshot_restarts(server: MariaDb) -> None:
+    run(server, "INSERT INTO t VALUES " + ",".join(f"({n}, 0)" for n in range(3000)))
+    stop, chance, records = threading.Event(), random.Random(1), []
+    source = Source(settings(server), max_batch_size=101, incremental_snapshot_chunk_size=100)
+
+    def write() -> None:
+        with server.connect("shop") as connection:
+            while not stop.wait(0.01):
+                connection.cursor().execute("UPDATE t SET n = n + 1 WHERE id MOD 500 = %s", chance.randrange(500))
+
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(write)
+        try:
+            for _ in range(15):
+                with source:
+                    records += source.records(200)
+        finally:
+            stop.set()
+        writer.result()
+    table = dict(server.execute("SELECT * FROM shop.t"))
+    with source:
+        while {record.key["id"]: record.value["after"]["n"] for record in records} != table:
+            records += source.records(1)
+    seen: dict[int, int] = {}
+    for record in records:
+        id_, n = record.value["after"].values()
+        assert id_ not in seen or n == seen[id_] + (record.value["op"] == "u")
+        seen[id_] = n
+
+
+def test_tagged_gtids(tmp_path: Path) -> None:
+    with MySql(tmp_path) as server:
+        run(server, "CREATE DATABASE shop; CREATE TABLE shop.t (n INT)", None)
+        for _ in range(2):  # the second connector finds a tag at its first start
+            source = away(server, "SET gtid_next = 'AUTOMATIC:batch'; INSERT t VALUES (0)")
+            for n in range(2):
+                with source:
+                    assert [value["after"] for value in source.values(1)] == [{"n": n}]
+                run(server, "INSERT t VALUES (1)")
 
 
 RETYPE = "INSERT t VALUES (1, 5); ALTER TABLE t MODIFY n TEXT; INSERT t VALUES (2, 'x')"

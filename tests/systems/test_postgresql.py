@@ -22,7 +22,7 @@ TYPES = [
     ("int8", "-5", -5),
     ("float8", "0.1", 0.1),
     ("numeric(8,2)", "1.5", "AJY="),
-    ("numeric", "1.50", {"scale": 2, "value": "AJY="}),
+    ("numeric", "1.50", {"scale": 1, "value": "Dw=="}),
     ("text", "E'ü\\n'", "ü\n"),
     ("text", "''", ""),
     ("text", "NULL", None),

@@ -50,3 +50,16 @@ def test_a_log_is_cut_off_and_outgrows_the_position(tmp_path: Path, monkeypatch:
         log.write_text("")
         with pytest.raises(ConnectError, match=r"on\.data\.loss=warn"):
             source.values(1)
+
+
+def test_a_rotation_while_older_files_are_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.connect.connectors.log_files.GRACE_S", 0)
+    (log := tmp_path / "a.log").write_text("1\n")
+    with follow(tmp_path / "a.log*") as source:
+        log.rename(tmp_path / "a.log.1")
+        log.write_text("2\n")
+    with source:
+        (tmp_path / "a.log.1").rename(tmp_path / "a.log.2")
+        log.rename(tmp_path / "a.log.1")
+        log.write_text("3\n")
+        assert lines(source, 3) == ["1", "2", "3"]

@@ -16,7 +16,7 @@ Type = tuple[Schema, Converter]
 EPOCH: Final = datetime(1970, 1, 1)
 MICROSECOND: Final = timedelta(microseconds=1)
 MILLISECOND: Final = timedelta(milliseconds=1)
-_EXACT: Final = Context(prec=2_000)
+_EXACT: Final = Context(prec=200_000)
 
 
 def named(schema: Schema, name: str, **parameters: str) -> Schema:
@@ -41,7 +41,7 @@ ZONED: Final[Type] = named(STRING, "time.ZonedTimestamp"), iso
 
 
 def _variable_scale(value: Any) -> dict[str, Any]:
-    number = Decimal(value)
+    number = Decimal(value).normalize(_EXACT)
     scale = max(0, -int(number.as_tuple().exponent))
     return {"scale": scale, "value": unscaled(number, scale)}
 

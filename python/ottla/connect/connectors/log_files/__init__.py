@@ -67,8 +67,8 @@ class _Log:
         self._moved_at: float | None = None
         self._begins = begins
         self._file: IO[bytes] | None = None
-        self._next: deque[tuple[str, int]] = deque()
-        """What comes after the file that is open."""
+        self._next: deque[tuple[IO[bytes], int]] = deque()
+        """The files that come next, already open: another rotation may rename them before their turn."""
         self._position = self._read_to = 0
         self._head = (0, 0)
         self._rest = b""
@@ -78,12 +78,18 @@ class _Log:
 
     # files
 
-    def _seen(self, path: str, head_bytes: int) -> FoundFile | None:
-        try:
-            with Path(path).open("rb") as file:
-                status, head = os.fstat(file.fileno()), file.read(head_bytes)
-        except (FileNotFoundError, IsADirectoryError):
-            return None
+    def _family(self) -> dict[str, int]:
+        """The inodes of the log and its rotated files, by path."""
+        found = {}
+        for path in glob.glob(glob.escape(self.path) + "*"):
+            with suppress(FileNotFoundError):
+                if Path(path).is_file() and not path.endswith(COMPRESSED):
+                    found[path] = Path(path).stat().st_ino
+        return found
+
+    def _seen(self, path: str, head_bytes: int) -> FoundFile:
+        with Path(path).open("rb") as file:
+            status, head = os.fstat(file.fileno()), file.read(head_bytes)
         return FoundFile(
             path=path,
             inode=status.st_ino,
@@ -95,24 +101,26 @@ class _Log:
 
     def go_on(self, place: Place, *, is_read: bool = False) -> None:
         """Find where reading has stopped, and what came after it. `is_read`: that file was read to its end."""
-        names = {
-            self.path,
-            *(n for n in glob.glob(glob.escape(self.path) + "*") if not n.endswith(COMPRESSED)),
-        }
-        files = [found for name in sorted(names) if (found := self._seen(name, place.head_bytes)) is not None]
-        made = plan(place, files)
+        while True:  # until no rotation comes in between
+            self.close()
+            with suppress(FileNotFoundError):
+                family = self._family()
+                made = plan(place, [self._seen(path, place.head_bytes) for path in sorted(family)])
+                self._next.extend((Path(path).open("rb"), position) for path, position in made.files)  # noqa: SIM115
+                if self._family() == family:
+                    break
         if made.is_lost and not is_read:
             lost = f"{self.path} was cut off, removed or compressed: lines behind byte {place.position} may be lost"
             if not self._may_lose:
                 raise ConnectError(f"{lost}. Put the file back beside the log, or set on.data.loss=warn.")
             log.warning("%s", lost)
-        self._close()
-        is_old = is_read and not made.is_lost and made.files[0][0] != self.path
-        self._next.extend(made.files[1:] if is_old else made.files)
+        if is_read and made.files and made.files[0][0] != self.path:
+            self._next.popleft()[0].close()
 
     def begin(self, *, at_end: bool) -> Place | None:
         """Open the log at its beginning, or behind its last whole line. None: it is gone."""
-        self._next.append((self.path, 0))
+        with suppress(FileNotFoundError):
+            self._next.append((Path(self.path).open("rb"), 0))  # noqa: SIM115
         if not self._open():
             return None
         assert self._file is not None
@@ -126,13 +134,8 @@ class _Log:
         return self._file is None and not self._next
 
     def _open(self) -> bool:
-        while self._file is None and self._next:
-            path, position = self._next.popleft()
-            try:
-                self._file = Path(path).open("rb")  # noqa: SIM115  # `close` closes it
-            except FileNotFoundError:
-                log.warning("%s was removed before it was read", path)
-                continue
+        if self._file is None and self._next:
+            self._file, position = self._next.popleft()
             self._moved_at = None
             self._position = self._read_to = position
             self._head = (0, 0)
@@ -144,7 +147,10 @@ class _Log:
             self._file.close()
         self._file = None
 
-    close = _close
+    def close(self) -> None:
+        self._close()
+        while self._next:
+            self._next.pop()[0].close()
 
     @property
     def place(self) -> Place:
@@ -170,7 +176,7 @@ class _Log:
             with suppress(FileNotFoundError):  # between two files
                 if (
                     own.st_nlink == 0
-                    or len(self._next) > 1
+                    or any(os.fstat(file.fileno()).st_size for file, _ in self._next)
                     or ((new := Path(self.path).stat()).st_ino != own.st_ino and new.st_size)
                 ):
                     self._moved_at = time.monotonic()

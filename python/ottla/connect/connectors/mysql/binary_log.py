@@ -39,6 +39,7 @@ READ_AGAIN: Final = "and read all rows again (snapshot.mode=always for one start
 _ACCOUNTS: Final = re.compile(r"\w+\s+(OR\s+REPLACE\s+)?(USER|ROLE|SERVER)\b", re.IGNORECASE)
 """These statements may hold passwords, and stay out of the topic of schema changes."""
 _HEARTBEAT_S: Final = 0.2
+_TAGGED_GTID: Final = 42
 _PACKED: Final = frozenset({40, 165, 166, 167, 168, 169, 170, 171})  # compressed, by MySQL and by MariaDB
 _COMMENT: Final = re.compile(r"^(?:\s|/\*.*?\*/|--[^\n]*\n|#[^\n]*\n)*", re.DOTALL)
 _OPERATIONS: Final[Mapping[type, Operation]] = {WriteRowsEvent: "c", UpdateRowsEvent: "u", DeleteRowsEvent: "d"}
@@ -168,6 +169,8 @@ class BinaryLog:
             return self._committed()
         elif isinstance(event, QueryEvent):
             return self._query(event)
+        elif isinstance(event, NotImplementedEvent) and event.event_type == _TAGGED_GTID:
+            self._gtids = None  # the set would miss this transaction, so the position serves from here on
         elif isinstance(event, NotImplementedEvent) and event.event_type in _PACKED:
             raise ConnectError(
                 "The binary log is compressed, which this connector cannot read: SET GLOBAL "

@@ -14,6 +14,7 @@ from decimal import Decimal
 from functools import cached_property
 from typing import Any, Final
 
+from ottla.connect import api
 from ottla.connect.api import (
     BOOLEAN,
     BYTES,
@@ -52,6 +53,8 @@ _INTEGERS: Final[Mapping[str, tuple[Schema, Schema]]] = {  # signed, unsigned
     "bigint": (INT64, INT64),
 }
 _TEXTS: Final = frozenset({"char", "varchar", "tinytext", "text", "mediumtext", "longtext", "uuid", "inet4", "inet6"})
+GEOMETRIES: Final = ("geometry", "point", "linestring", "polygon", "multipoint", "multilinestring", "multipolygon",
+                     "geometrycollection", "geomcollection")  # fmt: skip
 _BINARIES: Final = frozenset({"binary", "varbinary", "tinyblob", "blob", "mediumblob", "longblob"})
 
 
@@ -135,7 +138,15 @@ class Column:
             return named(STRING, "data.Enum", allowed=",".join(self.members)), None
         if kind == "set":
             return named(STRING, "data.EnumSet", allowed=",".join(self.members)), None
-        return BYTES, _bytes  # geometries, and what is to come: as the server has them
+        if kind in GEOMETRIES:
+            point = {"x": FLOAT64, "y": FLOAT64} if kind == "point" else {}
+            schema = api.struct({**point, "wkb": BYTES, "srid": optional(INT32)})
+            return (
+                (named(schema, "data.geometry.Point"), _point)
+                if point
+                else (named(schema, "data.geometry.Geometry"), _geometry)
+            )
+        return BYTES, _bytes  # newer types, as the server has them
 
     def _time(self) -> tuple[Schema, Converter | None]:
         match self.data_type:
@@ -179,6 +190,15 @@ def _zero(schema: Schema) -> Any:
 
 def _bytes(value: Any) -> bytes:
     return value if isinstance(value, bytes) else str(value).encode()
+
+
+def _geometry(value: bytes) -> dict[str, Any]:
+    return {"wkb": value[4:], "srid": int.from_bytes(value[:4], "little") or None}
+
+
+def _point(value: bytes) -> dict[str, Any]:
+    x, y = struct.unpack_from("<dd", value, 9)
+    return {"x": x, "y": y, **_geometry(value)}
 
 
 def _single(value: Any) -> float:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import ssl
 from collections.abc import Iterator, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any, Final
 
 import pymysql
@@ -14,7 +15,7 @@ from pymysql.cursors import SSCursor
 
 from ottla.connect.api import ConfigError, ConnectError
 from ottla.connect.connectors.changes.envelope import Row, TableId
-from ottla.connect.connectors.mysql.columns import SOURCE, Column, Table, key_text, quote
+from ottla.connect.connectors.mysql.columns import SOURCE, Column, Table, quote
 from ottla.connect.connectors.mysql.config import MySqlConfig
 from ottla.connect.connectors.mysql.snapshot import Chunk, Position
 
@@ -143,6 +144,7 @@ class Database:
             at = status["Binlog_snapshot_file"], int(status["Binlog_snapshot_position"])
             return Position.of(*at), self.query("SELECT BINLOG_GTID_POS(%s, %s)", at)[0][0] or None
         row, has_gtids = self._status(), self.query("SELECT @@gtid_mode")[0][0] == "ON"
+        has_gtids &= not re.search(r":\D", row[4])  # the log's reader knows no tagged GTIDs: positions serve then
         return Position.of(*row[:2]), (has_gtids and row[4].replace("\n", "")) or None
 
     def has_log(self, file: str) -> bool:
@@ -186,7 +188,7 @@ class Database:
         """The rows behind the chunk's key, in the order of keys."""
         names = [column.name for column in table.columns]
         columns = ", ".join(column.selection for column in table.columns)
-        where = _behind(table, [self._connection.escape(_exact(value)) for value in chunk.after or ()])
+        where = _behind(table, [self._connection.escape(value) for value in chunk.after or ()])
         order = ", ".join(quote(name) for name in table.key)
         sql = f"SELECT {columns} FROM {_name(table.id)}{where} ORDER BY {order} LIMIT {limit}"
         return [dict(zip(names, row, strict=True)) for row in self.query(sql)]
@@ -221,10 +223,6 @@ def _text(value: Any) -> str:
 
 def _name(table: TableId) -> str:
     return f"{quote(table.database)}.{quote(table.table)}"
-
-
-def _exact(value: Any) -> Any:
-    return key_text(value) if isinstance(value, timedelta) else value
 
 
 def _behind(table: Table, after: Sequence[str]) -> str:

@@ -24,7 +24,7 @@ from ottla.connect.api import ConnectError
 from ottla.connect.connectors.changes.envelope import Row
 from ottla.connect.connectors.changes.reader import Reader
 from ottla.connect.connectors.changes.types import EPOCH, Modes
-from ottla.connect.connectors.mysql.columns import Column
+from ottla.connect.connectors.mysql.columns import GEOMETRIES, Column
 
 Read = Callable[[Reader], Any]
 Logged = Any
@@ -59,7 +59,7 @@ def is_stored_as(column: Column, logged: Logged) -> bool:
     if stored in _BINARY:
         return kind.endswith(("char", "binary", "text", "blob")) or kind in _PACKED
     if stored == "geometry":
-        return any(word in kind for word in ("geom", "point", "line", "polygon"))
+        return kind in GEOMETRIES
     return kind == stored and _arguments(logged) in ((), column.arguments or (0,))
 
 
@@ -71,6 +71,8 @@ def column_of(logged: Logged, present: Column | None, modes: Modes) -> Column:
         if present is not None and present.data_type in _PACKED and kind == "char":
             return replace(present, name=logged.name)
         kind, arguments = _BINARY[kind], [str(getattr(logged, "max_length", 0))]
+    elif kind == "geometry" and present is not None and present.data_type in GEOMETRIES:
+        kind = present.data_type
     elif kind in ("enum", "set"):
         members = logged.set_values or logged.enum_values[1:]
         arguments = ["'" + member.replace("'", "''").replace("\\", "\\\\") + "'" for member in members]

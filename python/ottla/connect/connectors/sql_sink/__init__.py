@@ -21,16 +21,13 @@ from ottla.connect.connectors.sql_sink.rows import Cell, Write, write_of
 from ottla.connect.connectors.sql_sink.target import Target
 
 
-def _partition(record: SinkRecord) -> TopicPartition:
-    return TopicPartition(record.original_topic, record.original_partition)
-
-
 class SqlSinkTask(SinkTask[JdbcConfig]):
     """Each `put` is one transaction."""
 
     def start(self) -> None:
         self._target = Target(self.config)
         self._columns: dict[str, dict[str, bool]] = {}
+        self._keys: set[tuple[str, ...]] = set()
         self._guarded: set[TopicPartition] = set()
         """The partitions that have a row in `offsets.table`."""
         self._is_pending = False
@@ -76,11 +73,11 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
                     writes.append((record, write))
             except DataError as error:
                 refused.append((record, error))
-        ends = {at: record.offset + 1 for record in records if (at := _partition(record)) in self._guarded}
+        ends = {at: record.offset + 1 for record in records if (at := record.origin) in self._guarded}
         self._target.execute("BEGIN")
         try:
             stored = {partition: self._lock_offset(partition) for partition in sorted(ends)}
-            refused += self._attempt([(r, write) for r, write in writes if r.offset >= stored.get(_partition(r), 0)])
+            refused += self._attempt([(r, write) for r, write in writes if r.offset >= stored.get(r.origin, 0)])
             self._write([self._offset_row(at, end) for at, end in ends.items() if end > stored[at]])
         except RetriableError:
             self._target.execute("ROLLBACK")
@@ -131,13 +128,11 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
                     target.execute(target.dialect.create(write))
                 except DataError as error:  # PostgreSQL's answer where another task creates it at the same moment
                     raise RetriableError(str(error)) from error
-            if (
-                self.config.insert_mode.upper() == "UPSERT"
-                and write.key
-                and not target.has_unique_key(table, [*write.key])
-            ):
-                raise ConfigError("pk.fields", f"{table} needs a primary key on {', '.join(write.key)} (pk.fields)")
             self._columns[table] = target.columns(table) or {}
+        if write.action == "UPSERT" and (table, *write.key) not in self._keys:
+            if not target.has_unique_key(table, [*write.key]):
+                raise ConfigError("pk.fields", f"{table} needs a primary key on {', '.join(write.key)} (pk.fields)")
+            self._keys.add((table, *write.key))
         for name, cell in (write.key | write.values).items():
             holds_integers = self._columns[table].get(target.folded(name))
             if holds_integers is None:

@@ -106,6 +106,8 @@ def _key(config: JdbcConfig, record: SinkRecord, values: dict[str, Cell]) -> dic
         values = _cells(record.key, record.key_schema)
     elif config.pk_mode == "record_key":
         name = config.pk_fields[0] if config.pk_fields else "id"
+        if record.key is not None and name in values and str(values[name].value) != str(record.key):
+            raise DataError(f"the key would overwrite the field {name!r}: check key.converter, or set pk.fields")
         values = {name: _cell(name, record.key, record.key_schema)}
     key = {name: values.get(name, Cell("", None)) for name in config.pk_fields or values or ("id",)}
     if missing := [name for name, cell in key.items() if cell.value is None]:

@@ -78,11 +78,7 @@ class Target:
 
     def execute_many(self, sql: str, rows: Sequence[Sequence[Any]]) -> None:
         with self._explained():
-            if "%%" not in sql:
-                self._cursor.executemany(sql, rows)
-                return
-            for row in rows:  # PyMySQL's executemany leaves %% doubled behind ON DUPLICATE KEY
-                self._cursor.execute(sql, row)
+            self._cursor.executemany(sql, rows)
 
     def columns(self, table: str) -> dict[str, bool] | None:
         """For each column by its `folded` name, whether it holds integers. None: there is no such table."""
