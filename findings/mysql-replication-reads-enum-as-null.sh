@@ -43,7 +43,7 @@ from pymysqlreplication.row_event import WriteRowsEvent
 
 logging.disable()
 to = {"host": "127.0.0.1", "port": int(sys.argv[1]), "user": "root", "password": ""}
-for _ in range(100):
+for _ in range(1000):
     try:
         connection = pymysql.connect(**to, autocommit=True)
         break
