@@ -24,7 +24,7 @@ from ottla.client import NewTopic, TopicPartition
 from ottla.client.sync import Admin
 from ottla.testing.broker import BrokerProcess
 from tests.integration.connect_worker import alone
-from tests.systems.pipes import Source, debezium
+from tests.systems.pipes import debezium
 from tests.systems.servers import MySql
 
 Run = tuple[float, ...]
@@ -86,11 +86,6 @@ def debezium_to_json(server: MySql, rows: int, directory: Path) -> Run:
     return tuple(map(float, debezium(settings(server), directory, rows)[-1].split()))
 
 
-def ottla_to_records(server: MySql, rows: int, _: Path) -> Run:
-    with Source(settings(server)) as source:
-        return timed(lambda: len(source.poll()), rows)
-
-
 def ottla_to_broker(server: MySql, rows: int, directory: Path) -> Run:
     """The CPU is that of the worker, its task and the broker."""
     (file := directory / "shop.json").write_text(json.dumps({"connectors": {"shop": settings(server)}}))
@@ -115,10 +110,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rows", type=int, default=300_000)
     parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--skip", nargs="*", default=[], help="sides to leave out, such as debezium_to_json")
     options = parser.parse_args()
-    runs: dict[Any, list[Run]] = {
-        side: [] for side in (pymysql_alone, debezium_to_json, ottla_to_records, ottla_to_broker)
-    }
+    sides = pymysql_alone, debezium_to_json, ottla_to_broker
+    runs: dict[Any, list[Run]] = {side: [] for side in sides if side.__name__ not in options.skip}
     with tempfile.TemporaryDirectory() as home, MySql(Path(home, "mysql")) as server:
         fill(server, options.rows)
         for _ in range(options.runs):

@@ -2,11 +2,11 @@
 # mysql-replication 1.0.17: a negative TIME with a fraction is read as another time, without an error.
 #
 # The log stores seconds and fraction as one two's-complement number. The library negates the seconds alone, and then
-# adds the fraction. With six digits it reads the fraction without its sign too. The server has
+# adds the fraction. So -1.25 s becomes -1.75 s. The server has
 # binlog_row_metadata=FULL, as the library asks. Ottla's connector decodes row images itself.
 #
 # Needs Maven and Python 3. Seen, from MariaDB 11.4.5, in seconds:
-#   SEEN
+#   queried: [-1.25, -1.25] from the log: [-1.75, -1.75]
 set -euo pipefail
 work=$(mktemp -d)
 server=

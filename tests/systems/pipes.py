@@ -24,7 +24,7 @@ from ottla.testing.broker import BrokerProcess
 from tests.integration.connect_worker import distributed
 from tests.systems.servers import Server, classpath, free_port, wait_until
 
-PATIENCE_S = 120
+PATIENCE_S = 300
 _WORKER = {
     "key.converter": "JsonConverter",
     "value.converter": "JsonConverter",

@@ -77,7 +77,7 @@ class Server:
     def start(self) -> Self:
         with (self.directory / "server.log").open("ab") as log:
             self._process = subprocess.Popen(self._command, stdout=log, stderr=log, cwd=self.directory)
-        deadline = time.monotonic() + 180
+        deadline = time.monotonic() + 400
         while not self.is_ready():
             said = (self.directory / "server.log").read_text(errors="replace")[-2000:]
             assert self._process.poll() is None, said

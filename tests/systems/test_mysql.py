@@ -163,7 +163,7 @@ def test_no_row_goes_back_in_time_while_a_snapshot_restarts(server: MariaDb) -> 
     def write() -> None:
         with server.connect("shop") as connection:
             while not stop.wait(0.01):
-                connection.cursor().execute("UPDATE t SET n = n + 1 WHERE id MOD 500 = %s", chance.randrange(500))
+                connection.cursor().execute("UPDATE t SET n = n + 1 WHERE id MOD 500 = %s", [chance.randrange(500)])
 
     with ThreadPoolExecutor() as pool:
         writer = pool.submit(write)

@@ -120,7 +120,11 @@ class Converters:
         """Raises StageError."""
         topic, stage, class_name = record.topic, "HEADER_CONVERTER", self._header_class
         try:
-            headers = [(h.key, self.header.to_bytes(topic, h.schema, h.value)) for h in record.headers]
+            headers = (
+                [(h.key, self.header.to_bytes(topic, h.schema, h.value)) for h in record.headers]
+                if record.headers
+                else []
+            )
             stage, class_name = "KEY_CONVERTER", self._key_class
             key = self.key.to_bytes(topic, record.key_schema, record.key)
             stage, class_name = "VALUE_CONVERTER", self._value_class

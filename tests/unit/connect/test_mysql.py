@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import date, datetime
-from decimal import Decimal
 from typing import Any
 
 import pytest
@@ -78,7 +77,6 @@ def test_a_row_that_gets_another_key_is_deleted_and_made() -> None:
 @pytest.mark.parametrize(
     ("kind", "whole", "value", "expected"),
     [
-        ("decimal", "decimal(8,2)", "1.5", Decimal("1.50")),
         ("date", "date", date(1970, 1, 3), 2),
         ("datetime", "datetime", datetime(1970, 1, 1, 0, 0, 1), 1000),
         ("datetime", "datetime(6)", datetime(1970, 1, 1, 0, 0, 1), 1_000_000),

@@ -5,13 +5,15 @@ It covers the usual values. Any other value goes to `json_values.encoder`, which
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections.abc import Callable
+from decimal import Decimal
 from json.encoder import encode_basestring
 from typing import Any, Final
 
 from ottla.connect.convert.json_values import encoder, write_json
-from ottla.connect.convert.logical import plain_form
-from ottla.connect.schema import Schema, SchemaType
+from ottla.connect.convert.logical import plain_form, scale_of, unscaled
+from ottla.connect.schema import DECIMAL_NAME, Schema, SchemaType
 
 Write = Callable[[Any], str]
 _NESTED: Final = (SchemaType.STRUCT, SchemaType.ARRAY, SchemaType.MAP)
@@ -27,6 +29,9 @@ def writer(schema: Schema, *, numeric: bool, keep_null: bool, name: str = "") ->
             return encode_basestring(plain)
         return repr(plain) if type(plain) in (int, float) else write_json(plain).decode()
 
+    if schema.name == DECIMAL_NAME and not numeric:
+        scale = scale_of(schema)
+        return lambda v: f'"{b64encode(unscaled(v, scale)).decode()}"' if type(v) is Decimal else general(v)
     if schema.type is not SchemaType.STRUCT or not schema.fields or plain_form(schema):
         return general
     # No text of the schema gets into the code: it refers to names and labels by number.

@@ -194,17 +194,12 @@ def snapshot_records(table: Table[Any], rows: Iterable[Row], source: Json, offse
         value["after"] = after = {**row}
         for name, convert in converters:
             after[name] = convert(after[name])
-        records.append(
-            SourceRecord(
-                topic=topic,
-                key={name: after[name] for name in key} or None,
-                key_schema=key_schema,
-                value=value,
-                value_schema=value_schema,
-                source_partition=partition,
-                source_offset=offset,
-            )
-        )
+        made = object.__new__(SourceRecord)  # a call with keywords would take as long as the rest of the loop
+        made.key = {key[0]: after[key[0]]} if len(key) == 1 else _key(table, after)
+        made.topic, made.key_schema, made.value_schema = topic, key_schema, value_schema
+        made.value, made.source_partition, made.source_offset = value, partition, offset
+        made.partition, made.timestamp_ms, made.headers = None, None, ()
+        records.append(made)
     return records
 
 

@@ -120,7 +120,8 @@ class Column:
         if kind in _BINARIES:
             return BYTES, _bytes
         if kind == "decimal":
-            return self.modes.decimal_type(*(*self.arguments, 0)[:2])
+            schema, convert = self.modes.decimal_type(*(*self.arguments, 0)[:2])
+            return schema, None if self.modes.decimal == "precise" else convert
         if kind == "float":
             return FLOAT32, _single
         if kind == "double":

@@ -42,7 +42,7 @@ class MySqlConfig(TablesConfig):
     database_exclude_list: Annotated[str | None, names("The databases to leave out")] = None
     incremental_snapshot_chunk_size: Annotated[
         int, Setting("So many rows are read at a time while there are changes to follow.", minimum=1)
-    ] = 10_000
+    ] = 2048
     include_schema_changes: Annotated[bool, Setting("Write CREATE, ALTER and the like to the topic PREFIX.")] = True
     bigint_unsigned_handling_mode: Annotated[
         str,

@@ -6,6 +6,7 @@ import re
 import ssl
 from collections.abc import Iterator, Sequence
 from datetime import datetime
+from itertools import repeat
 from typing import Any, Final
 
 import pymysql
@@ -191,7 +192,7 @@ class Database:
         where = _behind(table, [self._connection.escape(value) for value in chunk.after or ()])
         order = ", ".join(quote(name) for name in table.key)
         sql = f"SELECT {columns} FROM {_name(table.id)}{where} ORDER BY {order} LIMIT {limit}"
-        return [dict(zip(names, row, strict=True)) for row in self.query(sql)]
+        return _named(names, self.query(sql))
 
     def read_all(self, table: Table, batch: int) -> Iterator[list[Row]]:
         """All rows of a table without a key, as of one moment, without holding them in memory."""
@@ -204,7 +205,7 @@ class Database:
             with connection.cursor(SSCursor) as cursor:
                 cursor.execute(f"SELECT {columns} FROM {_name(table.id)}")
                 while rows := cursor.fetchmany(batch):
-                    yield [dict(zip(names, row, strict=True)) for row in rows]
+                    yield _named(names, rows)
         except pymysql.MySQLError as error:
             raise explain(self._config, error) from error
         finally:
@@ -215,6 +216,10 @@ class Database:
         rows = self.query("SELECT table_schema, table_name, table_rows FROM information_schema.tables")
         wanted = set(tables)
         return sum(count or 0 for database, name, count in rows if TableId(database, name) in wanted)
+
+
+def _named(names: list[str], rows: Sequence[tuple[Any, ...]]) -> list[Row]:
+    return list(map(dict, map(zip, repeat(names), rows)))
 
 
 def _text(value: Any) -> str:
