@@ -62,7 +62,7 @@ def restore(directory: Path) -> None:
     print(f"from start to RUNNING: {KEYS} keys in {KEYS * UPDATES} changelog records, {TAIL} more behind the snapshot")
     for place, unit in enumerate(("s", "s of CPU")):
         fast, slow = (median(run[place] for run in runs[has_snapshot]) for has_snapshot in (True, False))
-        print(f"  {fast:.2f} {unit} with a snapshot, {slow:.2f} without: {fast / slow:.3f}, goal 0.1")
+        print(f"  {fast:.2f} {unit} with a snapshot, {slow:.2f} without: {fast / slow:.3f}, goal 0.1", flush=True)
 
 
 if __name__ == "__main__":

@@ -137,6 +137,7 @@ class Network:
         self._opening: dict[tuple[int, ApiKey | None], asyncio.Lock] = {}
         self._coordinators: dict[tuple[int, str], int] = {}
         self._lost_nodes: set[int] = set()
+        self._is_refreshing_after_loss = False
         """Brokers that failed a request: they may have lost their partitions, or have a new address."""
         self.trouble: ConnectionLost | None = None
         """Why the last request was not answered; None when it was."""
@@ -291,7 +292,7 @@ class Network:
             backoff_ms = RETRY_BACKOFF_MIN_MS
             while True:
                 try:
-                    if isinstance(last, ConnectionLost) and self._lost_nodes:
+                    if isinstance(last, ConnectionLost) and self._lost_nodes and not self._is_refreshing_after_loss:
                         await self._refresh_after_loss()
                     return await call()
                 except KafkaError as error:
@@ -307,7 +308,11 @@ class Network:
     async def _refresh_after_loss(self) -> None:
         lost, self._lost_nodes = self._lost_nodes, set()
         topics = self.view.topics.values()
-        await self.refresh([t.name for t in topics if any(p.leader_id in lost for p in t.partitions.values())])
+        self._is_refreshing_after_loss = True  # the refresh retries too, and must not begin another one inside itself
+        try:
+            await self.refresh([t.name for t in topics if any(p.leader_id in lost for p in t.partitions.values())])
+        finally:
+            self._is_refreshing_after_loss = False
 
     async def reach(self, *, timeout_ms: int) -> None:
         """Connect to one of the bootstrap servers. Raises ConnectionLost."""
