@@ -11,6 +11,7 @@ from ottla.client.sync import Consumer, Producer
 from ottla.errors import ErrorCode, KafkaError
 from ottla.testing.inspector import Inspector
 from tests.integration.any_broker import any_broker
+from tests.kit.waiting import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -64,6 +65,14 @@ def test_config_resources_and_log_dirs(broker: Inspector, topic: str) -> None:
     assert (replica.partition, replica.is_future, replica.size_bytes > 0) == (at, False, True)
     assert broker.admin.replicas.move_to_log_dir(node_id, [at], replica.path) == {}
     assert broker.admin.replicas.move_to_log_dir(node_id, [at], "/absent")[at].code is ErrorCode.LOG_DIR_NOT_FOUND
+
+
+def test_offsets_of_a_share_group(broker: Inspector, topic: str) -> None:
+    groups, at = broker.admin.groups, TopicPartition(topic, 0)
+    groups.set_share_offsets(topic, {at: 1})
+    wait_until(lambda: groups.share_offsets(topic) == {at: 1})
+    groups.delete_share_offsets(topic, topic)
+    assert groups.share_offsets(topic) == {}
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
