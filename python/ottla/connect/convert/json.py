@@ -119,10 +119,9 @@ class JsonConverter:
             try:
                 payload, end = _scan(text := data[len(beginning) :].decode())
             except (ValueError, RecursionError):
-                pass  # `read_json` explains it
-            else:
-                if text[end:] == "}":
-                    return schema, decode(payload)
+                text, end = "", 0  # `read_json` explains the error
+            if text[end:] == "}":
+                return schema, decode(payload)
         found = read_json(data)
         if not self._with_schemas:
             return None, found
