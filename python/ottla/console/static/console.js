@@ -78,6 +78,7 @@ function showToast() {
   const place = one("#toast"), toast = place.firstElementChild, isGood = toast.matches(".good");
   if (toast.dataset.go) {
     sessionStorage.toast = toast.textContent;
+    toast.remove(); // the next page shows it
     return location.assign(toast.dataset.go);
   }
   if (isGood) one("dialog[open]")?.close();
