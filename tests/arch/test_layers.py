@@ -13,7 +13,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "python" / "ottla"
-NATIVE_USERS = {"broker", "client", "common", "offline", "protocol", "testing", "transport"}
+NATIVE_USERS = {"broker", "client", "common", "offline", "protocol", "streams", "testing", "transport"}
 """Subpackages that may import `ottla._native`."""
 
 
