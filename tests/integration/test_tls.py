@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.security.listener_security import ListenerSecurity
+from ottla.broker.security.listener_security import ListenerSecurity, controller_security
 from ottla.broker.security.secured import secure
 from ottla.broker.security.tls import ClientTls, ListenerTls
 from ottla.common.config import BrokerConfig, InvalidConfig, ResourceType
@@ -225,3 +225,12 @@ def test_a_node_checks_the_certificate_of_the_node_it_connects_to(
 def test_secure_is_refused_for_a_node_of_a_cluster(tmp_path: Path) -> None:
     with pytest.raises(InvalidConfig, match="single broker"):
         secure({"log.dirs": str(tmp_path), "process.roles": "broker", "controller.quorum.voters": "1@127.0.0.1:1"})
+
+
+@pytest.mark.parametrize("protocol", ["SSL", "SASL_PLAINTEXT", "SASL_SSL"])
+def test_a_controller_beside_a_secured_listener_is_plain_only_on_request(protocol: str) -> None:
+    settings = {"listeners": f"{protocol}://:9092,CONTROLLER://:9093", "controller.listener.names": "CONTROLLER"}
+    with pytest.raises(InvalidConfig, match="no protocol for listener CONTROLLER"):
+        controller_security(BrokerConfig.load(settings))
+    settings["listener.security.protocol.map"] = f"{protocol}:{protocol},CONTROLLER:PLAINTEXT"
+    assert controller_security(BrokerConfig.load(settings)).protocol == "PLAINTEXT"

@@ -257,36 +257,31 @@ def create_topics(asked: Asked, request: Any) -> Verdict:
 
 
 def delete_topics(asked: Asked, request: Any) -> Verdict:
-    """By DELETE on the cluster or the topic; who may not even describe a topic does not learn whether it exists."""
+    """By DELETE on the cluster or the topic. Without DESCRIBE a client does not learn whether the topic exists.
+
+    Only permitted topics go on to the controller: it may already have a topic that is still unknown here.
+    """
     if asked.allows(Operation.DELETE, CLUSTER, CLUSTER_NAME, is_asked=False):
         return Verdict(request)
+    entries = "topics" if asked.version >= 6 else "topic_names"
     kept: list[Any] = []
-    denied: list[Any] = []
-    if not any(f.name == "topics" for f in message_shape(asked.api, asked.version, "request").fields):
-        for name in request.topic_names:
-            is_allowed = asked.allows(Operation.DELETE, TOPIC, name)
-            (kept if is_allowed or _is_known_missing(asked, name) else denied).append(name)
-        refusals = asked.refuse_entries("responses", denied, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-        return _with_refusals(asked, refusals, replace(request, topic_names=tuple(kept)) if kept else None)
-    for topic in request.topics:
-        name = name_in(asked, topic, "name") if topic.name is None or topic.topic_id is None else None
-        if not name:
-            kept.append(topic)  # there is no such id, or the entry makes no sense: the controller says so
+    refusals: list[Any] = []
+    for topic in getattr(request, entries):
+        given, topic_id = (topic, None) if isinstance(topic, str) else (topic.name, topic.topic_id)
+        name = given if topic_id is None else asked.topic_name(topic_id)
+        if (given is None) == (topic_id is None):
+            kept.append(topic)  # the controller refuses an entry with both a name and an id, or with neither
+        elif name is None:
+            refusals += refused_entries(asked.api, asked.version, "responses", [topic], ErrorCode.UNKNOWN_TOPIC_ID)
         elif asked.allows(Operation.DELETE, TOPIC, name):
             kept.append(topic)
-        elif topic.topic_id is None:
-            (kept if _is_known_missing(asked, name) else denied).append(topic)
+        elif not asked.exists(name) and _may_describe(asked, name):
+            code, text = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic named {name}."
+            refusals += refused_entries(asked.api, asked.version, "responses", [topic], code, text)
         else:
-            denied.append(replace(topic, name=name if _may_describe(asked, name) else None))
-    if not denied:
-        return Verdict(request)
-    refusals = asked.refuse_entries("responses", denied, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-    return _with_refusals(asked, refusals, replace(request, topics=tuple(kept)) if kept else None)
-
-
-def _is_known_missing(asked: Asked, name: str) -> bool:
-    """Who may describe a topic may know that there is none; for others it is as if there were one."""
-    return not asked.exists(name) and _may_describe(asked, name)
+            told = replace(topic, name=name) if given is None and _may_describe(asked, name) else topic
+            refusals += asked.refuse_entries("responses", [told], ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+    return _with_refusals(asked, tuple(refusals), replace(request, **{entries: tuple(kept)}) if kept else None)
 
 
 def _with_refusals(asked: Asked, refusals: tuple[Any, ...], request: Any) -> Verdict:

@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
+from uuid import UUID
+
 import pytest
 
 from ottla.errors import ErrorCode
 from ottla.metadata.held_records import AccessControlEntryRecord
 from ottla.protocol.messages import streams_group_describe as streams
+from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
 from ottla.protocol.versions import ApiKey
 from ottla.security.acl import NO_ID, Authorizer, Operation, PatternType, Permission, ResourceType
 from ottla.security.authorization import Asked
 from ottla.security.rules import rule_of
 
 
-@pytest.mark.parametrize(
-    ("topic", "code"), [("open", ErrorCode.NONE), ("hidden", ErrorCode.TOPIC_AUTHORIZATION_FAILED)]
-)
-def test_a_streams_group_does_not_reveal_topics(topic: str, code: ErrorCode) -> None:
+def by_ann(api: ApiKey, version: int) -> Asked:
+    """Ann may describe the group and the topic `open`. The broker knows no topic."""
     acls = [
         AccessControlEntryRecord(
             id=NO_ID,
@@ -31,16 +32,23 @@ def test_a_streams_group_does_not_reveal_topics(topic: str, code: ErrorCode) -> 
         for kind in (ResourceType.GROUP, ResourceType.TOPIC)
     ]
     authorizer = Authorizer(acls, super_users=frozenset(), allow_everyone_if_no_acl_found=False)
-    asked = Asked(
-        api=ApiKey.STREAMS_GROUP_DESCRIBE,
-        version=0,
+    return Asked(
+        api=api,
+        version=version,
         principal="User:ann",
         host="127.0.0.1",
         authorizer=authorizer,
         topic_name=lambda _: None,
-        exists=lambda _: True,
+        exists=lambda _: False,
         creates_topics=False,
     )
+
+
+@pytest.mark.parametrize(
+    ("topic", "code"), [("open", ErrorCode.NONE), ("hidden", ErrorCode.TOPIC_AUTHORIZATION_FAILED)]
+)
+def test_a_streams_group_does_not_reveal_topics(topic: str, code: ErrorCode) -> None:
+    asked = by_ann(ApiKey.STREAMS_GROUP_DESCRIBE, 0)
     verdict = rule_of(asked.api)(asked, streams.StreamsGroupDescribeRequest(group_ids=("open",)))
     topology = streams.Topology(subtopologies=(streams.Subtopology(source_topics=(topic,)),))
     (group,) = verdict.finish(
@@ -48,3 +56,24 @@ def test_a_streams_group_does_not_reveal_topics(topic: str, code: ErrorCode) -> 
     ).groups
     assert (group.group_id, group.error_code) == ("open", code)
     assert "hidden" not in repr(group)
+
+
+@pytest.mark.parametrize(
+    ("version", "wanted", "code"),
+    [
+        (5, DeleteTopicsRequest(topic_names=("open",)), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
+        (6, DeleteTopicsRequest(topics=(DeleteTopicState(name="open"),)), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
+        (
+            6,
+            DeleteTopicsRequest(topics=(DeleteTopicState(name=None, topic_id=UUID(int=7)),)),
+            ErrorCode.UNKNOWN_TOPIC_ID,
+        ),
+    ],
+)
+def test_an_unauthorized_deletion_never_reaches_the_controller(
+    version: int, wanted: DeleteTopicsRequest, code: ErrorCode
+) -> None:
+    """The controller may already have a topic that the broker does not know yet."""
+    verdict = rule_of(ApiKey.DELETE_TOPICS)(by_ann(ApiKey.DELETE_TOPICS, version), wanted)
+    assert verdict.request is None
+    assert [result.error_code for result in verdict.finish(None).responses] == [code]

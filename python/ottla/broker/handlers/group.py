@@ -76,7 +76,14 @@ def _coordinator(context: RequestContext) -> GroupCoordinator:
 def caller_of(context: RequestContext, token: int, *, is_named: bool = False) -> Caller:
     """Who asks, for the machine. A member that names itself (`is_named`) needs no name from here."""
     unique_id = "" if is_named else _random_uuid()
-    return Caller(token, context.version, context.client_id or "", f"/{context.connection.peer[0]}", unique_id)
+    return Caller(
+        token,
+        context.version,
+        context.client_id or "",
+        f"/{context.connection.peer[0]}",
+        unique_id,
+        context.may_describe,
+    )
 
 
 def _random_uuid() -> str:

@@ -27,7 +27,7 @@ async def handle_describe_topic_partitions(
 ) -> DescribeTopicPartitionsResponse:
     """Describe the topics in the order of their names, from the cursor on, until the page is full."""
     image = context.broker.metadata.image
-    names = sorted({topic.name for topic in request.topics} or image.topic_ids)
+    names = sorted({topic.name for topic in request.topics} or filter(context.may_describe, image.topic_ids))
     first_index = 0
     cursor = request.cursor
     if cursor is not None:

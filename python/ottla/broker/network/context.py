@@ -10,6 +10,7 @@ import trio
 
 from ottla.broker.security.forwarding import Requester
 from ottla.protocol.versions import ApiKey
+from ottla.security.acl import Operation, ResourceType
 
 if TYPE_CHECKING:
     from ottla._native import DataPlane
@@ -103,6 +104,15 @@ class RequestContext:
         """The client, for authorization."""
         client = self.connection
         return Requester(principal=client.principal, host=client.peer[0], api=self.api, version=self.version)
+
+    def may_describe(self, topic: str) -> bool:
+        """Whether the client may learn of a topic that it has not named."""
+        authorizer, client = self.broker.access.authorizer, self.connection
+        if authorizer is None:
+            return True
+        return authorizer.decide(
+            client.principal, client.peer[0], Operation.DESCRIBE, ResourceType.TOPIC, topic
+        ).is_allowed
 
     def endpoint_of(self, broker_id: int) -> tuple[str, int] | None:
         """The address at which this client reaches a broker; None: it is not there, or not for clients like this."""

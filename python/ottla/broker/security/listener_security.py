@@ -145,8 +145,12 @@ def controller_listener_names(config: BrokerConfig) -> list[str]:
 def controller_security(config: BrokerConfig, name: str | None = None) -> ListenerSecurity:
     """One of the controllers' listeners; by default the one that this node connects to. Raises: InvalidConfig."""
     name = name or controller_listener_names(config)[0]
-    # As in Kafka, controllers speak plain text only by the map's word, or if no map is set.
-    protocol = protocol_map(config).get(name, "" if "listener.security.protocol.map" in config.static else PLAINTEXT)
+    # As in Kafka, plain text is the default only if no map is set and no listener uses TLS or SASL.
+    names = {*controller_listener_names(config), *(e.name for e in parse_endpoints(config.text("listeners") or ""))}
+    is_plain = "listener.security.protocol.map" not in config.static and names.isdisjoint(
+        (SSL, SASL_PLAINTEXT, SASL_SSL)
+    )
+    protocol = protocol_map(config).get(name, PLAINTEXT if is_plain else "")
     if protocol not in PROTOCOLS:
         raise InvalidConfig(f"listener.security.protocol.map gives no protocol for listener {name}.")
     return ListenerSecurity(name=name, protocol=protocol)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 
@@ -16,3 +17,5 @@ class Caller(NamedTuple):
     """As Kafka writes it: a slash and the address."""
     unique_id: str
     """A fresh UUID in text, which becomes a part of a new member's id."""
+    may_describe: Callable[[str], bool] = lambda _: True
+    """Whether the client may learn of a topic. Regular expressions match only such topics."""

@@ -85,7 +85,7 @@ class ClassicMembers:
         step.new = step.old.described(metadata)
         topic_ids = self._heartbeats.topics.image.topic_ids
         owned = {topic_ids[name]: parts for name, parts in subscription.owned.items() if name in topic_ids}
-        self._heartbeats.steps.take(step, owned)
+        self._heartbeats.steps.take(step, owned, caller)
         self._sessions.renew(group.group_id, member_id, now, timeout_ms=request.session_timeout_ms)
         self._sessions.await_classic_step(group.group_id, step.new, now, is_new=True)
         return JoinGroupResponse(

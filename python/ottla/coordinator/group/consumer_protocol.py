@@ -145,7 +145,7 @@ class ConsumerHeartbeats:
         step = self._identify(group, member_id, request, owned, now, written)
         step.new = _described(step.old, request, caller)
         step.may_wait = classic is None
-        self.steps.take(step, owned)
+        self.steps.take(step, owned, caller)
         timeouts = self._rebalancing.config.consumer_group(group.group_id)
         self._sessions.renew(group.group_id, member_id, now, timeout_ms=timeouts.session_timeout_ms)
         is_full = (

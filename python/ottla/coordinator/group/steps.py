@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from ottla.coordinator.group import consumer_records, expressions
 from ottla.coordinator.group.assignors.model import Target
+from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.group.consumer import ConsumerGroup, ConsumerMember, Wishes, target_value
 from ottla.coordinator.group.consumer_records import (
     ConsumerGroupKey,
@@ -103,7 +104,7 @@ class Steps:
                 if any(group.is_subscribed_to(topic) for topic in changed):
                     group.checked_at_epoch = None
 
-    def take(self, step: Step, owned: Owned | None) -> None:
+    def take(self, step: Step, owned: Owned | None, caller: Caller) -> None:
         """Carry out a heartbeat of `step.new`, as the member describes itself now."""
         group = step.group
         if step.new is step.old and step.replaced is None:
@@ -112,7 +113,7 @@ class Steps:
             step.wishes = group.wishes.copy().count(step.replaced or step.old, -1).count(step.new, 1)
             if step.new.metadata != step.old.metadata:
                 step.put(*step.new.metadata_record(group.group_id))
-        regex_changed = self._resolve(step)
+        regex_changed = self._resolve(step, caller)
         names_changed = step.new.metadata.subscribed_topic_names != step.old.metadata.subscribed_topic_names
         step.subscription_changed = names_changed or step.new.regex != step.old.regex
         epoch = self._next_epoch(step, is_due=names_changed or regex_changed)
@@ -120,7 +121,7 @@ class Steps:
         if not step.waits:
             self.reconcile(step, target_epoch, target, owned)
 
-    def _resolve(self, step: Step) -> bool:
+    def _resolve(self, step: Step, caller: Caller) -> bool:
         """Find the topics of expressions that need it; returns whether the subscriptions changed thereby."""
         group, old, new = step.group, step.old.regex, step.new.regex
         if old != new:
@@ -139,7 +140,8 @@ class Steps:
             refresh_interval_ms=self._rebalancing.config.consumer_regex_refresh_interval_ms,
         )
         is_changed = False
-        for regex, topics in expressions.resolve(wanted, self.topics.image.topic_ids).items():
+        for regex, matching in expressions.resolve(wanted, self.topics.image.topic_ids).items():
+            topics = tuple(filter(caller.may_describe, matching))
             is_changed = is_changed or topics != group.topics_of(regex)
             step.resolved[regex] = topics
             step.put(
