@@ -6,7 +6,7 @@ use super::lookups::{Cold, LookedUp};
 use super::permissions::TOPIC_AUTHORIZATION_FAILED;
 use super::{DataPlane, Now, REQUEST_ITEMS_MAX, SessionId};
 use crate::partition::ReadResult;
-use crate::partition_table::TopicKey;
+use crate::partition_table::{TopicKey, UNKNOWN_TOPIC_ID};
 use crate::session::fetch::{
     FetchPartition, FetchRequest, FetchResponse, PartitionResponse, RACKS_FROM, TopicName, VERSIONS, uses_topic_ids,
 };
@@ -188,6 +188,10 @@ impl DataPlane {
         let mut parked = ParkedFetch::new(call, now.now_ms + i64::from(max_wait_ms), fetch, limits);
         if is_cold {
             parked.is_urgent = look.is_urgent;
+            let codes = look.responses.iter().map(|response| response.error_code).enumerate();
+            parked.refused = codes
+                .filter(|(_, code)| matches!(*code, TOPIC_AUTHORIZATION_FAILED | UNKNOWN_TOPIC_ID))
+                .collect();
             parked.begin_looking(look.bytes, now.now_ms);
         }
         self.park(session_id, slot_id, parked, &look.cold, now);
@@ -496,9 +500,19 @@ impl DataPlane {
             fetch,
             limits,
             mut found,
+            refused,
             ..
         } = *parked;
-        let look = self.look(&fetch.wanted, limits, &mut found, now);
+        let mut look = self.look(&fetch.wanted, limits, &mut found, now);
+        for (place, code) in refused {
+            look.responses[place] = PartitionResponse::error(look.responses[place].partition, code);
+        }
+        // An ACL may have changed during the wait. The client's next fetch is authorized anew.
+        for ((topic, _), response) in fetch.wanted.iter().zip(&mut look.responses) {
+            if !response.records.is_empty() && !self.is_fetch_granted(&limits, topic) {
+                response.records.clear();
+            }
+        }
         self.record_replicated(&fetch, &look.responses, limits.replica_id, now);
         let response = self.fetch_sessions.finish(fetch, look.responses, now.now_ms);
         self.answer_fetch(session_id, slot_id, call, response, now);

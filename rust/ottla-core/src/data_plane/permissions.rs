@@ -168,7 +168,7 @@ impl DataPlane {
         self.sessions.get(&session_id)?.admission.principal()
     }
 
-    /// Whether something was not refused. What is not decided was allowed when its request began.
+    /// Whether something was not refused. A request begins only when all that it names is decided.
     pub(super) fn may(&self, principal: Option<PrincipalId>, action: Action, name: &str) -> bool {
         principal.is_none_or(|principal| self.permissions.find(principal, action, name) != Some(false))
     }
@@ -193,6 +193,19 @@ impl DataPlane {
             return self.may_follow(limits.principal);
         }
         self.may_use(limits.principal, Action::Read, topic)
+    }
+
+    /// As `may_fetch`, for a fetch that has waited: a decision that was cleared meanwhile grants nothing.
+    pub(super) fn is_fetch_granted(&self, limits: &FetchLimits, topic: &TopicKey) -> bool {
+        let Some(principal) = limits.principal else {
+            return true;
+        };
+        let (action, name) = if limits.replica_id >= 0 {
+            (Action::Follow, Some(CLUSTER_NAME))
+        } else {
+            (Action::Read, self.table.name(topic))
+        };
+        name.and_then(|name| self.permissions.find(principal, action, name)) == Some(true)
     }
 
     /// What must be asked before a Produce request is served.

@@ -175,6 +175,8 @@ pub struct ParkedFetch {
     pub available_bytes: u64,
     /// What was looked up for it, by the place in the fetch.
     pub found: HashMap<usize, LookedUp>,
+    /// Places and error codes of the topics that were forbidden or unknown when it began. They stay refused.
+    pub refused: Vec<(usize, i16)>,
     /// More is not waited for: an error, a diverging epoch, or records of an older segment were found.
     pub is_urgent: bool,
 }
@@ -191,6 +193,7 @@ impl ParkedFetch {
             watched: Vec::new(),
             available_bytes: 0,
             found: HashMap::new(),
+            refused: Vec::new(),
             is_urgent: false,
         }
     }

@@ -15,7 +15,7 @@ const LOOKUP_WAIT_MS: i64 = 5000;
 const REST_WAIT_MS: i64 = 50;
 
 /// Two directories with a topic of three batches in each, `a` and `b`, and nothing of them in memory.
-fn chilled() -> (World, SessionId) {
+pub fn chilled() -> (World, SessionId) {
     let mut world = World::with(2, ottla_core::data_plane::Options::default());
     let config = LogConfig {
         segment_bytes: 150, // two batches

@@ -6,6 +6,7 @@ mod cold;
 mod faults;
 mod fetching;
 mod input;
+mod permissions;
 mod producing;
 mod storms;
 mod support;

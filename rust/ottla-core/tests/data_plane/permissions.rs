@@ -1,0 +1,54 @@
+//! Fetches that wait while the permission table is cleared.
+
+use ottla_core::data_plane::SessionId;
+use ottla_core::data_plane::permissions::{Action, TOPIC_AUTHORIZATION_FAILED};
+use ottla_core::session::admission::Admission;
+
+use super::cold::chilled;
+use super::support::{Fetch, World, one_record, produce};
+
+/// A waiting fetch of a principal that may read `a` and not `b`.
+fn waiting(world: &mut World, topics: &[(&str, i64)]) -> SessionId {
+    let client = world.connect();
+    world.plane.admit(client, Admission::Granted(1));
+    let fetch = Fetch {
+        topics,
+        ..Fetch::default()
+    };
+    world.send(client, &fetch.request(1));
+    let decided = vec![(Action::Read, "a".into(), true), (Action::Read, "b".into(), false)];
+    world.plane.permit(client, decided, world.now());
+    world.poll();
+    assert!(world.fetched(client).is_none());
+    client
+}
+
+#[test]
+fn a_refused_topic_stays_refused_while_the_fetch_waits_for_a_disk() {
+    let (mut world, producer) = chilled();
+    world.send(producer, &produce(1, "b", &one_record(b"secret")));
+    world.settle();
+    let client = waiting(&mut world, &[("a", 0), ("b", 3)]);
+    world.plane.clear_permissions();
+    world.settle();
+    let refused = &world.fetched(client).expect("answered").partitions[1];
+    assert_eq!(
+        (refused.error_code, refused.batches.len()),
+        (TOPIC_AUTHORIZATION_FAILED, 0)
+    );
+}
+
+#[test]
+fn a_waiting_fetch_gets_no_records_by_a_permission_that_was_cleared() {
+    for is_cleared in [false, true] {
+        let (mut world, producer) = chilled();
+        let client = waiting(&mut world, &[("a", 3)]);
+        if is_cleared {
+            world.plane.clear_permissions();
+        }
+        world.send(producer, &produce(1, "a", &one_record(b"later")));
+        world.settle();
+        let partition = &world.fetched(client).expect("answered").partitions[0];
+        assert_eq!((partition.error_code, partition.batches.is_empty()), (0, is_cleared));
+    }
+}
