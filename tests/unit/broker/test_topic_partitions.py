@@ -41,7 +41,7 @@ def context(**topics: int) -> RequestContext:
                 )
             )
     metadata = SimpleNamespace(image=delta.image(offset=1, epoch=1), out_of_reach={})
-    broker: Any = SimpleNamespace(node_id=1, metadata=metadata)
+    broker: Any = SimpleNamespace(node_id=1, metadata=metadata, access=SimpleNamespace(authorizer=None))
     connection: Any = None
     return RequestContext(broker, connection, ApiKey.DESCRIBE_TOPIC_PARTITIONS, 0, None, Instant(0, 0))
 
