@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import socket
 import subprocess
 import time
 import urllib.error
@@ -16,6 +15,7 @@ from typing import Any
 from ottla.testing.broker import BrokerProcess
 from tests.compat.batteries import JAVA
 from tests.compat.test_java_clients import version
+from tests.kit.ports import free_port
 
 CLIENT = ("Kafka Connect", version)
 
@@ -27,12 +27,6 @@ COMMON = {
     "plugin.discovery": "only_scan",
     "offset.flush.interval.ms": "500",
 }
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 def write_properties(path: Path, values: dict[str, str]) -> Path:

@@ -17,6 +17,7 @@ from kafka.errors import TopicAlreadyExistsError
 from kafka.structs import OffsetAndMetadata
 
 from ottla.testing.broker import BrokerProcess
+from tests.kit.waiting import wait_until
 
 CLIENT = ("kafka-python", kafka.__version__)
 TIMEOUT_S = 20.0
@@ -159,26 +160,19 @@ class Member(threading.Thread):
         self.held = set()
 
 
-def eventually(condition: Callable[[], bool]) -> None:
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.05)
-
-
 def test_group_shares_work(bootstrap: str, unique: Callable[[str], str]) -> None:
     """Members share the partitions, and take over from one that leaves."""
     topic, group = create(bootstrap, unique("share"), partitions=4), unique("g")
     one, two = Member(bootstrap, group, topic), Member(bootstrap, group, topic)
     try:
-        eventually(lambda: len(one.held) == len(two.held) == 2)
+        wait_until(lambda: len(one.held) == len(two.held) == 2)
         assert one.held | two.held == set(range(4))
         for partition in range(4):
             produce(bootstrap, topic, [f"{partition}-{number}" for number in range(20)], partition=partition)
-        eventually(lambda: len(one.seen) + len(two.seen) >= 80)
+        wait_until(lambda: len(one.seen) + len(two.seen) >= 80)
         assert set(Counter(one.seen + two.seen).values()) == {1}
         two.leave.set()
-        eventually(lambda: len(one.held) == 4)
+        wait_until(lambda: len(one.held) == 4)
     finally:
         for member in (one, two):
             member.leave.set()

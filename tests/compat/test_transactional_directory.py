@@ -11,7 +11,7 @@ import pytest
 from tests.compat.test_data_directory import CLIENT, dump, logs, warnings
 from tests.compat.tools import JavaTools
 from tests.integration.test_transactional_writes import PRODUCER, Table, batch, end, produce, serving
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 __all__ = ["CLIENT"]
 

@@ -27,7 +27,8 @@ from ottla.protocol.messages.produce import (
     TopicProduceData,
 )
 from ottla.protocol.versions import API_VERSIONS, CONTROLLER_APIS, ApiKey
-from tests.golden.wire import CLOSED, ClosedByBroker, Connection, newest, plain
+from tests.golden.wire import CLOSED, newest, plain
+from tests.kit.wire import ClosedByBroker, Connection
 
 Answer = Any
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from ottla.testing.broker import EmbeddedBroker
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 
 @pytest.fixture(scope="module")

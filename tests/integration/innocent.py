@@ -10,7 +10,7 @@ from types import TracebackType
 
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 PAUSE_S = 0.005
 

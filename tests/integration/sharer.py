@@ -20,7 +20,7 @@ from ottla.protocol.messages.share_fetch import FetchPartition, FetchTopic, Part
 from ottla.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 GROUP_CONFIGS = 32

@@ -25,7 +25,7 @@ from ottla.protocol.messages.list_config_resources import ListConfigResourcesReq
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess, EmbeddedBroker
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 TOPIC, BROKER, LOGGER = 2, 4, 8
 SET, DELETE = 0, 1

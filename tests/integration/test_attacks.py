@@ -26,7 +26,7 @@ from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 from tests.integration.innocent import Innocent
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 pytestmark = pytest.mark.alone
 

@@ -24,7 +24,7 @@ from ottla.protocol.messages.offset_commit import (
 )
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
-from tests.integration.wire import Closed, Wire
+from tests.kit.wire import ClosedByBroker, Wire
 
 GROWTH_BYTES_MAX = 24 << 20
 """What an attack may cost in memory, allocator and idle sessions included."""
@@ -154,8 +154,8 @@ def test_a_busy_connection_beside_hundreds_of_idle_ones(victim: BrokerProcess) -
 def test_bytes_behind_an_unfinished_frame_do_not_answer_anything(victim: BrokerProcess) -> None:
     with Wire(victim.port) as wire:
         wire.send_bytes(struct.pack(">i", 50) + bytes(10))
-        wire._socket.shutdown(socket.SHUT_WR)
-        with pytest.raises(Closed):
+        wire.socket.shutdown(socket.SHUT_WR)
+        with pytest.raises(ClosedByBroker):
             wire.receive_frame()
 
 
@@ -169,10 +169,10 @@ def test_whoever_ends_only_its_own_side_gets_its_answers(victim: BrokerProcess) 
         wire.send(ApiKey.OFFSET_COMMIT, 7, OffsetCommitRequest(group_id="half", topics=topics))
         wire.send(ApiKey.METADATA, 9, MetadataRequest(topics=()))
         wire.send_bytes(fetch_frame(max_wait_ms=600_000, min_bytes=1 << 30))
-        wire._socket.shutdown(socket.SHUT_WR)
+        wire.socket.shutdown(socket.SHUT_WR)
         committed = wire.receive(ApiKey.OFFSET_COMMIT, 7).topics[0].partitions[0]
         assert committed.error_code is ErrorCode.NONE
         assert wire.receive(ApiKey.METADATA, 9).brokers
         assert wire.receive(ApiKey.FETCH, 12).error_code is ErrorCode.NONE
-        with pytest.raises(Closed):
+        with pytest.raises(ClosedByBroker):
             wire.receive_frame()

@@ -25,7 +25,7 @@ from ottla.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatReq
 from ottla.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess, EmbeddedBroker
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 NOBODY = "127.0.0.1:1"
 

@@ -14,7 +14,7 @@ from ottla.errors import ErrorCode
 from ottla.testing.broker import EmbeddedBroker
 from tests.integration.test_cli import Ottla, ottla
 from tests.integration.transactional import TransactionalProducer, committed_values
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 __all__ = ["ottla"]  # a fixture
 

@@ -16,7 +16,7 @@ from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupReques
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 from tests.integration.preload import preload
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 YEAR_S = 365 * 24 * 3600
 WRONG_CLOCK = r"""

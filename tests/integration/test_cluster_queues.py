@@ -18,8 +18,8 @@ from ottla.protocol.versions import ApiKey
 from ottla.testing.cluster import LocalCluster
 from tests.integration.sharer import configure
 from tests.integration.test_cluster import asked
-from tests.integration.wire import Wire
 from tests.kit.waiting import wait_until
+from tests.kit.wire import Wire
 
 
 @pytest.fixture(scope="module")

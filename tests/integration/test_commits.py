@@ -35,7 +35,7 @@ from ottla.protocol.messages.txn_offset_commit import (
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess, EmbeddedBroker
 from tests.integration.transactional import TransactionalProducer
-from tests.integration.wire import Closed, Wire
+from tests.kit.wire import ClosedByBroker, Wire
 
 VERSION = 9
 PATIENCE_S = 20
@@ -263,5 +263,5 @@ def commit_on(port: int, group: str, acknowledged: dict[str, int]) -> None:
             while commit(wire, group, offset + 1) is ErrorCode.NONE:
                 offset += 1
                 acknowledged[group] = offset
-    except (Closed, OSError):
+    except (ClosedByBroker, OSError):
         return

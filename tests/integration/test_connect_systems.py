@@ -19,18 +19,13 @@ from ottla.client.sync import Consumer, Producer
 from ottla.testing.broker import BrokerProcess
 from tests.integration.connect_worker import alone
 from tests.integration.test_connect import lines_of, wait_until
+from tests.kit.ports import free_port
 
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     with BrokerProcess(tmp_path_factory.mktemp("broker") / "data") as broker:
         yield broker.bootstrap_servers
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 def config_file(tmp_path: Path, **connectors: dict[str, Any]) -> Path:

@@ -18,7 +18,7 @@ from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffse
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess, EmbeddedBroker
-from tests.integration.wire import Closed, Wire
+from tests.kit.wire import ClosedByBroker, Wire
 
 
 def list_offset(wire: Wire, topic: str, timestamp: int) -> tuple[ErrorCode, int]:
@@ -149,7 +149,7 @@ def test_nothing_acknowledged_is_lost_when_the_broker_ends_under_load(data_dir: 
                     acknowledged.append(value)
                     if n == 200:
                         started.set()
-            except (Closed, OSError):
+            except (ClosedByBroker, OSError):
                 started.set()
 
     producer = threading.Thread(target=produce, daemon=True)

@@ -18,7 +18,7 @@ from ottla.protocol.messages.incremental_alter_configs import (
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 from tests.integration.sharer import ACCEPT, GROUP_CONFIGS, REJECT, Sharer, configure
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 GROUP = "sharers"
 SETTINGS = {"group.share.assignment.interval.ms": "0"}

@@ -26,7 +26,8 @@ from ottla.protocol.messages.offset_commit import (
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from tests.integration.innocent import Repeating
-from tests.integration.wire import Wire
+from tests.kit.waiting import wait_until
+from tests.kit.wire import Wire
 
 SEGMENT_BYTES = 1 << 20
 VALUES = [b"%04d" % n + b"z" * 40_000 for n in range(80)]
@@ -102,9 +103,9 @@ def test_a_full_disk_heals_while_groups_go_on_committing(small_disk: Path) -> No
         committing = Repeating(broker, commit)
         committing.start()
         hog.write_bytes(bytes(20 << 20))
-        wait_for(lambda: wire.produce("topic", bytes(100_000)).error_code is ErrorCode.KAFKA_STORAGE_ERROR)
+        wait_until(lambda: wire.produce("topic", bytes(100_000)).error_code is ErrorCode.KAFKA_STORAGE_ERROR)
         hog.unlink()
-        wait_for(lambda: wire.produce("topic", b"more").error_code is ErrorCode.NONE)
+        wait_until(lambda: wire.produce("topic", b"more").error_code is ErrorCode.NONE)
         committing.stop()
 
 
@@ -119,7 +120,7 @@ def test_a_broker_starts_on_a_disk_without_any_room_and_serves_what_it_has(small
             wire.create(topic)
             for value in values:
                 assert wire.produce(topic, value).error_code is ErrorCode.NONE
-        wait_for((small_disk / "data" / ".ballast").exists)
+        wait_until((small_disk / "data" / ".ballast").exists)
         broker.kill()
         hog = small_disk / "hog"
         with contextlib.suppress(OSError), hog.open("wb", buffering=0) as file:
@@ -135,17 +136,10 @@ def test_a_broker_starts_on_a_disk_without_any_room_and_serves_what_it_has(small
         broker.start()
         hog.unlink()
         with Wire(broker.port) as again:
-            wait_for(lambda: again.produce("topic-0", b"more").error_code is ErrorCode.NONE)
+            wait_until(lambda: again.produce("topic-0", b"more").error_code is ErrorCode.NONE)
             again.create("new")
             assert again.values("topic-0") == [*values, b"more"]
-        wait_for((small_disk / "data" / ".ballast").exists)
-
-
-def wait_for(is_so: Callable[[], bool], *, timeout_s: float = 10) -> None:
-    deadline_s = time.monotonic() + timeout_s
-    while not is_so():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.05)
+        wait_until((small_disk / "data" / ".ballast").exists)
 
 
 def test_connections_do_not_take_the_descriptors_that_logs_need(tmp_path: Path) -> None:

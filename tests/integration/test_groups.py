@@ -25,7 +25,7 @@ from ottla.testing.broker import BrokerProcess, EmbeddedBroker
 from tests.golden.group.play import TOPIC, Player
 from tests.golden.group.scenarios import SCENARIOS
 from tests.golden.recorded import load
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 GOLDEN = load(Path(__file__).parents[1] / "golden/group/kafka-4.3.1.json")
 

@@ -22,7 +22,7 @@ from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupReques
 from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import EmbeddedBroker
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 SESSION_MS = 600
 SETTINGS = {

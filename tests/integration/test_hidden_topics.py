@@ -19,8 +19,8 @@ from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.versions import ApiKey
 from ottla.security.acl import Operation, ResourceType
 from ottla.testing.broker import EmbeddedBroker
-from tests.golden.wire import Connection
 from tests.kit.waiting import wait_until
+from tests.kit.wire import Connection
 
 
 @pytest.fixture(scope="module")

@@ -24,7 +24,7 @@ from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupReques
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 from tests.integration.innocent import Innocent, Repeating, memory_bytes
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 CONNECTIONS: Final = 3000
 DESCRIPTORS_LEFT: Final = 1000

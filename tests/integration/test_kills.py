@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from ottla.testing.broker import BrokerFailed, BrokerProcess
-from tests.integration.wire import Wire
 from tests.integration.workload import SETTINGS, Churn, Client, clients, leftover_directories
+from tests.kit.wire import Wire
 
 PROMISES = 3
 

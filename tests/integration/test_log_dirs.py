@@ -17,7 +17,7 @@ from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTop
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from tests.broken_disk import break_disk, give_back, mend_disk, take_away
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 TOPICS = [f"topic-{n}" for n in range(6)]
 

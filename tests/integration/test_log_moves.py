@@ -20,9 +20,9 @@ from ottla.protocol.messages.alter_replica_log_dirs import (
 from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
-from tests.integration.wire import Wire
 from tests.kit.operating import create, wait_values, writing
 from tests.kit.waiting import wait_until
+from tests.kit.wire import Wire
 
 VALUES = [bytes([n]) * 300_000 for n in range(8)]
 

@@ -35,8 +35,8 @@ from ottla.security.jaas import parse_login
 from ottla.security.scram import MECHANISMS, ScramClient, salted_password
 from ottla.security.tokens import password_of
 from ottla.testing.broker import EmbeddedBroker
-from tests.golden.wire import ClosedByBroker, Connection
 from tests.kit.waiting import wait_until
+from tests.kit.wire import ClosedByBroker, Connection
 
 ISSUER, AUDIENCE = "https://issuer.example", "kafka"
 PROVIDER = RSAKey.generate_key(2048, {"kid": "one"}, private=True)
@@ -174,7 +174,7 @@ def test_a_token_that_nobody_signed_is_refused(broker: EmbeddedBroker) -> None:
 def test_before_it_nobody_is_served_anything_else(broker: EmbeddedBroker) -> None:
     for api in (ApiKey.METADATA, ApiKey.PRODUCE, ApiKey.FETCH, ApiKey.SASL_AUTHENTICATE):
         with connect(broker) as connection:
-            connection.send(api, 5 if api is not ApiKey.SASL_AUTHENTICATE else 0, bytes(40))
+            connection.send_body(api, 5 if api is not ApiKey.SASL_AUTHENTICATE else 0, bytes(40))
             with pytest.raises(ClosedByBroker):
                 connection.receive_frame()
     with connect(broker) as connection:

@@ -3,25 +3,17 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 from ottla._native import build_batch, decode_batches
 from ottla.errors import ErrorCode
 from ottla.testing.broker import EmbeddedBroker
-from tests.integration.wire import Wire
+from tests.kit.waiting import wait_until
+from tests.kit.wire import Wire
 
 SETTINGS = {"log.cleaner.backoff.ms": "100", "log.retention.check.interval.ms": "100"}
 SEGMENT_BYTES = 1 << 20
 """The least that Kafka allows."""
-PATIENCE_S = 20.0
-
-
-def wait_until(is_so: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while not is_so():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 def log_bytes(directory: Path) -> int:

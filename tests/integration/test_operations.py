@@ -16,9 +16,9 @@ from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from ottla.testing.cluster import LocalCluster
-from tests.integration.wire import Closed, Wire
 from tests.kit.operating import PATIENT, create, metrics, new_node, ottla, partition, wait_in_sync, wait_values, writing
 from tests.kit.waiting import wait_until
+from tests.kit.wire import ClosedByBroker, Wire
 
 VALUES = [b"a", b"b", b"c"]
 
@@ -97,7 +97,7 @@ def test_a_controller_applies_acls_to_admin_requests(tmp_path: Path) -> None:
     node.settings |= {"process.roles": "controller", "listeners": node.settings["listeners"].split(",")[1]}
 
     def refusal() -> ErrorCode | None:
-        with Wire(node.port) as wire, contextlib.suppress(Closed):  # closed until it has loaded the ACLs
+        with Wire(node.port) as wire, contextlib.suppress(ClosedByBroker):  # closed until it has loaded the ACLs
             return wire.ask(ApiKey.UNREGISTER_BROKER, 0, UnregisterBrokerRequest(broker_id=9)).error_code
         return None
 

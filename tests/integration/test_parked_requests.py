@@ -16,7 +16,7 @@ from ottla.protocol.messages.heartbeat import HeartbeatRequest
 from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import EmbeddedBroker
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 JOIN = 3
 """The last version in which members need no id before they join."""

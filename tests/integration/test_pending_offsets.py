@@ -30,7 +30,7 @@ from ottla.protocol.messages.write_txn_markers import (
 )
 from ottla.protocol.versions import ApiKey
 from tests.integration.test_transactional_writes import PRODUCER, Table, serving
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 GROUP = "consumers"
 INDEX = partition_of(GROUP, 50)

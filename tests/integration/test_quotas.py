@@ -22,8 +22,8 @@ from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from ottla.protocol.versions import ApiKey
 from ottla.security.jaas import PLAIN_MODULE
 from ottla.testing.broker import EmbeddedBroker
-from tests.golden.wire import ClosedByBroker, Connection
 from tests.kit.secure_cluster import ACLS
+from tests.kit.wire import ClosedByBroker, Connection
 
 
 @pytest.fixture

@@ -22,9 +22,9 @@ from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest
 from ottla.protocol.versions import API_VERSIONS, ApiKey
 from ottla.testing.cluster import LocalCluster
 from tests.broken_disk import break_disk, mend_disk
-from tests.integration.wire import Wire
 from tests.kit.operating import PATIENT, controller_port, create, metrics, partition, wait_in_sync, wait_values
 from tests.kit.waiting import wait_until
+from tests.kit.wire import Wire
 
 BATCH_BYTES = 20_000
 

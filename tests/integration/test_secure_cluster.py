@@ -34,10 +34,11 @@ from ottla.testing.cluster import LocalCluster, free_ports
 from ottla.transport.frames import request_frame
 from ottla.transport.values import decode_value, encode_value
 from tests.golden.authorization.filled import filled, refusals
-from tests.golden.wire import ClosedByBroker, Connection, newest
+from tests.golden.wire import newest
 from tests.kit.certificates import Authority
 from tests.kit.secure_cluster import ACLS, PATIENCE_S, log_of, node_login, secure_cluster, use_every_link
 from tests.kit.waiting import wait_until
+from tests.kit.wire import ClosedByBroker, Connection
 
 NODE_KEYS = [value for name, value in vars(messages).items() if name.isupper() and isinstance(value, int)]
 PASSWORD = "secret-of-the-nodes"

@@ -19,7 +19,7 @@ from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTop
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 from tests.integration.sharer import ACCEPT, REJECT, RELEASE, Sharer, configure
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 GROUP = "sharers"
 LOCK_MS = 1_000

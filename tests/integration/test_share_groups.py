@@ -36,7 +36,7 @@ from ottla.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatReq
 from ottla.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 GROUP = "sharers"
 GROUP_CONFIGS = 32

@@ -24,7 +24,7 @@ from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTop
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 from tests.integration.test_cli import Ottla, ottla
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 __all__ = ["ottla"]  # a fixture
 

@@ -18,7 +18,7 @@ from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTop
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerFailed, BrokerProcess, EmbeddedBroker
 from tests.broken_disk import break_disk
-from tests.integration.wire import Closed, Wire
+from tests.kit.wire import ClosedByBroker, Wire
 
 NAMED = ApiVersionsRequest(client_software_name="wire", client_software_version="1.0")
 
@@ -57,7 +57,7 @@ def test_a_bad_software_name_is_an_invalid_request(wire: Wire, name: str) -> Non
 )
 def test_what_cannot_be_answered_closes_the_connection(broker: EmbeddedBroker, wire: Wire, frame: bytes) -> None:
     wire.send_frame(frame)
-    with pytest.raises(Closed):
+    with pytest.raises(ClosedByBroker):
         wire.receive_frame()
     with Wire(broker.port) as other:
         assert other.ask(ApiKey.API_VERSIONS, 3, NAMED).error_code is ErrorCode.NONE
@@ -66,7 +66,7 @@ def test_what_cannot_be_answered_closes_the_connection(broker: EmbeddedBroker, w
 @pytest.mark.parametrize("size", [-1, 2**31 - 1])
 def test_an_impossible_frame_size_closes_the_connection(wire: Wire, size: int) -> None:
     wire.send_bytes(struct.pack(">i", size))
-    with pytest.raises(Closed):
+    with pytest.raises(ClosedByBroker):
         wire.receive_frame()
 
 
@@ -126,7 +126,7 @@ def test_clients_are_told_the_rack(data_dir: Path) -> None:
 def test_idle_connections_are_closed(data_dir: Path) -> None:
     with EmbeddedBroker(data_dir, settings={"connections.max.idle.ms": "500"}) as broker, Wire(broker.port) as wire:
         assert wire.ask(ApiKey.API_VERSIONS, 3, NAMED).error_code is ErrorCode.NONE
-        with pytest.raises(Closed):
+        with pytest.raises(ClosedByBroker):
             wire.receive_frame()
 
 
@@ -134,7 +134,7 @@ def test_an_address_with_too_many_connections_is_refused(data_dir: Path) -> None
     with EmbeddedBroker(data_dir, settings={"max.connections.per.ip": "1"}) as broker:
         with Wire(broker.port) as first:
             first.ask(ApiKey.API_VERSIONS, 3, NAMED)
-            with Wire(broker.port) as second, pytest.raises(Closed):
+            with Wire(broker.port) as second, pytest.raises(ClosedByBroker):
                 second.receive_frame()
 
 
@@ -188,6 +188,6 @@ def test_sigterm_stops_cleanly_with_clients_connected(data_dir: Path) -> None:
     with BrokerProcess(data_dir) as broker, Wire(broker.port) as wire:
         wire.ask(ApiKey.API_VERSIONS, 3, NAMED)
         assert broker.terminate() == 0
-        with pytest.raises(Closed):
+        with pytest.raises(ClosedByBroker):
             wire.receive_frame()
     assert "stopped" in broker.output_path.read_text()

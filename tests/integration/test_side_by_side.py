@@ -7,7 +7,7 @@ from pathlib import Path
 import trio
 
 from ottla.broker.server import Server
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 
 def test_two_brokers_in_one_event_loop_serve_without_noticing_each_other(tmp_path: Path) -> None:

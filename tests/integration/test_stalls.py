@@ -28,7 +28,7 @@ from ottla.protocol.messages.offset_commit import (
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from tests.integration.innocent import Repeating
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 WORST_S = 1.0
 STALL_S = 3.0

@@ -15,8 +15,8 @@ from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupReques
 from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
-from tests.integration.wire import Wire
 from tests.integration.workload import SETTINGS, Churn, clients
+from tests.kit.wire import Wire
 
 STOP_S = 5.0
 

@@ -15,7 +15,7 @@ from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 from tests.integration.preload import preload
 from tests.integration.test_kills import battle
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 APPENDS = 2000
 NAMES = ("pread", "pwrite", "pwritev", "recv", "sendmsg", "sendfile")

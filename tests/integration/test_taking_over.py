@@ -19,7 +19,7 @@ from ottla.metadata.records import FeatureLevelRecord, MetadataRecord, decode_re
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 from tests.unit.metadata.test_records import GOLDEN, values_in
 
 AGED = GOLDEN / "kafka-4.3.1-aged"

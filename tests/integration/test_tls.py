@@ -25,11 +25,11 @@ from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import free_ports
-from tests.golden.wire import ClosedByBroker, Connection
 from tests.kit import login_fuzzing
 from tests.kit.certificates import Authority
 from tests.kit.secure_cluster import ACLS
 from tests.kit.waiting import wait_until
+from tests.kit.wire import ClosedByBroker, Connection
 
 
 class Site:

@@ -27,7 +27,7 @@ from ottla.protocol.messages.write_txn_markers import (
 )
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import EmbeddedBroker
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 PRODUCER = 4_000
 TopicPartition = tuple[str, int]

@@ -23,7 +23,7 @@ from ottla.protocol.messages.write_txn_markers import (
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess, EmbeddedBroker
 from tests.integration.transactional import TransactionalProducer, committed_values
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 KILLS = 4
 

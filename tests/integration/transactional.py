@@ -13,7 +13,7 @@ from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
 from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from ottla.protocol.versions import ApiKey
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 READ_COMMITTED = 1
 

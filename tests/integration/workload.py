@@ -26,10 +26,10 @@ from ottla.protocol.messages.offset_commit import (
 from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
-from tests.integration.wire import Closed, Wire
+from tests.kit.wire import ClosedByBroker, Wire
 
 CODECS: Final = ("none", "gzip", "snappy", "lz4", "zstd")
-LOST: Final = (Closed, OSError)
+LOST: Final = (ClosedByBroker, OSError)
 AGAIN: Final = {
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,  # it is not served yet
     ErrorCode.LEADER_NOT_AVAILABLE,

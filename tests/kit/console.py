@@ -15,8 +15,8 @@ from ottla.errors import ErrorCode
 from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
 from ottla.protocol.versions import ApiKey
 from tests.integration.transactional import TransactionalProducer
-from tests.integration.wire import Wire
 from tests.kit.waiting import wait_until
+from tests.kit.wire import Wire
 
 OTTLA = [sys.executable, "-c", "from ottla.cli.entry import main; main()"]
 SETTINGS = {"transaction.partition.verification.enable": "false", "group.min.session.timeout.ms": "100"}

@@ -20,8 +20,8 @@ from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTop
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import LocalCluster, free_ports
-from tests.integration.wire import Wire
 from tests.kit.waiting import wait_until
+from tests.kit.wire import Wire
 
 PATIENT = {"broker.session.timeout.ms": "30000", "ottla.http.listeners": "http://127.0.0.1:0"}
 """A busy machine fences no broker. A killed one is noticed by its connections."""

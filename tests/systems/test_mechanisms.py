@@ -23,10 +23,10 @@ from ottla.testing.cluster import free_ports
 from ottla.transport.kerberos import KerberosLogin
 from ottla.transport.oauth import ClientCredentials
 from tests.compat.tools import JavaTools
-from tests.golden.wire import Connection
 from tests.kit.certificates import Authority
 from tests.kit.secure_cluster import ACLS, PATIENCE_S, node_login, secure_cluster, use_every_link
 from tests.kit.waiting import wait_until
+from tests.kit.wire import Connection
 from tests.systems.identity import INSTALLED, REALM, Realm, install, kdc, oidc_server
 
 pytestmark = pytest.mark.soak

@@ -22,7 +22,8 @@ from ottla.protocol.versions import ApiKey
 from ottla.security.acl import CLUSTER_NAME, Operation, PatternType, Permission, ResourceType
 from tests.golden.authorization.filled import VERSIONS, filled, refusals
 from tests.golden.authorization.requests import commit_of, requests
-from tests.golden.wire import CLOSED, ClosedByBroker, Connection, plain
+from tests.golden.wire import CLOSED, plain
+from tests.kit.wire import ClosedByBroker, Connection
 
 ANSWERS: Final = Path(__file__).parent / "kafka-4.3.1.json"
 REFUSALS: Final = ANSWERS.with_name("refusals-4.3.1.json")

@@ -16,7 +16,7 @@ from ottla.protocol.versions import ApiKey
 from tests.golden import recorded
 from tests.golden.group.play import TOPIC, Player
 from tests.golden.group.scenarios import SCENARIOS
-from tests.integration.wire import Wire
+from tests.kit.wire import Wire
 
 ANSWERS = Path(__file__).with_name("kafka-4.3.1.json")
 

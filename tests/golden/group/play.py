@@ -13,7 +13,7 @@ from ottla.errors import ErrorCode
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.protocol.versions import ApiKey
 from tests.golden.group.steps import Receive, Send, Step, Wait
-from tests.integration.wire import Closed, Wire
+from tests.kit.wire import ClosedByBroker, Wire
 
 TOPIC = "golden"
 DESCRIBE_RETRIES_MAX = 10
@@ -130,7 +130,7 @@ class Player:
                                 time.sleep(0.02)
                                 message = substitute(asked.message, names)
                                 response = wires[connection].ask(asked.api, asked.version, message)
-                        except Closed:
+                        except ClosedByBroker:
                             wires.pop(connection).close()
                             answers.append("closed")
                             continue

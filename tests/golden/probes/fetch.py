@@ -15,7 +15,7 @@ from ottla.protocol.messages.offset_for_leader_epoch import (
 from ottla.protocol.versions import ApiKey
 from tests.golden.batch import GZIP, ZSTD, Batch, values
 from tests.golden.lab import Answer, Lab, probe, versions
-from tests.golden.wire import Connection
+from tests.kit.wire import Connection
 
 BATCH = Batch(records=values(b"a", b"b", b"c")).encode()
 

@@ -9,7 +9,8 @@ from ottla.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.protocol.versions import API_VERSIONS, ApiKey
 from tests.golden.lab import CLIENT_APIS, Answer, Lab, probe
-from tests.golden.wire import CLOSED, ClosedByBroker
+from tests.golden.wire import CLOSED
+from tests.kit.wire import ClosedByBroker
 
 UNUSED_KEYS = [-1, 4, 5, 6, 7, 52, 53, 54, 56, 58, 59, 62, 63, 67, 70, 73, 82, 95, 96, 999, 32767]
 """Keys that a broker's client listener does not serve: removed ones, the controllers' own, and unknown ones."""
@@ -173,7 +174,7 @@ def pipelined_requests_are_answered_in_order(lab: Lab) -> Answer:
         for version in versions:
             topics = (MetadataRequestTopic(name=lab.name("pipelined")),)
             request = MetadataRequest(topics=topics, allow_auto_topic_creation=False)
-            connection.send(ApiKey.METADATA, version, encode_request(ApiKey.METADATA, version, request))
+            connection.send_body(ApiKey.METADATA, version, encode_request(ApiKey.METADATA, version, request))
         return [struct.unpack_from(">i", connection.receive_frame())[0] for _ in versions]
 
 

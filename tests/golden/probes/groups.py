@@ -54,7 +54,7 @@ class Member:
     def start(self, api: ApiKey, request: Any, *, version: int | None = None) -> None:
         self.lab.need(api)
         version = newest(api) if version is None else version
-        self.connection.send(api, version, encode_request(api, version, request))
+        self.connection.send_body(api, version, encode_request(api, version, request))
         self.waiting_for = (api, version)
 
     def finish(self) -> Any:

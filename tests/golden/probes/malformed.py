@@ -19,7 +19,8 @@ from tests.golden.probes import (
     odd_topics,
     odd_transactions,
 )
-from tests.golden.wire import CLOSED, ClosedByBroker
+from tests.golden.wire import CLOSED
+from tests.kit.wire import ClosedByBroker
 
 SOURCES = (odd_cluster, odd_commits, odd_groups, odd_logs, odd_members, odd_reassignments, odd_topics, odd_transactions)
 """Imported for the good requests that they register."""
@@ -43,7 +44,7 @@ SILENT = {(ApiKey.PRODUCE, "all zeros")}
 def told(lab: Lab, api: ApiKey, version: int, body: bytes) -> Answer:
     with lab.connect() as connection:
         try:
-            connection.send(api, version, body)
+            connection.send_body(api, version, body)
             connection.receive_body(flexible=api is not ApiKey.API_VERSIONS and is_flexible(api, version))
         except ClosedByBroker:
             return CLOSED

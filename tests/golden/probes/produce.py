@@ -17,7 +17,8 @@ from ottla.protocol.versions import ApiKey
 from tests.golden.batch import GZIP, LZ4, SNAPPY, ZSTD, Batch, Record, values, varint
 from tests.golden.lab import Answer, Lab, probe, versions
 from tests.golden.probes.transactional_writes import Transactional
-from tests.golden.wire import CLOSED, ClosedByBroker
+from tests.golden.wire import CLOSED
+from tests.kit.wire import ClosedByBroker
 
 ONE = Batch().encode()
 THREE = Batch(records=values(b"a", b"b", b"c")).encode()
@@ -56,7 +57,7 @@ def acks(lab: Lab, acks: int) -> Answer:
         return send(lab, topic, ONE, acks=acks)
     with lab.connect() as connection:
         body = encode_request(ApiKey.PRODUCE, 12, request(lab, topic, ONE, version=12, acks=0))
-        connection.send(ApiKey.PRODUCE, 12, body)
+        connection.send_body(ApiKey.PRODUCE, 12, body)
         software = ApiVersionsRequest(client_software_name="a", client_software_version="1")
         connection.call(ApiKey.API_VERSIONS, 3, software)
     for _ in range(100):  # nobody said that it is there already
@@ -75,7 +76,7 @@ def acks_0_with_an_error(lab: Lab, kind: str) -> Answer:
     with lab.connect() as connection:
         message = request(lab, name, records, version=12, acks=0, partition=partition)
         try:
-            connection.send(ApiKey.PRODUCE, 12, encode_request(ApiKey.PRODUCE, 12, message))
+            connection.send_body(ApiKey.PRODUCE, 12, encode_request(ApiKey.PRODUCE, 12, message))
             software = ApiVersionsRequest(client_software_name="a", client_software_version="1")
             connection.call(ApiKey.API_VERSIONS, 3, software)
         except ClosedByBroker:

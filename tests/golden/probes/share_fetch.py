@@ -26,7 +26,8 @@ from tests.golden.batch import Batch, values
 from tests.golden.lab import Answer, Lab, probe
 from tests.golden.probes.share_groups import Group
 from tests.golden.probes.transactional_writes import Transactional
-from tests.golden.wire import CLOSED, ClosedByBroker
+from tests.golden.wire import CLOSED
+from tests.kit.wire import ClosedByBroker
 
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 NOWHERE = uuid.UUID(int=78)

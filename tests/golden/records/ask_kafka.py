@@ -1,6 +1,6 @@
 """Asks a running broker what it makes of odd produce requests, and writes its answers to produce_checks.tsv.
 
-Run against an Apache Kafka: `python tests/golden/records/ask_kafka.py 127.0.0.1:9092 > produce_checks.tsv`. The file is
+Run against an Apache Kafka: `python -m tests.golden.records.ask_kafka 127.0.0.1:9092 > produce_checks.tsv`. The file is
 checked in (made with Apache Kafka 4.3.1); `rust/ottla-core/tests/produce_checks.rs` holds our validation to it.
 
 Columns: name, Produce version, topic configs, wall clock in ms, records of the request (hex), error code ("silent": no
@@ -13,7 +13,6 @@ from __future__ import annotations
 import gzip
 import itertools
 import os
-import socket
 import struct
 import sys
 import time
@@ -22,6 +21,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 import zstandard
+
+from tests.kit.wire import ClosedByBroker, Connection
 
 GZIP, SNAPPY, LZ4, ZSTD = 1, 2, 3, 4
 CODECS = {"gzip": GZIP, "snappy": SNAPPY, "lz4": LZ4, "zstd": ZSTD}
@@ -490,27 +491,17 @@ class Broker:
     def __init__(self, address: str) -> None:
         host, _, port = address.rpartition(":")
         self._address = (host, int(port))
-        self._socket = socket.create_connection(self._address, timeout=10)
+        self._connection = Connection(self._address)
 
     def call(self, api_key: int, version: int, body: bytes) -> bytes | None:
         """The response's body; None if the broker closed the connection or said nothing for long."""
         request = struct.pack(">hhi", api_key, version, 7) + struct.pack(">h", 3) + b"ask" + body
         try:
-            self._socket.sendall(struct.pack(">i", len(request)) + request)
-            (size,) = struct.unpack(">i", self._read(4))
-            return self._read(size)[4:]
-        except (ConnectionError, EOFError, TimeoutError):
-            self._socket = socket.create_connection(self._address, timeout=10)
+            self._connection.send_frame(request)
+            return self._connection.receive_frame()[4:]
+        except (ClosedByBroker, TimeoutError):
+            self._connection = Connection(self._address)
             return None
-
-    def _read(self, count: int) -> bytes:
-        out = b""
-        while len(out) < count:
-            piece = self._socket.recv(count - len(out))
-            if not piece:
-                raise EOFError
-            out += piece
-        return out
 
     def create_topic(self, name: str, configs: dict[str, str]) -> None:
         topic = string(name) + struct.pack(">ihii", 1, 1, 0, len(configs))

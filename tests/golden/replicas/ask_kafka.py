@@ -30,7 +30,8 @@ from ottla.protocol.messages.describe_topic_partitions import DescribeTopicParti
 from ottla.protocol.messages.list_partition_reassignments import ListPartitionReassignmentsRequest
 from ottla.protocol.versions import ApiKey
 from tests.golden.replicas.scenario import ANSWERS, MIN_ISR, STEPS, TOPICS
-from tests.golden.wire import Connection, newest
+from tests.golden.wire import newest
+from tests.kit.wire import Connection
 
 PORT: Final = 19_500
 REST_S: Final = 4.5

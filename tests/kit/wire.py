@@ -6,10 +6,11 @@ import select
 import socket
 import struct
 from types import TracebackType
-from typing import Any
+from typing import Any, Self
 
 from ottla._native import build_batch, decode_batches
 from ottla.errors import ErrorCode
+from ottla.protocol.codec import MalformedMessage, decode_response, encode_request, is_flexible
 from ottla.protocol.header import decode_response_frame, encode_request_frame
 from ottla.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
 from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
@@ -23,17 +24,95 @@ from ottla.protocol.messages.produce import (
 )
 from ottla.protocol.versions import ApiKey
 
-
-class Closed(Exception):
-    """The broker closed the connection."""
+TIMEOUT_SECONDS = 15.0
 
 
-class Wire:
-    """One connection."""
+class ClosedByBroker(Exception):
+    """The broker closed the connection where an answer was expected."""
+
+
+class Connection:
+    """One socket on which requests are written and answers are read in lockstep."""
+
+    def __init__(self, address: tuple[str, int], *, client_id: str | None = "probe") -> None:
+        self.socket = socket.create_connection(address, timeout=TIMEOUT_SECONDS)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.client_id = client_id
+        self.correlation_id = 0
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self.socket.close()
+
+    def send_bytes(self, data: bytes) -> None:
+        try:
+            self.socket.sendall(data)
+        except (BrokenPipeError, ConnectionResetError) as error:
+            raise ClosedByBroker from error
+
+    def send_frame(self, frame: bytes) -> None:
+        self.send_bytes(struct.pack(">i", len(frame)) + frame)
+
+    def receive_frame(self) -> bytes:
+        """Return the next frame without its length. Raises ClosedByBroker; TimeoutError after 15 s of silence."""
+        (size,) = struct.unpack(">i", self._receive_exactly(4))
+        return self._receive_exactly(size)
+
+    def _receive_exactly(self, size: int) -> bytes:
+        data = bytearray()
+        while len(data) < size:
+            try:
+                chunk = self.socket.recv(size - len(data))
+            except ConnectionResetError as error:
+                raise ClosedByBroker from error
+            if not chunk:
+                raise ClosedByBroker
+            data += chunk
+        return bytes(data)
+
+    def request_header(self, key: int, version: int, *, flexible: bool) -> bytes:
+        self.correlation_id += 1
+        client_id = b"" if self.client_id is None else self.client_id.encode()
+        length = -1 if self.client_id is None else len(client_id)
+        header = struct.pack(">hhih", key, version, self.correlation_id, length) + client_id
+        return header + b"\0" if flexible else header
+
+    def send_body(self, api: ApiKey, version: int, body: bytes) -> None:
+        self.send_frame(self.request_header(api, version, flexible=is_flexible(api, version)) + body)
+
+    def receive_body(self, *, flexible: bool) -> bytes:
+        """Return the body of the next answer, which must belong to the last request sent."""
+        frame = self.receive_frame()
+        (correlation_id,) = struct.unpack_from(">i", frame)
+        assert correlation_id == self.correlation_id, f"answer to {correlation_id}, awaited {self.correlation_id}"
+        if not flexible:
+            return frame[4:]
+        assert frame[4] == 0, "tagged fields in a response header"
+        return frame[5:]
+
+    def call(self, api: ApiKey, version: int, message: Any) -> Any:
+        """Send a message and return the decoded answer. Raises ClosedByBroker."""
+        self.send_body(api, version, encode_request(api, version, message))
+        flexible = api is not ApiKey.API_VERSIONS and is_flexible(api, version)
+        body = self.receive_body(flexible=flexible)
+        try:
+            return decode_response(api, version, body)
+        except MalformedMessage as error:
+            raise MalformedMessage(body.hex()) from error
+
+
+class Wire(Connection):
+    """A connection to a local broker that may have several requests under way, and knows the common ones."""
 
     def __init__(self, port: int) -> None:
-        self._socket = socket.create_connection(("127.0.0.1", port), timeout=10)
-        self._correlation_id = 0
+        super().__init__(("127.0.0.1", port))
 
     def ask(self, api: ApiKey, version: int, message: Any, *, client_id: str | None = "wire") -> Any:
         """Send a request and return the response."""
@@ -41,35 +120,12 @@ class Wire:
         return self.receive(api, version)
 
     def send(self, api: ApiKey, version: int, message: Any, *, client_id: str | None = "wire") -> None:
-        self._correlation_id += 1
-        frame = encode_request_frame(api, version, message, correlation_id=self._correlation_id, client_id=client_id)
+        self.correlation_id += 1
+        frame = encode_request_frame(api, version, message, correlation_id=self.correlation_id, client_id=client_id)
         self.send_frame(frame)
 
     def receive(self, api: ApiKey, version: int) -> Any:
         return decode_response_frame(api, version, self.receive_frame()).message
-
-    def send_frame(self, frame: bytes) -> None:
-        self.send_bytes(struct.pack(">i", len(frame)) + frame)
-
-    def send_bytes(self, sent: bytes) -> None:
-        self._socket.sendall(sent)
-
-    def receive_frame(self) -> bytes:
-        """Return the next response without its size. Raises Closed."""
-        (size,) = struct.unpack(">i", self._exactly(4))
-        return self._exactly(size)
-
-    def _exactly(self, size: int) -> bytes:
-        found = b""
-        while len(found) < size:
-            try:
-                chunk = self._socket.recv(size - len(found))
-            except ConnectionResetError:
-                chunk = b""
-            if not chunk:
-                raise Closed
-            found += chunk
-        return found
 
     def produce(self, topic: str, *values: bytes, partition: int = 0, acks: int = -1) -> PartitionProduceResponse:
         """Produce a batch of values, the topic being known, and return the partition's answer."""
@@ -125,20 +181,9 @@ class Wire:
 
     def is_silent(self, *, wait_s: float = 0.2) -> bool:
         """Whether nothing arrives within a moment."""
-        return not select.select([self._socket], [], [], wait_s)[0]
+        return not select.select([self.socket], [], [], wait_s)[0]
 
     def delete(self, topic: str) -> None:
         """Return when the topic is gone."""
         response = self.ask(ApiKey.DELETE_TOPICS, 5, DeleteTopicsRequest(topic_names=(topic,), timeout_ms=60_000))
         assert response.responses[0].error_code is ErrorCode.NONE, response
-
-    def close(self) -> None:
-        self._socket.close()
-
-    def __enter__(self) -> Wire:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
