@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
 
-import anyio
 import trio
 
 from ottla.client import Delivery, Producer, ProducerRecord
 from ottla.client.producer import Deliveries
+from ottla.client.signal import Event
 from ottla.connect.api import Json, SourceRecord, SourceTask, SourceValues
 from ottla.connect.pipeline import Converters, StageError, Transforms
 from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task
@@ -232,7 +232,7 @@ class SourceRunner:
             headers=record.headers,
             timestamp_ms=record.timestamp_ms,
         )
-        delivery.event(anyio.Event)  # `_wait` hears of its error: a later `send` must not raise it
+        delivery.event(Event)  # `_wait` hears of its error: a later `send` must not raise it
         return delivery
 
     async def _wait(self, sent: _Sent) -> None:
