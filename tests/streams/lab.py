@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 import time
 import uuid
 from collections.abc import Callable
@@ -21,6 +20,7 @@ from ottla.streams import (
     Topology,
     serdes,
 )
+from ottla.testing.cluster import free_ports
 from tests.kit.waiting import wait_until
 
 TEXT: dict[str, Any] = {"key_serde": serdes.STRING, "value_serde": serdes.STRING}
@@ -28,8 +28,7 @@ TIMEOUT_S = 60
 
 
 def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        return int(taken.getsockname()[1])
+    return free_ports(1)[0]
 
 
 class Lab:
