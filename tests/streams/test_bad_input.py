@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,7 @@ from ottla.streams import (
     Topology,
 )
 from ottla.streams.runtime.disk import TaskDatabase
+from ottla.streams.runtime.state_directory import StateDirectory
 from tests.streams.lab import TEXT, TIMEOUT_S, Lab, until, word_count
 
 
@@ -132,3 +134,21 @@ def test_all_clients_of_an_application_log_in(tmp_path: Path) -> None:
         lab.write(lines, "a a")
         with Streams(word_count(lines, counts), config | {"sasl.password": "secret"}):
             lab.totals(counts, {"a": 2})
+
+
+@pytest.mark.parametrize("handler", [lambda _: "replace-thread", lambda _: 1 / 0], ids=["replace", "raises"])
+def test_a_thread_that_cannot_go_on_ends_the_instance_with_its_error(lab: Lab, handler: Any) -> None:
+    keys, out = lab.topic("keys", 1), lab.topic("out")
+    builder = StreamsBuilder()
+    builder.stream(keys).select_key(lambda *_: "x" * 2_000).to(out)
+    lab.write(keys, ("a", "1"))
+    config = lab.config(producer_max_request_size=1_000)
+    with pytest.raises(StreamsError, match="max_request_size"):
+        with Streams(builder.build(), config, uncaught_exception_handler=handler) as streams:
+            streams.wait("NOT_RUNNING", timeout_s=TIMEOUT_S)
+    assert streams.state == "ERROR"
+
+
+def test_other_users_cannot_read_the_state(tmp_path: Path) -> None:
+    with closing(StateDirectory(tmp_path, "app")) as state:
+        assert not state.path.stat().st_mode & 0o007

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ottla.streams import TopologyTestDriver
+from ottla.streams import Processor, Record, StreamsBuilder, TopologyTestDriver, stores
 from ottla.streams.queues import InputRecord, Source
 from ottla.streams.task import Task
 from tests.streams.neutral import Case, run
@@ -69,3 +69,16 @@ def test_results_are_the_same_however_often_a_task_moves(monkeypatch: pytest.Mon
     staying = [(case, run(case, kafka_exact=False)["output"]) for case in cases() if moves_freely(case)]
     monkeypatch.setattr("tests.streams.neutral.TopologyTestDriver", MovingDriver)
     assert [case["case"] for case, output in staying if run(case, kafka_exact=False)["output"] != output] == []
+
+
+def test_a_commit_logs_what_a_later_cache_writes_to_an_earlier_store() -> None:
+    class Keep(Processor[str, int, str, int]):
+        def process(self, record: Record[str, int]) -> None:
+            self.context.get_state_store("last").put(record.key, record.value)
+
+    builder = StreamsBuilder().add_state_store(stores.key_value_store("last", caching=True))
+    builder.stream("corrections").process(Keep, "last")
+    builder.stream("in").group_by_key().count().to_stream().process(Keep, "last")
+    with TopologyTestDriver(builder.build(), {"application.id": "app"}) as driver:
+        driver.create_input_topic("in").pipe_input("a", 7)
+        assert driver.create_output_topic("app-last-changelog").read_key_values_to_list() == [("a", 1)]

@@ -9,7 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from ottla.cli.streams import app
-from ottla.client import TopicPartition
+from ottla.client import OffsetAndMetadata, TopicPartition
 from ottla.client.sync import Admin
 from ottla.streams import Streams
 from ottla.testing.broker import EmbeddedBroker
@@ -67,6 +67,9 @@ def test_resets_an_application(tmp_path: Path, protocol: str, monkeypatch: pytes
             lab.totals(counts, {"a": 2, "b": 1})
             run("reset", *options, status=1)  # not while it runs
         assert "--dry-run" in run("reset", *options, "--dry-run")
+        run("reset", *options, "--input-topic", "no-such-topic", status=1)
+        with Admin(broker.bootstrap_servers) as admin:  # a reader of the results, not another application
+            admin.groups.set_offsets(f"{lab.name}-counts", {TopicPartition(counts, 0): OffsetAndMetadata(0)})
         done = run("reset", *options).splitlines()
         assert f"topic {lab.name}-counts-changelog: deleted" in done
         assert not (tmp_path / "state" / lab.name).exists()

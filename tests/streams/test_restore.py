@@ -116,7 +116,7 @@ def test_a_member_that_was_left_out_does_not_repeat_what_another_did(lab: Lab) -
     assert len(found) == 2
 
 
-@pytest.mark.parametrize("snapshot", ["fresh", "old", "of a deleted changelog", "damaged"])
+@pytest.mark.parametrize("snapshot", ["fresh", "old", "of a deleted changelog", "damaged", "damaged inside"])
 def test_only_a_usable_snapshot_spares_the_changelog(lab: Lab, snapshot: str) -> None:
     keys, counts = lab.topic("keys", 1), lab.topic("counts")
     topology, file = counted(keys, counts, caching=False), lab.directory / "snapshots" / lab.name / "0_0.db"
@@ -136,6 +136,8 @@ def test_only_a_usable_snapshot_spares_the_changelog(lab: Lab, snapshot: str) ->
             database.execute("UPDATE facts SET value = 'another' WHERE name LIKE 'id of %'")
     if snapshot == "damaged":
         file.write_bytes(b"no database" * 100)
+    elif snapshot == "damaged inside":  # the last page has the store's rows
+        file.write_bytes(file.read_bytes()[:-4096] + bytes(4096))
     seen: list[Restoration] = []
     config = lab.config(state_snapshot_dir=place, state_dir=lab.directory / "elsewhere")
     with Streams(topology, config, restore_listener=seen.append) as streams:

@@ -140,6 +140,11 @@ def reset(
         print(f"{line} (not done: --dry-run)" if dry_run else line)
 
 
+def _is_internal(topic: str, application_id: str) -> bool:
+    prefix = f"{application_id}-"
+    return topic.startswith(prefix) and INTERNAL.fullmatch(topic.removeprefix(prefix)) is not None
+
+
 async def _reset(
     admin: Admin, application_id: str, topics: list[str] | None, *, to_latest: bool, dry_run: bool
 ) -> list[str]:
@@ -150,15 +155,13 @@ async def _reset(
         raise KafkaError(
             ErrorCode.NON_EMPTY_GROUP, f"application {application_id} has running members: stop them first"
         )
-    prefix = f"{application_id}-"
+    names = [topic.name for topic in await admin.topics.list_topics()]
+    if unknown := sorted(set(topics or ()).difference(names)):
+        raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"--input-topic: there is no topic {unknown[0]}")
     # Another application's id may begin with this one's and a hyphen.
-    others = tuple(f"{g.group_id}-" for g in groups if g.group_id.startswith(prefix))
+    others = [g.group_id for g in groups if g.group_id.startswith(f"{application_id}-")]
     own = [
-        topic.name
-        for topic in await admin.topics.list_topics()
-        if topic.name.startswith(prefix)
-        and not topic.name.startswith(others)
-        and INTERNAL.fullmatch(topic.name.removeprefix(prefix))
+        name for name in names if _is_internal(name, application_id) and not any(_is_internal(name, o) for o in others)
     ]
     committed = await admin.offsets.committed(application_id, None, require_stable=False)
     inputs = {p.topic for p in committed} - set(own)

@@ -326,8 +326,11 @@ class Streams:
         """Returns whether the thread shall begin anew."""
         reaction: Reaction = "shutdown-client"
         if self._handler is not None:
-            reaction = self._handler(error)
-        if reaction == "replace-thread":
+            try:
+                reaction = self._handler(error)
+            except Exception:
+                logger.exception("the uncaught exception handler failed")
+        if reaction == "replace-thread" and thread.state != "failed":
             return True
         thread.stops_application = reaction == "shutdown-application"
         self._on_error(error)

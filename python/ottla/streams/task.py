@@ -312,9 +312,13 @@ class Task:
         if not self._needs_commit:
             return
         self._needs_commit = self.commit_requested = False
-        for _ in range(len(self._holding) + 1):  # a cache may feed a node that holds records, and that node a cache
+        # A cache may feed a node that holds records, or a store whose turn is over.
+        for _ in range(len(self._holding) + 1 + (0 if self.config.kafka_exact else len(self.stores))):
+            flushes = self._budget.flushes
             self._forward_held(lambda node: node.finish())
             self._flush_stores()
+            if self._budget.flushes == flushes:
+                break
 
     def _flush_stores(self) -> None:
         first: StreamsError | None = None

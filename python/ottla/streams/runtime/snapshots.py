@@ -12,7 +12,7 @@ import tempfile
 import time
 import uuid
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -55,6 +55,9 @@ class Snapshots:
                 shutil.copyfile(f"{self._root}/{task}.db", partial)
             else:
                 self._files.get_file(f"{self._root}/{task}.db", str(partial))
+            with closing(sqlite3.connect(partial)) as copy:
+                if (verdict := copy.execute("PRAGMA quick_check(1)").fetchone()[0]) != "ok":
+                    raise sqlite3.DatabaseError(verdict)
         except FileNotFoundError:
             return False
         except Exception as error:  # drivers of object stores have errors of their own

@@ -26,7 +26,7 @@ class StateDirectory:
         """Raises OSError."""
         for number in count():
             self.path = state_dir / application_id / str(number)
-            self.path.mkdir(parents=True, exist_ok=True)
+            self.path.mkdir(mode=0o750, parents=True, exist_ok=True)  # as Kafka: the default is in /tmp
             if (lock := self._try_lock(self.path / ".lock")) is not None:
                 self._lock = lock
                 break

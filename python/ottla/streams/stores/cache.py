@@ -40,12 +40,14 @@ class Entry:
 class CacheBudget:
     """What the caches of one thread hold together."""
 
-    __slots__ = ("entries", "is_frozen", "max_bytes", "max_entries", "used_bytes")
+    __slots__ = ("entries", "flushes", "is_frozen", "max_bytes", "max_entries", "used_bytes")
 
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
         self.max_entries = sys.maxsize
         self.used_bytes = self.entries = 0
+        self.flushes = 0
+        """How often a cache has written its updates."""
         self.is_frozen = False
         """Set during a query: its reads must not evict, since an eviction forwards records."""
 
@@ -141,6 +143,7 @@ class Cache:
 
     def _write_all(self, *evicted: tuple[Place, Entry]) -> None:
         """Write what waits, behind what had to go."""
+        self._budget.flushes += 1
         waiting, self._dirty = self._dirty, {}
         entries = [*evicted, *((place, self.entries[place]) for place in waiting)]
         for place, entry in entries:
