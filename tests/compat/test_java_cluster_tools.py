@@ -18,6 +18,7 @@ from tests.kit.operating import (
     create,
     new_node,
     partition,
+    wait_formed,
     wait_in_sync,
     wait_values,
     writing,
@@ -35,6 +36,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     for node in (cluster.nodes[2], cluster.nodes[3]):
         node.settings["log.dirs"] = f"{node.data_dir},{node.data_dir}b"
     with cluster:
+        wait_formed(cluster)
         yield cluster
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -16,6 +15,8 @@ from ottla.client.admin import Admin
 from ottla.client.topics import NewTopic
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from ottla.testing.cluster import LocalCluster
+from tests.kit.operating import PATIENT, create_topic, wait_formed
+from tests.kit.waiting import wait_until
 
 
 def asked(servers: str, ask: Callable[[Admin], Awaitable[Any]]) -> Any:
@@ -31,13 +32,6 @@ def cluster_id_of(node: BrokerProcess) -> str:
     found = re.search(r"cluster\.id=(\S+)", text)
     assert found is not None
     return found[1]
-
-
-def wait_for(is_so: Callable[[], bool], *, timeout_s: float = 30.0) -> None:
-    deadline_s = time.monotonic() + timeout_s
-    while not is_so():
-        assert time.monotonic() < deadline_s, "it did not happen in time"
-        time.sleep(0.05)
 
 
 def brokers_of(node: BrokerProcess) -> dict[int, int]:
@@ -70,8 +64,10 @@ async def write_and_read(servers: str, topic: str, count: int) -> None:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Any:
-    replicas = {f"{topic}.replication.factor": "1" for topic in ("offsets.topic", "transaction.state.log")}
-    with LocalCluster(tmp_path_factory.mktemp("cluster"), brokers=3, settings=replicas) as running:
+    """The offsets topic has three replicas: a group's coordinator may be on the node that a test kills."""
+    settings = PATIENT | {"offsets.topic.num.partitions": "3"}
+    with LocalCluster(tmp_path_factory.mktemp("cluster"), brokers=3, settings=settings) as running:
+        wait_formed(running)
         yield running
 
 
@@ -87,9 +83,9 @@ def test_fresh_nodes_agree_on_one_cluster_and_each_knows_all(cluster: LocalClust
 def test_any_broker_takes_what_the_controller_decides(cluster: LocalCluster) -> None:
     for node_id, node in cluster.nodes.items():
         new = NewTopic(name=f"made-by-{node_id}", partitions=6, replication_factor=1)
-        asked(node.bootstrap_servers, lambda admin, new=new: admin.topics.create([new]))
+        create_topic(node.bootstrap_servers, new)
     for node in cluster.nodes.values():
-        wait_for(
+        wait_until(
             lambda node=node: (
                 {t.name for t in asked(node.bootstrap_servers, lambda admin: admin.topics.list_topics())}
                 >= {"made-by-1", "made-by-2", "made-by-3"}
@@ -104,24 +100,24 @@ def test_the_cluster_goes_on_when_its_controller_is_killed(cluster: LocalCluster
     others = [node for node_id, node in cluster.nodes.items() if node_id != killed]
     new = NewTopic(name="made-without-it", partitions=4, replication_factor=1)
     # what is asked of a broker waits for the next controller; until that knows who is gone, it may place replicas there
-    wait_for(lambda: len(brokers_of(others[0])) == 2, timeout_s=10)
-    asked(others[0].bootstrap_servers, lambda admin: admin.topics.create([new]))
+    wait_until(lambda: len(brokers_of(others[0])) == 2)
+    create_topic(others[0].bootstrap_servers, new)
     trio.run(write_and_read, others[1].bootstrap_servers, "made-without-it", 10)
     assert active_controller(cluster) != killed
     cluster.nodes[killed].start()
-    wait_for(lambda: len(brokers_of(others[0])) == 3)
+    wait_until(lambda: len(brokers_of(others[0])) == 3)
 
 
 def test_a_broker_without_a_controller_follows_and_a_stranger_is_refused(tmp_path: Path) -> None:
-    settings = {"offsets.topic.replication.factor": "1"}
+    settings = PATIENT | {"offsets.topic.replication.factor": "1"}
     with LocalCluster(tmp_path, brokers=2, controllers=1, settings=settings) as pair:
         new = NewTopic(name="spread", partitions=2, replication_factor=1)
-        asked(pair.nodes[2].bootstrap_servers, lambda admin: admin.topics.create([new]))
+        create_topic(pair.nodes[2].bootstrap_servers, new)
         trio.run(write_and_read, pair.nodes[2].bootstrap_servers, "spread", 10)
         pair.nodes[1].kill()
         pair.nodes[1].start()
         new = NewTopic(name="later", partitions=2, replication_factor=1)
-        asked(pair.nodes[2].bootstrap_servers, lambda admin: admin.topics.create([new]))
+        create_topic(pair.nodes[2].bootstrap_servers, new)
         pair.nodes[2].kill()
         with BrokerProcess(tmp_path / "other", settings={"node.id": "2"}):
             pass

@@ -18,6 +18,7 @@ from ottla.protocol.versions import ApiKey
 from ottla.testing.cluster import LocalCluster
 from tests.integration.sharer import configure
 from tests.integration.test_cluster import asked
+from tests.kit.operating import create_topic, wait_formed
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
@@ -27,6 +28,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """Broker 1 is the controller and every coordinator."""
     settings = {"group.share.assignment.interval.ms": "0", "broker.session.timeout.ms": "60000"}
     with LocalCluster(tmp_path_factory.mktemp("pair"), brokers=2, controllers=1, settings=settings) as cluster:
+        wait_formed(cluster)
         create(cluster, "__consumer_offsets", [1])
         create(cluster, "__share_group_state", [1])
         yield cluster
@@ -34,7 +36,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
 def create(cluster: LocalCluster, name: str, replicas: list[int], **configs: str) -> None:
     topic = NewTopic(name=name, assignments=[replicas], configs=configs)
-    asked(cluster.bootstrap_servers, lambda admin: admin.topics.create([topic]))
+    create_topic(cluster.bootstrap_servers, topic)
 
 
 def produce(wire: Wire, topic: str, *values: bytes) -> None:

@@ -14,11 +14,12 @@ from ottla.client import Consumer, Producer
 from ottla.client.admin import Admin
 from ottla.client.topics import NewTopic
 from ottla.testing.cluster import LocalCluster
+from tests.kit.operating import create_topic, wait_formed
 
 TOPIC = "kept"
 PARTITIONS = 6
-GAP_S_MAX = 15.0
-"""A slow machine that runs other tests is no cluster: an idle one takes less than a second (docs/performance.md)."""
+GAP_S_MAX = 45.0
+"""Less than a broker's session here: a failover must not wait for that. `bench.cluster` measures the real gap."""
 
 
 class Load:
@@ -86,7 +87,8 @@ def active_controller(cluster: LocalCluster) -> int:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    with LocalCluster(tmp_path, brokers=3) as running:
+    with LocalCluster(tmp_path, brokers=3, settings={"broker.session.timeout.ms": "90000"}) as running:
+        wait_formed(running)
         yield running
 
 
@@ -95,11 +97,9 @@ def test_nothing_acknowledged_is_lost_when_a_follower_a_leader_and_the_controlle
 ) -> None:
     async def main() -> None:
         servers = cluster.bootstrap_servers
+        new = NewTopic(name=TOPIC, partitions=PARTITIONS, replication_factor=3, configs={"min.insync.replicas": "2"})
+        await trio.to_thread.run_sync(create_topic, servers, new)
         async with Admin(servers) as admin:
-            new = NewTopic(
-                name=TOPIC, partitions=PARTITIONS, replication_factor=3, configs={"min.insync.replicas": "2"}
-            )
-            await admin.topics.create([new])
             leader = await leader_of(admin, 0)
         controller = active_controller(cluster)
         load = Load(servers)
@@ -127,8 +127,8 @@ def test_nothing_acknowledged_is_lost_when_a_follower_a_leader_and_the_controlle
 def test_brokers_that_are_stopped_one_after_the_other_hand_over_first(cluster: LocalCluster) -> None:
     async def main() -> None:
         servers = cluster.bootstrap_servers
-        async with Admin(servers) as admin:
-            await admin.topics.create([NewTopic(name=TOPIC, partitions=PARTITIONS, replication_factor=3)])
+        new = NewTopic(name=TOPIC, partitions=PARTITIONS, replication_factor=3)
+        await trio.to_thread.run_sync(create_topic, servers, new)
         load = Load(servers)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(load.run)

@@ -89,6 +89,7 @@ def test_a_throttled_move_can_be_cancelled_and_outlives_crashes(broker: BrokerPr
     assert places(broker, "t") == {"a": False, "b": True}
     limit(broker, None)
     wait_until(lambda: places(broker, "t") == {"b": False})
+    wait_until(lambda: "log_moved" in broker.output_path.read_text())
     broker.kill()
     # A crash between the two renames leaves the partition in both directories.
     shutil.copytree(tmp_path / "b/t-0", tmp_path / "a/t-0")

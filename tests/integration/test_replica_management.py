@@ -22,7 +22,16 @@ from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest
 from ottla.protocol.versions import API_VERSIONS, ApiKey
 from ottla.testing.cluster import LocalCluster
 from tests.broken_disk import break_disk, mend_disk
-from tests.kit.operating import PATIENT, controller_port, create, metrics, partition, wait_in_sync, wait_values
+from tests.kit.operating import (
+    PATIENT,
+    controller_port,
+    create,
+    metrics,
+    partition,
+    wait_formed,
+    wait_in_sync,
+    wait_values,
+)
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
@@ -40,6 +49,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     for node_id, node in cluster.nodes.items():
         node.settings["broker.rack"] = f"rack-{node_id}"
     with cluster:
+        wait_formed(cluster)
         yield cluster
 
 

@@ -31,17 +31,18 @@ from tests.property.native_lab import now_ms, wall_ms
 
 SECONDS_MAX = 30.0
 TOPIC, TOPIC_ID = "t", uuid.UUID(int=7)
-LAG_MS = 1_000
-OPTIONS = {"replica.lag.time.max.ms": str(LAG_MS), "replica.fetch.backoff.ms": "100"}
+OPTIONS = {"replica.lag.time.max.ms": "600000", "replica.fetch.backoff.ms": "100"}
 
 
 class Broker:
     """A data plane behind a listener, served by a thread."""
 
-    def __init__(self, node_id: int, directory: Path, *, is_quiet: bool = False) -> None:
+    def __init__(self, node_id: int, directory: Path, *, is_quiet: bool = False, is_impatient: bool = False) -> None:
         """Args: is_quiet: Neither a tick nor the end of a follower's wait wakes the I/O thread."""
         self._is_quiet = is_quiet
         waits = {"replica.fetch.wait.max.ms": "600000", "replica.socket.timeout.ms": "600000"} if is_quiet else {}
+        if is_impatient:
+            waits["replica.lag.time.max.ms"] = "3000"
         self.node_id, self.broker_epoch = node_id, 10 + node_id
         open_data_dirs([str(directory)], node_id=node_id)
         self.plane = DataPlane(broker_id=node_id, log_dirs=[str(directory)], options=OPTIONS | waits)
@@ -126,11 +127,12 @@ class Broker:
 
 @pytest.fixture
 def brokers(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[dict[int, Broker]]:
+    kind = getattr(request, "param", "")
     with ExitStack() as stack:
         brokers = {}
         for node_id in (1, 2, 3):
             brokers[node_id] = Broker(
-                node_id, tmp_path / str(node_id), is_quiet=getattr(request, "param", "") == "quiet"
+                node_id, tmp_path / str(node_id), is_quiet=kind == "quiet", is_impatient=kind == "impatient"
             )
             stack.callback(brokers[node_id].close)
         for broker in brokers.values():
@@ -196,6 +198,7 @@ def test_a_deposed_leader_drops_what_nobody_else_has_and_joins_again(brokers: di
     assert brokers[1].read() == [b"kept", b"new", b"for all", b"last"]
 
 
+@pytest.mark.parametrize("brokers", ["impatient"], indirect=True)
 def test_who_falls_behind_leaves_the_isr_until_too_few_are_left(brokers: dict[int, Broker]) -> None:
     assert brokers[1].produce(b"a").error_code is ErrorCode.NONE
     brokers[2].close()

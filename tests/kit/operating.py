@@ -15,7 +15,7 @@ from typing import Any
 
 from ottla.client import NewTopic
 from ottla.client.sync import Admin, Producer
-from ottla.errors import ErrorCode
+from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
@@ -54,10 +54,23 @@ def controller_port(node: BrokerProcess) -> int:
     return int(node.settings["listeners"].rpartition(":")[2])
 
 
+def wait_formed(cluster: LocalCluster) -> None:
+    """Wait until every broker knows all brokers."""
+    for node in cluster.nodes.values():
+        with Wire(node.port) as wire:
+            wait_until(
+                lambda: len(wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=())).brokers) == len(cluster.nodes)
+            )
+
+
 def partition(node: BrokerProcess, topic: str) -> Any:
     """Partition 0 in one broker's Metadata, once that broker knows the topic."""
+    return _partition(node.port, topic)
+
+
+def _partition(port: int, topic: str) -> Any:
     request = MetadataRequest(topics=(MetadataRequestTopic(name=topic),), allow_auto_topic_creation=False)
-    with Wire(node.port) as wire:
+    with Wire(port) as wire:
         return wait_until(lambda: wire.ask(ApiKey.METADATA, 9, request).topics[0].partitions)[0]
 
 
@@ -65,13 +78,32 @@ def wait_in_sync(node: BrokerProcess, topic: str, replicas: Sequence[int]) -> No
     wait_until(lambda: set(partition(node, topic).isr_nodes) == set(replicas), lambda: partition(node, topic))
 
 
+@contextlib.contextmanager
+def may_be_repeated() -> Iterator[None]:
+    """A broker repeats CreateTopics to a newly elected controller, which may have the topic already."""
+    try:
+        yield
+    except KafkaError as error:
+        if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
+            raise
+
+
+def create_topic(servers: str, topic: NewTopic) -> None:
+    """Make a topic, and wait until every live broker knows it."""
+    with Admin(servers) as admin:
+        with may_be_repeated():
+            admin.topics.create([topic])
+        for broker in admin.describe_cluster().brokers:
+            _partition(broker.port, topic.name)
+
+
 def create(
     node: BrokerProcess, topic: str, replicas: Sequence[int], values: Sequence[bytes] = (), **configs: str
 ) -> None:
     """Make a topic of one partition, and write each value in a batch of its own."""
-    with Admin(node.bootstrap_servers) as admin, Producer(node.bootstrap_servers) as producer:
-        dotted = {key.replace("_", "."): value for key, value in configs.items()}
-        admin.topics.create([NewTopic(name=topic, assignments=[replicas], configs=dotted)])
+    dotted = {key.replace("_", "."): value for key, value in configs.items()}
+    create_topic(node.bootstrap_servers, NewTopic(name=topic, assignments=[replicas], configs=dotted))
+    with Producer(node.bootstrap_servers) as producer:
         for value in values:
             producer.send_and_wait(topic, value)
 

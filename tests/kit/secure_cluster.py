@@ -13,6 +13,7 @@ from ottla.client.topics import NewTopic
 from ottla.common.protection import AUTHORIZER, STANDARD_AUTHORIZER
 from ottla.testing.cluster import LocalCluster
 from tests.kit.certificates import Authority
+from tests.kit.operating import may_be_repeated
 
 PATIENCE_S: Final = 120
 ACLS: Final = {AUTHORIZER: STANDARD_AUTHORIZER, "super.users": "User:node;User:admin"}
@@ -50,7 +51,8 @@ async def use_every_link(servers: str, client: Mapping[str, Any], topic: str) ->
     with trio.fail_after(PATIENCE_S):
         async with Admin(servers, **client) as admin:
             new = NewTopic(name=topic, partitions=3, replication_factor=3, configs={"min.insync.replicas": "3"})
-            await admin.topics.create([new])
+            with may_be_repeated():
+                await admin.topics.create([new])
         async with Producer(servers, transactional_id=topic, **client) as producer, producer.transaction():
             for partition in range(3):
                 await producer.send_and_wait(topic, value, partition=partition)
