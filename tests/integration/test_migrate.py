@@ -76,6 +76,7 @@ def test_records_settings_and_groups_move_and_a_second_run_resumes() -> None:
         assert migrate(old, new) == {"records": 57, "topics": ["orders"], "groups": ["billing"], "active_groups": []}
         write(old, range(60, 90))
         assert migrate(old, new)["records"] == 30
+        wait_until(lambda: len(unread(new)) >= 87, "the last commit's markers are not written")
         assert unread(new) == unread(old) != unread(old, "billing") == unread(new, "billing")
         assert admin.configs.describe(ResourceType.TOPIC, "orders", keys=["retention.ms"])[0].value == "-1"
         assert "already has records in orders" in migrate(new, old)

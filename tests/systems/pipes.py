@@ -92,14 +92,23 @@ class Pipe:
             self._consumer.assign([TopicPartition(self._topic, 0)])
             self.start_worker()
             for name, settings in self._connectors.items():
-                status, _, answer = self.worker.rest.ask("PUT", f"/connectors/{name}/config", texts(settings))
-                assert status == 201, answer
+                self.put(name, settings)
             self._stack = self._stack.pop_all()
         return self
 
     def __exit__(self, *_: object) -> None:
         with self._stack:
             self.kill_worker()
+
+    def put(self, name: str, settings: dict[str, Any]) -> None:
+        """Create or change a connector. A worker whose heartbeat is late answers 409 for a while."""
+
+        def is_taken() -> bool:
+            status, _, answer = self.worker.rest.ask("PUT", f"/connectors/{name}/config", texts(settings))
+            assert status in (200, 201, 409), answer
+            return bool(status != 409)
+
+        wait_until(is_taken, lambda: "the worker is not in its group")
 
     def start_worker(self) -> None:
         self.worker = self._stack.enter_context(

@@ -91,6 +91,8 @@ class Server:
             return
         server = psutil.Process(self._process.pid)
         server.suspend()
+        while server.status() not in (psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE):  # it may be forking a child
+            time.sleep(0.01)
         for child in server.children(recursive=True):
             with suppress(psutil.NoSuchProcess):
                 child.kill()

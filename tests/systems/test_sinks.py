@@ -20,7 +20,7 @@ from ottla.client import NewTopic
 from ottla.client.sync import Admin, Producer
 from ottla.connect.api import ConnectError
 from ottla.connect.runtime.sink import Context
-from tests.systems.pipes import Pipe, connector, texts
+from tests.systems.pipes import Pipe, connector
 from tests.systems.servers import OpenSearch, Server, free_port
 from tests.systems.targets import Collector, Elasticsearch, Hdfs, MailServer, Minio, Prometheus
 from tests.unit.connect.test_file_sinks import records_of, rows_of
@@ -43,8 +43,7 @@ class Feed:
         self.pipe, self.count, self.first_ms = pipe, 0, int(time.time() * 1000) - 600_000
 
     def add(self, name: str, settings: dict[str, Any], **more: Any) -> None:
-        answer = self.pipe.worker.rest.ask("PUT", f"/connectors/{name}/config", texts(COMMON | settings | more))
-        assert answer[0] in (200, 201), answer
+        self.pipe.put(name, COMMON | settings | more)
 
     def write(self, count: int = 200, **changes: Any) -> None:
         with Producer(self.pipe.broker.bootstrap_servers) as producer:

@@ -260,6 +260,10 @@ class SourceTask(Generic[C]):
         """
         return None
 
+    def on_skipped(self, record: SourceRecord) -> Awaitable[None] | None:
+        """`errors.tolerance=all` has dropped this record without a dead letter. `on_written` will still list it."""
+        return None
+
     def on_offsets_assigned(self, written: Sequence[tuple[SourceRecord, int]]) -> Awaitable[None] | None:
         """Each written record with its offset in its topic. If a task defines this, records are sent one by one."""
         return None

@@ -11,10 +11,13 @@ The key is the field's name with dots, `batch.size`, unless `name` says otherwis
 required. Types:
 `str`, `int`, `float`, `bool`, `tuple[str, ...]` (a list with commas), `Secret`, an `Enum` of texts, and each of them
 `| None`. A plain `Mapping[str, str]` gets all keys below its name: `source_cluster` gets `source.cluster.*`.
+
+Other keys are ignored. The class variable `refused` lists those that must not be: (regular expression, way out).
 """
 
 from __future__ import annotations
 
+import re
 import types
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
@@ -265,12 +268,23 @@ def _parse(kind: ConfigType, text: str) -> Any:
     return text
 
 
+def refusals(config_type: type, texts: Mapping[str, str]) -> list[ConfigError]:
+    """An error for each key in `refused` that has a value and no field. It names only the part that matches."""
+    unknown = sorted(texts.keys() - {key.name for key in keys_of(config_type)})
+    return [
+        ConfigError(found[0], f"{found[0]} is not supported, and ignoring it could expose data: {way_out}")
+        for pattern, way_out in getattr(config_type, "refused", ())
+        for name in unknown
+        if (found := re.match(pattern, name)) and texts[name].strip()
+    ]
+
+
 def read_config(config_type: type[C], texts: Mapping[str, str]) -> C:
     """Make a typed configuration of texts by key; other keys are passed over. Raises InvalidConfig with all that is
     wrong.
     """
     values: dict[str, Any] = {}
-    errors = []
+    errors = refusals(config_type, texts)
     for name, plain, key in _described(cast(Any, config_type)):
         try:
             value = parse_value(key, texts.get(key.name))

@@ -26,6 +26,7 @@ from ottla.connect.settings import (
     keys_of,
     parse_value,
     read_config,
+    refusals,
 )
 from ottla.connect.tasks import kind_of, resolved
 from ottla.connect.worker_config import WorkerConfig
@@ -131,6 +132,8 @@ class _Validation:
         for alias in names(self.config.get("predicates", "")):
             self._check(self._steps(alias, "predicates", "Predicate", "predicate"))
         self._check(keys_of(self._connector.config_type))
+        for error in refusals(self._connector.config_type, self.config):
+            self.found[error.name] = Checked(ConfigKey(error.name, ConfigType.STRING, None), None, [error.message])
         self._check_overrides()
         if self.kind == "sink":
             self._check_topics()

@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 
 from ottla.connect.api import DataError
+from ottla.connect.connectors.changes.config import TablesConfig, is_listed
 from ottla.connect.convert.json import JsonConfig, JsonConverter
 from ottla.connect.plugins import find
 from ottla.connect.secrets import masked, scrubbed
-from ottla.connect.settings import InvalidConfig
+from ottla.connect.settings import InvalidConfig, read_config
 from ottla.connect.validation import errors_of, typos, validate
 from ottla.connect.worker_config import Worker
 
@@ -39,6 +40,37 @@ def test_the_override_policy_holds() -> None:
 def test_a_worker_refuses_a_promise_that_it_cannot_keep(name: str) -> None:
     with pytest.raises(InvalidConfig, match=name):
         Worker({name: "enabled"})
+
+
+@pytest.mark.parametrize(
+    ("connector", "key"),
+    [
+        ("MySql", "column.mask.with.12.chars"),
+        ("MySql", "column.mask.hash.SHA-256.with.salt.pepper"),
+        ("MySql", "table.blacklist"),
+        ("Postgres", "column.truncate.to.4.chars"),
+        ("Postgres", "snapshot.select.statement.overrides"),
+        ("MongoDb", "field.exclude.list"),
+        ("MongoDb", "column.exclude.list"),
+        ("MirrorSource", "topics.blacklist"),
+        ("SqlSink", "field.exclude.list"),
+        ("S3Sink", "s3.sse.kms.key.id"),
+    ],
+)
+def test_a_setting_that_protects_data_is_not_ignored(connector: str, key: str) -> None:
+    plugin, named = find(connector), key.partition(".SHA")[0]
+    answer = validate(plugin, {"connector.class": connector, key: "a.b.c"}, {})
+    assert named in dict(errors_of(answer))
+    assert "pepper" not in str(answer)
+    assert named not in dict(errors_of(validate(plugin, {"connector.class": connector, key: ""}, {})))
+    with pytest.raises(InvalidConfig, match=f"{named} is not supported"):  # a stored configuration is not validated
+        read_config(plugin.load().config_type, {key: "a.b.c"})
+
+
+@pytest.mark.parametrize("pattern", [r"pin,card\d{1,2}", r"card\d{1\,2}, pin"])
+def test_an_exclude_list_may_count_repeats(pattern: str) -> None:
+    config = read_config(TablesConfig, {"topic.prefix": "db", "column.exclude.list": pattern})
+    assert [name for name in ("pin", "card12", "id") if is_listed(name, None, config.column_exclude_list)] == ["id"]
 
 
 def test_an_envelope_with_a_known_schema_is_still_checked() -> None:

@@ -63,6 +63,8 @@ class EndpointTask(SourceTask[C]):
         self._send, self._receive = trio.open_memory_channel[tuple[list[SourceRecord], trio.Event]](REQUESTS_MAX)
         self._waiting: dict[int, trio.Event] = {}
         """The waiting requests, by the id of their last record."""
+        self._skipped: dict[int, SourceRecord] = {}
+        """By their ids, until their request is answered."""
         self._stop, self._ended = trio.Event(), trio.Event()
         http = Config()
         http.bind = [f"[{config.host}]:{config.port}" if ":" in config.host else f"{config.host}:{config.port}"]
@@ -90,6 +92,9 @@ class EndpointTask(SourceTask[C]):
             written = trio.Event()
             await self._send.send((records, written))
             await written.wait()
+        if skipped := [n for n, record in enumerate(records) if self._skipped.pop(id(record), None) is not None]:
+            text = f"{len(skipped)} of {len(records)} records cannot be written, the first at index {skipped[0]}"
+            return self.answer(request, Refused(400, f"{text}: the worker's log says why"))
         return self.answer(request, None)
 
     async def _body(self, request: Request) -> bytes:
@@ -135,6 +140,9 @@ class EndpointTask(SourceTask[C]):
                     break
         return records
 
+    async def on_skipped(self, record: SourceRecord) -> None:
+        self._skipped[id(record)] = record
+
     async def on_written(self, records: Sequence[SourceRecord]) -> None:
         for record in records:
             if (written := self._waiting.pop(id(record), None)) is not None:
@@ -153,9 +161,9 @@ class HttpPushTask(EndpointTask[HttpPushConfig]):
     def records(self, request: Request, body: bytes) -> list[SourceRecord]:
         is_json = "json" in request.headers.get("content-type", "")
         try:
-            found = json.loads(body) if is_json else body.decode(errors="replace")
+            found = json.loads(body) if is_json else body.decode()
         except (ValueError, RecursionError) as error:
-            raise Refused(400, f"the body is no JSON: {error}") from None
+            raise Refused(400, f"the body is not {'JSON' if is_json else 'UTF-8'}: {error}") from None
         return [self._record(value, request.url.path) for value in (found if isinstance(found, list) else [found])]
 
     def _record(self, value: Any, path: str) -> SourceRecord:

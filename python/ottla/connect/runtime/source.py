@@ -201,12 +201,18 @@ class SourceRunner:
                 try:
                     made = await self._retries.convert(partial(self._made, record), self._pause)
                 except StageError:
-                    await self._tolerance.on_error(error, record)
+                    await self._on_error(error, record)
                     continue
             if made is not None:
                 produced.append(made)
                 kept.append(record)
         return produced, kept
+
+    async def _on_error(self, error: StageError, record: SourceRecord) -> None:
+        """Raises ToleranceExceeded, KafkaError."""
+        await self._tolerance.on_error(error, record)
+        if not self._tolerance.topic:
+            await self._calls(self._task.on_skipped, record)
 
     async def _send(self, records: Sequence[SourceRecord]) -> _Sent:
         """Hand the records to the producer. Raises KafkaError, ToleranceExceeded."""
@@ -247,7 +253,7 @@ class SourceRunner:
                 except KafkaError as error:
                     if error.code not in RECORD_ERRORS:
                         raise
-                    await self._tolerance.on_error(StageError("KAFKA_PRODUCE", "ottla.client.Producer", error), record)
+                    await self._on_error(StageError("KAFKA_PRODUCE", "ottla.client.Producer", error), record)
             await self._calls(self._task.on_offsets_assigned, written)
         self._written |= {partition_key(pair[0]): pair for pair in sent.advanced or last_offsets(sent.kept)}
         await self._calls(self._task.on_written, sent.records)

@@ -11,10 +11,15 @@ from ottla.connect.api import Json, Setting
 from ottla.connect.connectors.changes.envelope import TableId
 from ottla.connect.connectors.changes.types import Modes
 
+_MASK = "use column.exclude.list, or the transforms ExtractNewRecordState and MaskField"
+_DROP = "drop the fields with the transforms ExtractNewRecordState (MongoDB: ExtractNewDocumentState) and ReplaceField"
+_FILTER = "exclude the whole table, or drop the records with ottla.SqlTransform or ottla.PythonTransform"
+
 
 @cache
 def _pattern(text: str) -> re.Pattern[str]:
-    return re.compile("|".join(f"(?:{part.strip()})" for part in text.split(",")), re.IGNORECASE)
+    parts = (part.strip().replace(r"\,", ",") for part in re.split(r"(?<!\\),(?!\d*\})", text))  # not in `{1,3}`
+    return re.compile("|".join(f"(?:{part})" for part in parts), re.IGNORECASE)
 
 
 def _check_names(text: str) -> str | None:
@@ -39,6 +44,17 @@ def is_listed(name: str, include: str | None, exclude: str | None) -> bool:
 
 @dataclass(frozen=True, kw_only=True)
 class ChangesConfig:
+    refused = (
+        (r"column\.(mask\.hash|mask\..*|truncate\..*)", _MASK),  # the key of a hash ends in its secret salt
+        (r"(field|column)\.(in|ex)clude\.list$", _DROP),
+        (r"cursor\.pipeline$|skipped\.operations$", _FILTER),
+        (
+            r"(database|schema|table|collection|column|field)\.(black|white)list$",
+            "use *.exclude.list or *.include.list",
+        ),
+        (r"snapshot\.(select\.statement|collection\.filter)\.overrides$|snapshot\.include\.collection\.list$", _FILTER),
+        (r"gtid\.source\.(in|ex)cludes$|log\.mining\.(username|clientid)\.(in|ex)clude\.list$", _FILTER),
+    )
     topic_prefix: Annotated[str, Setting("A name for this server. Topics are called PREFIX.DATABASE.TABLE.")]
     snapshot_mode: Annotated[
         str,

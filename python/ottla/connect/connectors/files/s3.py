@@ -28,6 +28,7 @@ _WAYS_OUT: Final = {
 
 @dataclass(frozen=True, kw_only=True)
 class S3Config(FilesConfig):
+    refused = ((r"s3\.ssea?\..*", "remove it, and set the default encryption of the bucket"),)
     s3_bucket_name: Annotated[str, Setting("The bucket.")]
     s3_region: Annotated[str | None, Setting("Its region; else AWS_REGION, or us-east-1.")] = None
     store_url: Annotated[str | None, Setting("The address of a store other than Amazon's.")] = None

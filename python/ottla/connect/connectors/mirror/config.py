@@ -20,6 +20,7 @@ def matches(patterns: Sequence[str], name: str) -> bool:
 
 @dataclass(frozen=True, kw_only=True)
 class MirrorConfig:
+    refused = ((r"(topics|groups)\.blacklist$", "use topics.exclude or groups.exclude"),)
     source_cluster_alias: Annotated[str, Setting("The name of the cluster that is read.")] = "source"
     source_cluster_bootstrap_servers: Annotated[str, Setting("Its brokers; source.cluster.* takes client settings.")]
     source_cluster: Mapping[str, str] = field(default_factory=dict)

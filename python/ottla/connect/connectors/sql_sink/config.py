@@ -20,6 +20,7 @@ _EVOLVE = Setting("Add missing columns.")
 
 @dataclass(frozen=True, kw_only=True)
 class JdbcConfig:
+    refused = ((r"field\.(in|ex)clude\.list$|fields\.blacklist$", "use fields.whitelist"),)
     connection_url: Annotated[Secret, Setting("postgresql://HOST:PORT/DATABASE or mysql://...; jdbc: may come first.")]
     connection_user: Annotated[str | None, Setting("The user.")] = None
     connection_password: Annotated[Secret | None, Setting("The user's password.")] = None
