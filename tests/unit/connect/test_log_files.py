@@ -52,6 +52,18 @@ def test_a_log_is_cut_off_and_outgrows_the_position(tmp_path: Path, monkeypatch:
             source.values(1)
 
 
+def test_a_start_between_the_rename_and_the_new_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.connect.connectors.log_files.GRACE_S", 0)
+    (log := tmp_path / "a.log").write_text("1\n")
+    with follow(tmp_path / "a.log*") as source:
+        assert lines(source, 1) == ["1"]
+    log.rename(tmp_path / "a.log.1").write_text("1\n2\n")
+    with source:
+        assert lines(source, 1) == ["2"]
+        log.write_text("3\n")
+        assert lines(source, 1) == ["3"]
+
+
 def test_a_rotation_while_older_files_are_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ottla.connect.connectors.log_files.GRACE_S", 0)
     (log := tmp_path / "a.log").write_text("1\n")

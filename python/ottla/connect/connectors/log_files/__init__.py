@@ -78,7 +78,7 @@ class _Log:
 
     # files
 
-    def _family(self) -> dict[str, int]:
+    def family(self) -> dict[str, int]:
         """The inodes of the log and its rotated files, by path."""
         found = {}
         for path in glob.glob(glob.escape(self.path) + "*"):
@@ -104,10 +104,10 @@ class _Log:
         while True:  # until no rotation comes in between
             self.close()
             with suppress(FileNotFoundError):
-                family = self._family()
+                family = self.family()
                 made = plan(place, [self._seen(path, place.head_bytes) for path in sorted(family)])
                 self._next.extend((Path(path).open("rb"), position) for path, position in made.files)  # noqa: SIM115
-                if self._family() == family:
+                if self.family() == family:
                     break
         if made.is_lost and not is_read:
             lost = f"{self.path} was cut off, removed or compressed: lines behind byte {place.position} may be lost"
@@ -260,12 +260,23 @@ class LogFileTask(SourceTask[LogFileConfig]):
         self._logs: dict[str, _Log] = {}
         at_end = config.start == "end" and not self.context.offsets()
         with _explained():
+            self._resume_renamed()
             for path, place in self._look(at_end=at_end):
                 self.context.begin_at({"file": path}, place.to_offset())
         if not self._logs:
             log.warning("no file matches %s yet", ", ".join(config.files))
             if at_end:  # the next start is not the first
                 self.context.begin_at({"start": "end"}, {"done": True})
+
+    def _resume_renamed(self) -> None:
+        """Follow the logs that were renamed and have no new file yet: their old files would pass for new logs."""
+        for partition, offset in self.context.offsets():
+            path, place = partition.get("file"), place_of(offset)
+            if path and place and not Path(path).exists() and any(map(Path(path).match, self.config.files)):
+                made = _Log(path, self._begins, may_lose=self.config.on_data_loss == "warn")
+                if any(is_rotation(found, [path]) for found in made.family()):
+                    self._logs[path] = made
+                    made.go_on(place)
 
     def _look(self, *, at_end: bool = False) -> list[tuple[str, Place]]:
         """Take up new logs. Returns those that have no offset, with where they begin."""
