@@ -32,6 +32,7 @@ def test_they_raise_and_the_parent_goes_on() -> None:
             uses = (
                 lambda: producer.send("letters", b"b"),
                 consumer.poll,
+                producer.send("others", b"x").wait,
                 admin.topics.list_topics,
             )
             for use in uses:

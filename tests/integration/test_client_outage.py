@@ -17,6 +17,9 @@ def test_attempts_follow_each_other_and_do_not_nest(tmp_path: Path, monkeypatch:
     refresh, depths = Network.refresh, [0]
 
     async def counted(*arguments: object, **options: object) -> None:
+        if arguments[0] is not admin._core._network:  # a client of another fixture
+            await refresh(*arguments, **options)
+            return
         depths.append(depths[-1] + 1)
         admin._core.network._lost_nodes.add(1)  # as a producer does, which tries its leader meanwhile
         try:

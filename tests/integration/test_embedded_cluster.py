@@ -43,7 +43,7 @@ def test_clients_go_on_when_the_leader_is_killed_and_when_it_is_frozen() -> None
             wait_in_sync(cluster)
             (frozen := cluster.leader(topic)).freeze()
             round_trip(b"frozen")
-            assert cluster.leader(topic) is not frozen
+            wait_until(lambda: cluster.leader(topic) is not frozen)
             frozen.thaw()
         cluster.assert_records(topic, ["before", "killed", "frozen"], timeout_s=60)
     assert not any(broker.data_dir.exists() for broker in cluster.brokers.values())

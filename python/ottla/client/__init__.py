@@ -13,9 +13,10 @@ if TYPE_CHECKING:
     from ottla.client.consumer import Consumer
     from ottla.client.core.records import OffsetAndMetadata, ProducerRecord, RecordMetadata
     from ottla.client.decoding import DecodeError
+    from ottla.client.deliveries import Deliveries
     from ottla.client.forks import ForkedClient
     from ottla.client.network import ClosedClient
-    from ottla.client.producer import Deliveries, Producer
+    from ottla.client.producer import Producer
     from ottla.client.running import Retry
     from ottla.client.share_consumer import ShareConsumer
     from ottla.client.topics import NewTopic
@@ -27,7 +28,7 @@ _MODULES = {
     "ConfigEntry": "ottla.client.configs",
     "Consumer": "ottla.client.consumer",
     "ConsumerRecord": "ottla._native",
-    "Deliveries": "ottla.client.producer",
+    "Deliveries": "ottla.client.deliveries",
     "Delivery": "ottla._native",
     "NewTopic": "ottla.client.topics",
     "OffsetAndMetadata": "ottla.client.core.records",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, cast
@@ -48,8 +49,13 @@ class Client:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if self._network is not None and not self._is_inherited:  # the parent closes an inherited client
+        if self._must_close:
             await call(partial(self._close, has_failed=kind is not None), shielded=True)
+
+    @property
+    def _must_close(self) -> bool:
+        """The parent closes an inherited client. When the interpreter ends, the client thread has stopped already."""
+        return self._network is not None and not self._is_inherited and not sys.is_finalizing()
 
     async def _close(self, *, has_failed: bool) -> None:
         network = self.network

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import dataclasses
 import random
 import time
@@ -17,13 +16,14 @@ import anyio
 from ottla._native import Delivery, RecordAccumulator
 from ottla.client.base import Client
 from ottla.client.core.configuration import PRODUCER, accepts_config
-from ottla.client.core.records import Headers, K, OffsetAndMetadata, ProducerRecord, RecordMetadata, V
+from ottla.client.core.records import Headers, K, OffsetAndMetadata, ProducerRecord, RecordMetadata, V, check_timestamp
 from ottla.client.core.security_settings import SecuritySettings
+from ottla.client.deliveries import Deliveries, DeliveryWaits
 from ottla.client.network import ClosedClient
 from ottla.client.producer_transaction import ProducerTransactions
 from ottla.client.sender import Sender
-from ottla.client.signal import Event, checkpoint, is_blocking
-from ottla.client.thread import call, client_thread
+from ottla.client.signal import checkpoint, is_blocking
+from ottla.client.thread import call, check_may_wait, client_thread, log
 from ottla.client.tracing import is_tracing, traced
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
@@ -43,54 +43,9 @@ CLOSE_TIMEOUT_AFTER_ERROR_S = 1.0
 """How long what was sent may take to be written when the block ends by an exception."""
 
 
-async def wait_for(delivery: Delivery) -> RecordMetadata:
-    """Wait until a record is acknowledged. Raises KafkaError."""
-    while (event := delivery.event(Event)) is not None:
-        await event.wait()
-    if (error := delivery.error) is not None:
-        raise copy.copy(error)  # a traceback on the original would keep this frame and the delivery for ever
-    place = delivery.place()
-    assert place is not None
-    offset, timestamp_ms = place
-    return RecordMetadata(topic=delivery.topic, partition=delivery.partition, offset=offset, timestamp_ms=timestamp_ms)
-
-
 def _not_now(*_: object) -> Literal["closed"]:
     """What `append` is after the end, and outside of transactions."""
     return "closed"
-
-
-class Deliveries:
-    """Many records on their way. `await deliveries.wait()` says how many were written, or raises KafkaError."""
-
-    def __init__(self) -> None:
-        self._by_batch: list[Delivery] = []
-        self._count = 0
-
-    def __len__(self) -> int:
-        return self._count
-
-    def end_offsets(self) -> dict[TopicPartition, int]:
-        """For each partition, the offset behind the last of these records that is acknowledged."""
-        ends: dict[TopicPartition, int] = {}
-        for delivery in self._by_batch:
-            if (place := delivery.place()) is not None:
-                partition = TopicPartition(delivery.topic, delivery.partition)
-                ends[partition] = max(ends.get(partition, 0), place[0] + 1)
-        return ends
-
-    async def wait(self) -> int:
-        """Wait until all are acknowledged. Raises KafkaError: the first error there is."""
-        waiting = list(reversed(self._by_batch))
-        while waiting:
-            delivery = waiting.pop()
-            while (event := delivery.event(Event)) is not None:
-                await event.wait()
-            if parts := delivery.parts():
-                waiting += parts
-            elif (error := delivery.error) is not None:
-                raise copy.copy(error)
-        return self._count
 
 
 class Producer(Client, Generic[K, V]):
@@ -163,6 +118,7 @@ class Producer(Client, Generic[K, V]):
         self._idempotent = acks == "all" if enable_idempotence is None else enable_idempotence
         self._delivery_timeout_ms = delivery_timeout_ms
         self._max_request_size = max_request_size
+        self._waits = DeliveryWaits()
         weak = weakref.proxy(self)  # the garbage collector sees no cycle through a native object
         self._accumulator = RecordAccumulator(
             compression=compression_type,
@@ -174,12 +130,13 @@ class Producer(Client, Generic[K, V]):
             delivery_timeout_ms=delivery_timeout_ms,
             seed=random.getrandbits(64),
             on_earlier=partial(Producer._on_earlier, weak),
-            wait=self._wait_for,
+            wait=partial(self._wait_for, self._waits),
         )
         self._append: Callable[..., Delivery | str] = _not_now
 
     def on_forked(self) -> None:
         super().on_forked()
+        self._waits.is_inherited = self._is_inherited
         self._append = _not_now
 
     def _on_opened(self) -> None:
@@ -209,16 +166,21 @@ class Producer(Client, Generic[K, V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if self._network is None or self._is_inherited:
+        if not self._must_close:
+            if self._accumulator.buffered_bytes and not self._is_inherited:
+                log.error("%s was still open when the interpreter ended: records may be lost", self._client_id)
             return
         self._append = _not_now
+        is_flushed = False
         try:
             if kind is None:
                 await self._sender.flush()
+                is_flushed = True
         finally:
             await super().__aexit__(kind, error, trace)
-        if kind is None:
-            self._raise_unheard()
+            if not is_flushed and (unheard := self._take_unheard()) is not None:
+                log.warning("%s closed, and %d records may not be written: %s", self._client_id, unheard[1], unheard[0])
+        self._raise_unheard()
 
     async def _goodbye(self, *, has_failed: bool) -> None:
         with anyio.move_on_after(CLOSE_TIMEOUT_AFTER_ERROR_S):
@@ -247,7 +209,11 @@ class Producer(Client, Generic[K, V]):
         Records with the same key go to the same partition, as those of Java's producer do. Without `timestamp_ms`
         (Unix time) it is now. Raises: KafkaError, also that of an earlier record whose delivery nobody awaited.
         """
-        taken = self._is_plain and self._append(topic, value, key, partition, headers, timestamp_ms)
+        taken = (
+            self._is_plain
+            and (timestamp_ms is None or timestamp_ms >= 0)
+            and self._append(topic, value, key, partition, headers, timestamp_ms)
+        )
         if type(taken) is Delivery:
             return taken
         return await self._send_slowly(topic, value, key, partition, headers, timestamp_ms)
@@ -255,6 +221,7 @@ class Producer(Client, Generic[K, V]):
     async def _send_slowly(
         self, topic: str, value: object, key: object, partition: int | None, headers: Headers, timestamp_ms: int | None
     ) -> Delivery:
+        check_timestamp(timestamp_ms)
         if self._serializes:
             key, value = self._serialize(key, value)
         if traces := is_tracing():
@@ -292,7 +259,7 @@ class Producer(Client, Generic[K, V]):
         delivery = await self.send(
             topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
         )
-        return await wait_for(delivery)
+        return await self._waits.metadata(delivery)
 
     async def send_many(
         self,
@@ -310,12 +277,16 @@ class Producer(Client, Generic[K, V]):
         )
 
     async def _send_all(self, iterator: Iterator[object], topic: str | None) -> Deliveries:
-        deliveries = Deliveries()
+        deliveries = Deliveries(self._waits)
         refused: list[object] = []
         while True:
             if self._append is _not_now:
                 await self._prepare("closed", "", None)
-            taken, refusal = self._accumulator.append_many(topic, iterator, refused)
+            try:
+                taken, refusal = self._accumulator.append_many(topic, iterator, refused)
+            except BaseException:
+                self._on_interrupted()
+                raise
             deliveries._by_batch += taken
             deliveries._count += sum(delivery.count for delivery in taken)
             if refusal is None:
@@ -409,6 +380,8 @@ class Producer(Client, Generic[K, V]):
             if is_blocking() and self._accumulator.buffered_bytes > YIELD_BYTES:
                 time.sleep(0)  # noqa: ASYNC251  # there is no event loop that would release the GIL
             await checkpoint()
+            if self._waits.has_news:
+                self._raise_unheard()
             self._accumulator.on_checkpoint()
         elif refusal == "failure":
             self._raise_unheard()
@@ -439,11 +412,18 @@ class Producer(Client, Generic[K, V]):
                     f"buffer_memory_bytes stayed full for max_block_ms={self._max_block_ms}: brokers are slow or away"
                 )
                 raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, text)
+            check_may_wait()
             await settled.wait(left_s)
+
+    def _take_unheard(self) -> tuple[BaseException, int] | None:
+        if self._transactions is not None:
+            self._waits.forget()  # the commit raises their errors, and an abort must leave none behind
+        found = [one for one in (self._accumulator.take_unheard(), self._waits.take_unheard()) if one is not None]
+        return (found[0][0], sum(count for _, count in found)) if found else None
 
     def _raise_unheard(self) -> None:
         """Raise the error of records whose deliveries nobody awaited."""
-        if (unheard := self._accumulator.take_unheard()) is not None:
+        if (unheard := self._take_unheard()) is not None:
             error, count = unheard
             error.add_note(f"{count} {'record was' if count == 1 else 'records were'} not written")
             raise error.with_traceback(None)
@@ -451,10 +431,15 @@ class Producer(Client, Generic[K, V]):
     def _on_earlier(self) -> None:
         self._sender.wake()
 
+    def _on_interrupted(self) -> None:
+        """Ctrl-C may have cut `_on_earlier` short, and the accumulator does not call it twice."""
+        if self._must_close:
+            self._sender.wake()
+
     @staticmethod
-    def _wait_for(delivery: Delivery) -> Any:
+    def _wait_for(waits: DeliveryWaits, delivery: Delivery) -> Any:
         """What `Delivery.wait` returns."""
-        return wait_for(delivery)
+        return waits.start(delivery)
 
     async def flush(self) -> None:
         """Send all that was handed over without lingering, and wait until it is acknowledged or given up.

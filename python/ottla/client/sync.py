@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import functools
 import os
+import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
@@ -28,6 +29,7 @@ from anyio.from_thread import BlockingPortal, start_blocking_portal
 from ottla._native import ConsumerRecord, Delivery, RecordSlice
 from ottla.client import admin as _admin
 from ottla.client import consumer as _consumer
+from ottla.client import deliveries as _deliveries
 from ottla.client import producer as _producer
 from ottla.client import share_consumer as _share_consumer
 from ottla.client.access import AccessClient
@@ -93,7 +95,8 @@ class _Client(_Blocking[Opened]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        _block(self._core.__aexit__(kind, error, trace))
+        # A generator that holds the block may be collected only when the interpreter ends.
+        (block if sys.is_finalizing() else _block)(self._core.__aexit__(kind, error, trace))
 
     def statistics(self) -> ClientStatistics:
         """Connections and requests of this client so far."""
@@ -139,8 +142,8 @@ def _iterate(batches: _consumer.Batches[Any]) -> Iterator[Any]:
 
 class _BlockingProducer(_producer.Producer[Any, Any]):
     @staticmethod
-    def _wait_for(delivery: Delivery) -> RecordMetadata:
-        return _block(_producer.wait_for(delivery))
+    def _wait_for(waits: _deliveries.DeliveryWaits, delivery: Delivery) -> RecordMetadata:
+        return _block(waits.metadata(delivery))
 
 
 _BlockingProducer.__name__ = "Producer"  # errors name the class
@@ -165,10 +168,15 @@ class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
     ) -> Delivery:
         """Hand a record over. `delivery.wait()` blocks until it is written."""
         core = self._core
-        taken = core._is_plain and core._append(topic, value, key, partition, headers, timestamp_ms)
-        if type(taken) is Delivery:
-            return taken
-        return _block(core._send_slowly(topic, value, key, partition, headers, timestamp_ms))
+        try:
+            if core._is_plain and (timestamp_ms is None or timestamp_ms >= 0):
+                taken = core._append(topic, value, key, partition, headers, timestamp_ms)
+                if type(taken) is Delivery:
+                    return taken
+            return _block(core._send_slowly(topic, value, key, partition, headers, timestamp_ms))
+        except BaseException:
+            core._on_interrupted()
+            raise
 
     def send_and_wait(
         self,
@@ -182,7 +190,7 @@ class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
     ) -> RecordMetadata:
         """`send`, then wait until the record is acknowledged."""
         delivery = self.send(topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms)
-        return _block(_producer.wait_for(delivery))
+        return _block(self._core._waits.metadata(delivery))
 
     def send_many(
         self,
@@ -216,7 +224,7 @@ class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
         _block(transaction.__aexit__(None, None, None))
 
 
-class Deliveries(_Blocking[_producer.Deliveries]):
+class Deliveries(_Blocking[_deliveries.Deliveries]):
     """Many records on their way."""
 
     def __len__(self) -> int:
@@ -225,7 +233,7 @@ class Deliveries(_Blocking[_producer.Deliveries]):
     def end_offsets(self) -> dict[TopicPartition, int]:
         return self._core.end_offsets()
 
-    wait = _blocking(_producer.Deliveries.wait)
+    wait = _blocking(_deliveries.Deliveries.wait)
 
 
 class Consumer(_Client[_consumer.Consumer[Any, Any]], Generic[K, V]):

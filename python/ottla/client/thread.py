@@ -12,6 +12,7 @@ import logging
 import os
 import selectors
 import socket
+import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
@@ -92,11 +93,20 @@ _inherited: list[ClientThread] = []
 
 def client_thread() -> ClientThread:
     """The client thread of this process. It starts on first use and ends with the process."""
+    if sys.is_finalizing():
+        raise RuntimeError("the interpreter is ending and has stopped the client thread: close clients earlier")
     if not _current:
         with _starting:
             if not _current:
                 _current.append(ClientThread())
     return _current[0]
+
+
+def check_may_wait() -> None:
+    """Raises RuntimeError where a wait for the client thread would never end."""
+    thread = client_thread()
+    if thread.lock._is_owned() and not thread.is_current:  # type: ignore[attr-defined]
+        raise RuntimeError("a signal handler or finalizer has interrupted a client's call, so it cannot wait for one")
 
 
 def _after_fork() -> None:
@@ -118,6 +128,7 @@ async def call(function: Callable[[], Awaitable[T]], *, shielded: bool = False) 
     thread = client_thread()
     if thread.is_current and not shielded:
         return await function()
+    check_may_wait()
     done, is_cancelled = Event(), False
     scopes: list[anyio.CancelScope] = []
     results: list[T] = []

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Literal, TypeVar
 
-from ottla.client.core.records import ProducerRecord
+from ottla.client.core.records import ProducerRecord, known_timestamp
 from ottla.connect.api import ConnectRecord, Header, SinkRecord, SourceRecord, SourceValues
 from ottla.connect.convert import Converter
 from ottla.connect.plugins import Kind, find
@@ -137,7 +137,7 @@ class Converters:
             key=key,
             partition=record.partition,
             headers=headers,
-            timestamp_ms=record.timestamp_ms,
+            timestamp_ms=known_timestamp(record.timestamp_ms),
         )
 
     def values_to_kafka(self, batch: SourceValues) -> list[bytes | None] | None:

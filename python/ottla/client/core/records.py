@@ -21,6 +21,17 @@ Headers = Sequence[Header] | Mapping[str, bytes | None]
 """Names may come more than once, which only pairs can say."""
 
 
+def check_timestamp(timestamp_ms: int | None) -> None:
+    """Raises ValueError for a negative one, as Java's producer does."""
+    if timestamp_ms is not None and timestamp_ms < 0:
+        raise ValueError(f"timestamp_ms={timestamp_ms}: it cannot be negative; None means now")
+
+
+def known_timestamp(timestamp_ms: int | None) -> int | None:
+    """The timestamp for a copy of a record. Kafka marks a record without one by -1."""
+    return None if timestamp_ms is None or timestamp_ms < 0 else timestamp_ms
+
+
 @dataclass(frozen=True, slots=True)
 class ProducerRecord(Generic[K, V]):
     """A record for `Producer.send_many`. Without a `topic` it goes where the others go."""
@@ -32,6 +43,9 @@ class ProducerRecord(Generic[K, V]):
     partition: int | None = None
     headers: Headers = ()
     timestamp_ms: int | None = None
+
+    def __post_init__(self) -> None:
+        check_timestamp(self.timestamp_ms)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

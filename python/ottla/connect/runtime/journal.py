@@ -280,5 +280,6 @@ class TopicJournal(Journal):
                     while self._next_offsets.get(place, 0) <= written.offset:
                         await self.changed.wait()
         except TimeoutError:
+            self._producer._waits.forget()  # a later write must not fail for this one
             text = f"{topic} did not take a record within {WRITE_TIMEOUT_S:.0f} s"
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, text) from None

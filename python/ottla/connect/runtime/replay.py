@@ -10,7 +10,7 @@ from typing import Any, Final
 import trio
 
 from ottla.client import Consumer, Producer, TopicPartition
-from ottla.client.core.records import OffsetAndMetadata
+from ottla.client.core.records import OffsetAndMetadata, known_timestamp
 from ottla.client.offsets import LATEST
 from ottla.connect.api import ConnectError, Header, SinkRecord, SourceRecord
 from ottla.connect.convert.json import JsonConfig, JsonConverter
@@ -124,7 +124,11 @@ async def replay(
                 # It goes to the end of its topic, for the next replay: this one commits past it.
                 read = letter.read
                 await producer.send_and_wait(
-                    topic, read.value, key=read.key, headers=read.headers, timestamp_ms=read.timestamp_ms
+                    topic,
+                    read.value,
+                    key=read.key,
+                    headers=read.headers,
+                    timestamp_ms=known_timestamp(read.timestamp_ms),
                 )
                 on_failure(letter, error)
             arrived, failed = arrived + len(letters) - len(refused), failed + len(refused)

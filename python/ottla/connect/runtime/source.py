@@ -13,7 +13,7 @@ from typing import Any, Protocol
 import trio
 
 from ottla.client import Delivery, Producer, ProducerRecord
-from ottla.client.producer import Deliveries
+from ottla.client.deliveries import Deliveries
 from ottla.client.signal import Event
 from ottla.connect.api import Json, SourceRecord, SourceTask, SourceValues
 from ottla.connect.pipeline import Converters, StageError, Transforms

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from ottla.client import NewTopic, Producer, ProducerRecord
+from ottla.client.core.records import known_timestamp
 from ottla.connect.api import ConnectError, SourceRecord
 from ottla.connect.pipeline import StageError
 from ottla.connect.runtime.clients import open_admin
@@ -80,7 +81,7 @@ class Tolerance:
             key, value, headers = record.key, record.value, list(record.headers)
         if self._with_context or isinstance(record, SourceRecord):  # who sends a source's again has to know the topic
             headers += self._context(error, record)
-        return ProducerRecord(value, key=key, headers=headers, timestamp_ms=record.timestamp_ms)
+        return ProducerRecord(value, key=key, headers=headers, timestamp_ms=known_timestamp(record.timestamp_ms))
 
     def _context(self, error: StageError, record: Any) -> Sequence[tuple[str, bytes]]:
         place = {"topic": record.topic, "partition": record.partition, "offset": getattr(record, "offset", None)}

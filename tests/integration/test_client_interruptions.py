@@ -1,0 +1,155 @@
+"""Cancelled waits, Ctrl-C, signal handlers and the end of the interpreter neither hide an error nor hang."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+
+import anyio
+import pytest
+
+import ottla
+from ottla.client import Producer, ProducerRecord, TopicPartition, sync
+from ottla.client.thread import client_thread
+from ottla.errors import KafkaError
+from ottla.testing.embedded import EmbeddedBroker
+from tests.kit.waiting import wait_until
+
+NEVER_MS = 100_000
+
+
+@pytest.fixture(scope="module")
+def broker() -> Iterator[EmbeddedBroker]:
+    with ottla.embedded(faults=True) as running:
+        yield running
+
+
+@pytest.fixture
+def topic(broker: EmbeddedBroker) -> str:
+    broker.faults.clear()
+    return broker.create_topic(configs={"max.message.bytes": "1000"})
+
+
+@pytest.mark.parametrize("then", ["flush", "send", "wait"])
+@pytest.mark.parametrize("kind", ["one", "many", "unstarted"])
+def test_the_error_of_a_cancelled_wait_is_raised_once(broker: EmbeddedBroker, topic: str, kind: str, then: str) -> None:
+    async def main() -> None:
+        async with Producer(broker.bootstrap_servers, linger_ms=NEVER_MS) as producer:
+            large = bytes(2_000)
+            sending = producer.send_many([large, b"x"], topic=topic) if kind == "many" else producer.send(topic, large)
+            sent = await sending
+            task = asyncio.create_task(sent.wait())
+            if kind != "unstarted":
+                await asyncio.sleep(0)
+            task.cancel()
+            await asyncio.wait([task])
+            await producer._sender.flush()
+            await asyncio.sleep(0.002)  # `send` looks for such errors once in a millisecond
+            with pytest.raises(KafkaError, match=r"max\.message\.bytes"):
+                await {"flush": producer.flush, "send": lambda: producer.send(topic, b"x"), "wait": sent.wait}[then]()
+
+    asyncio.run(main())
+
+
+def test_an_abort_leaves_no_error_of_a_cancelled_wait(broker: EmbeddedBroker, topic: str) -> None:
+    async def main() -> None:
+        async with Producer(broker.bootstrap_servers, transactional_id=topic, linger_ms=NEVER_MS) as producer:
+            with anyio.CancelScope() as scope:
+                async with producer.transaction():
+                    delivery = await producer.send(topic, b"aborted")
+                    scope.cancel()
+                    await delivery
+            async with producer.transaction():
+                await producer.send(topic, b"kept")
+
+    anyio.run(main, backend="trio")
+    broker.assert_records(topic, ["kept"], read_committed=True, timeout_s=60)
+
+
+def test_a_block_that_fails_logs_its_lost_records(
+    broker: EmbeddedBroker, topic: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with suppress(KeyboardInterrupt), sync.Producer(broker.bootstrap_servers) as producer:
+        producer.send(topic, bytes(2_000))
+        raise KeyboardInterrupt
+    assert "1 records may not be written" in caplog.text
+
+
+@pytest.mark.parametrize("is_many", [False, True])
+def test_ctrl_c_in_a_send_does_not_leave_the_sender_asleep(broker: EmbeddedBroker, topic: str, is_many: bool) -> None:
+    with sync.Producer(broker.bootstrap_servers) as producer:
+        producer.send_and_wait(topic, b"a")
+        producer.flush()
+        sender = producer._core._sender
+
+        def interrupt() -> None:
+            if not client_thread().is_current:
+                del sender.wake
+                raise KeyboardInterrupt
+
+        sender.wake = interrupt
+        with pytest.raises(KeyboardInterrupt):
+            producer.send_many([b"b"], topic=topic) if is_many else producer.send(topic, b"b")
+        delivery = producer.send(topic, b"c")
+        wait_until(lambda: delivery.is_done)
+
+
+def test_a_signal_handler_that_would_wait_for_ever_raises(broker: EmbeddedBroker, topic: str) -> None:
+    with sync.Producer(broker.bootstrap_servers, linger_ms=NEVER_MS) as producer:
+        for wait in (producer.send(topic, b"a").wait, producer.flush):
+            with client_thread().lock, pytest.raises(RuntimeError, match="signal handler"):  # as inside of `poll`
+                wait()
+    broker.assert_records(topic, "a", timeout_s=60)
+
+
+GENERATOR = """
+import sys
+from ottla.client.sync import Consumer, Producer
+def steps(servers, topic):
+    with Producer(servers, linger_ms=100_000) as producer, Consumer(servers):
+        yield producer.send(topic, b"x")
+unfinished = steps(*sys.argv[1:])
+next(unfinished)
+"""
+
+
+def test_the_interpreter_ends_while_a_generator_holds_clients(broker: EmbeddedBroker, topic: str) -> None:
+    command = [sys.executable, "-c", GENERATOR, broker.bootstrap_servers, topic]
+    ended = subprocess.run(command, timeout=90, check=True, capture_output=True, text=True)
+    assert "records may be lost" in ended.stderr
+    assert "Traceback" not in ended.stderr
+
+
+def test_negative_timestamps_are_refused(broker: EmbeddedBroker, topic: str) -> None:
+    with sync.Producer(broker.bootstrap_servers) as producer:
+        producer.send(topic, b"a")
+        for send in (
+            lambda: producer.send(topic, b"x", timestamp_ms=-5),
+            lambda: asyncio.run(producer._core.send(topic, b"x", timestamp_ms=-5)),
+            lambda: producer.send_many([ProducerRecord(b"x", timestamp_ms=-5)], topic=topic),
+        ):
+            with pytest.raises(ValueError, match="timestamp_ms=-5"):
+                send()
+    broker.assert_records(topic, "a", timeout_s=60)
+
+
+def test_a_commit_with_a_stale_member_epoch_is_sent_again_with_the_new_one(
+    broker: EmbeddedBroker, topic: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with sync.Consumer(broker.bootstrap_servers, group_id=topic, enable_auto_commit=False) as consumer:
+        consumer.subscribe(topic)
+        wait_until(lambda: consumer.poll(0) or consumer.assignment())
+        reader = consumer._core._reader
+        epoch, *member = consumer.identity()
+
+        async def catch_up(_: int) -> None:
+            monkeypatch.undo()
+
+        monkeypatch.setattr(reader, "identity", lambda: (epoch - 1, *member))
+        monkeypatch.setattr(reader._member, "catch_up", catch_up)
+        fault = broker.faults.fail("OffsetCommit", "STALE_MEMBER_EPOCH")
+        consumer.commit({(at := TopicPartition(topic, 0)): 7})
+        assert (fault.left, consumer.committed([at])[at].offset) == (0, 7)
