@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.integration.test_standing_heartbeats import SESSION_MS, SETTINGS, Classic, Consumer, state_of
 
 from ottla.errors import ErrorCode
 from ottla.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
@@ -34,6 +33,7 @@ from ottla.protocol.messages.txn_offset_commit import (
 )
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess, EmbeddedBroker
+from tests.integration.test_heartbeat_cache import SESSION_MS, SETTINGS, Classic, Consumer, state_of
 from tests.integration.transactional import TransactionalProducer
 from tests.kit.wire import ClosedByBroker, Wire
 
