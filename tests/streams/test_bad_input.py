@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sqlite3
 import time
 from contextlib import closing
 from pathlib import Path
@@ -19,9 +20,9 @@ from ottla.streams import (
     TimeWindows,
     Topology,
 )
-from ottla.streams.runtime.disk import TaskDatabase
+from ottla.streams.runtime.disk import FILE_NAME, TaskDatabase
 from ottla.streams.runtime.state_directory import StateDirectory
-from tests.streams.lab import TEXT, TIMEOUT_S, Lab, until, word_count
+from tests.streams.lab import TEXT, TIMEOUT_S, Lab, contents, until, word_count
 
 
 def failure(topology: Topology, config: dict[str, Any]) -> StreamsError:
@@ -58,6 +59,46 @@ def test_a_result_that_is_too_large_goes_to_the_production_handler(lab: Lab) -> 
     assert failure(topology, lab.config()).node == "write"
     with Streams(topology, lab.config(production_exception_handler="log-and-continue")):
         assert [record.value for record in lab.read(out, bool)] == [b"xx"]
+
+
+@pytest.mark.parametrize("part", ["key", "header", "changelog", "cached changelog"])
+def test_any_oversized_part_goes_to_the_production_handler(lab: Lab, part: str) -> None:
+    keys, out = lab.topic("keys", 1), lab.topic("out", 1)
+    builder = StreamsBuilder()
+    stream = builder.stream(keys)
+    if "changelog" in part:
+        stream = stream.group_by_key().count(Materialized(caching="cached" in part), name="count").to_stream()
+    stream.to(out, name="write")
+    topology, config = builder.build(), lab.config(producer_max_request_size=1_000)
+    with Producer(lab.servers) as producer:
+        large = b"x" * 1_000
+        producer.send(keys, b"1", **({"headers": [("h", large)]} if part == "header" else {"key": large}))
+        producer.send(keys, b"1", key=b"small")
+    assert failure(topology, config).node == ("count" if "changelog" in part else "write")
+    with Streams(topology, config | {"production.exception.handler": "log-and-continue"}):
+        assert [record.key for record in lab.read(out, bool)] == [b"small"]
+
+
+@pytest.mark.parametrize("table", ["store counts", "facts"], ids=["at a record", "at the start"])
+def test_a_damaged_file_is_restored_from_the_changelog(lab: Lab, table: str) -> None:
+    keys, counts = lab.topic("keys", 1), lab.topic("counts")
+    builder = StreamsBuilder()
+    builder.stream(keys).group_by_key().count(Materialized(name="counts")).to_stream().to(counts)
+    topology, config = builder.build(), lab.config(processing_exception_handler="log-and-continue")
+    lab.write(keys, ("a", "1"), ("b", "1"))
+    with Streams(topology, config):
+        lab.totals(counts, {"a": 1, "b": 1})
+    (path,) = lab.directory.rglob(FILE_NAME)
+    with closing(sqlite3.connect(path)) as database:
+        (page,) = database.execute("SELECT rootpage FROM sqlite_master WHERE name = ?", (table,)).fetchone()
+        (size,) = database.execute("PRAGMA page_size").fetchone()
+    with path.open("r+b") as file:
+        file.seek((page - 1) * size)
+        file.write(bytes(size))
+    lab.write(keys, ("a", "1"))
+    with Streams(topology, config) as streams:
+        lab.totals(counts, {"a": 2, "b": 1})
+        until(lambda: contents(streams) == {"a": 2, "b": 1})
 
 
 def test_the_store_of_another_topology_is_refused(lab: Lab) -> None:
@@ -140,10 +181,10 @@ def test_all_clients_of_an_application_log_in(tmp_path: Path) -> None:
 def test_a_thread_that_cannot_go_on_ends_the_instance_with_its_error(lab: Lab, handler: Any) -> None:
     keys, out = lab.topic("keys", 1), lab.topic("out")
     builder = StreamsBuilder()
-    builder.stream(keys).select_key(lambda *_: "x" * 2_000).to(out)
+    builder.stream(keys).select_key(lambda *_: "x" * 2_000_000).to(out)
     lab.write(keys, ("a", "1"))
-    config = lab.config(producer_max_request_size=1_000)
-    with pytest.raises(StreamsError, match="max_request_size"):
+    config = lab.config(producer_max_request_size=10_000_000)
+    with pytest.raises(StreamsError, match="a broker refuses"):
         with Streams(builder.build(), config, uncaught_exception_handler=handler) as streams:
             streams.wait("NOT_RUNNING", timeout_s=TIMEOUT_S)
     assert streams.state == "ERROR"

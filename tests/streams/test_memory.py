@@ -15,6 +15,7 @@ from ottla.streams import (
     StreamsBuilder,
     StreamsConfig,
     TimeWindows,
+    Topology,
     TopologyTestDriver,
     serdes,
     stores,
@@ -71,6 +72,29 @@ def test_a_time_to_live_that_would_have_no_effect_is_refused() -> None:
         windows.count(Materialized(name="s", ttl_ms=1))
 
 
+@pytest.fixture(autouse=True)
+def no_other_instances(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.streams.runtime.environment._memory_limits", {})
+
+
+def test_the_instances_of_a_process_share_the_lowest_budget(tmp_path: Path) -> None:
+    def instance(size: int) -> Environment:
+        settings = RuntimeSettings(
+            application_id="a", bootstrap_servers="-", state_dir=tmp_path, state_memory_bytes=size
+        )
+        return Environment(Topology(), StreamsConfig(), settings, on_restored=print, on_stopped_by_others=print)
+
+    def parts(environment: Environment) -> tuple[int, int]:
+        environment.size_caches(caches := CacheBudget(0))
+        return environment.database_bytes(), caches.max_bytes
+
+    one, two = instance(16_000), instance(8_000)
+    assert parts(one) == parts(two) == (2_000, 500)
+    two.close()
+    assert parts(one) == (8_000, 2_000)
+    one.close()
+
+
 def test_all_tasks_and_stores_stay_in_one_budget(tmp_path: Path) -> None:
     builder = StreamsBuilder()
     grouped = builder.stream("in", **TEXT).group_by_key()
@@ -103,7 +127,7 @@ def test_all_tasks_and_stores_stay_in_one_budget(tmp_path: Path) -> None:
         finally:
             tracemalloc.stop()
         for task in tasks:
-            held -= 1024 * task._database.execute("PRAGMA cache_size").fetchone()[0]
+            held -= 1024 * task._database.execute("PRAGMA cache_size", one=True)[0]
             assert [len(list(store.all())) for store in task.task.stores.values()] == [600, 600]
             task.close()
         environment.close()

@@ -10,6 +10,7 @@ from typing import Any
 import anyio
 import pytest
 
+from ottla.client.core.membership import Membership, Outcome
 from ottla.client.sync import Admin, Producer
 from ottla.streams import (
     KeyQuery,
@@ -23,6 +24,7 @@ from ottla.streams import (
     ValueAndTimestamp,
     serdes,
 )
+from ottla.streams.runtime.assignment import decode_assigned, decode_state
 from tests.streams.lab import TEXT, TIMEOUT_S, Lab, contents, free_port, task_states, until, word_count
 
 
@@ -211,7 +213,22 @@ def test_threads_come_and_go(lab: Lab, protocol: str) -> None:
 
 
 @pytest.mark.parametrize("protocol", ["classic", "streams"])
-def test_an_error_can_end_all_instances_and_they_can_start_again(lab: Lab, protocol: str) -> None:
+def test_an_error_can_end_all_instances_and_they_can_start_again(
+    lab: Lab, protocol: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    on_sync, missed = Membership.on_sync, []
+
+    def miss_the_first_notices(member: Membership, response: Any) -> Outcome:
+        """As if another rebalance had begun before the healthy instance fetched its assignment."""
+        outcome = on_sync(member, response)
+        if member.group_id == lab.name and outcome is Outcome.ASSIGNED and len(missed) < 2:
+            own = decode_state(member.assignors[0].user_data([], 0))
+            if decode_assigned(member.user_data).is_stopping and not own.is_stopping:
+                missed.append(response)
+                member.request_rejoin()
+        return outcome
+
+    monkeypatch.setattr(Membership, "on_sync", miss_the_first_notices)
     numbers, out = lab.topic("numbers"), lab.topic("out")
     builder = StreamsBuilder()
     builder.stream(numbers, **TEXT).map_values(int).to(out)
@@ -227,6 +244,7 @@ def test_an_error_can_end_all_instances_and_they_can_start_again(lab: Lab, proto
         for each in both:
             each.close()
     assert sorted("elsewhere" in str(each.error) for each in both) == [False, True]
+    assert len(missed) == (2 if protocol == "classic" else 0)
     lab.write(numbers, "1")
     with Streams(topology, config | {"processing.exception.handler": "log-and-continue"}):
         lab.read(out, bool)

@@ -25,6 +25,7 @@ from ottla.streams.options import BufferConfig, Materialized, StreamJoined, Supp
 from ottla.streams.processor import Cancellable, FixedKeyProcessor, Processor, ProcessorContext
 from ottla.streams.queries import KeyQuery, RangeQuery, VersionsQuery, WindowQuery
 from ottla.streams.records import Record, RecordMetadata, ValueAndTimestamp, VersionedRecord
+from ottla.streams.runtime.assignment import MemberState, Share
 from ottla.streams.runtime.environment import Restoration
 from ottla.streams.serdes import Serde
 from ottla.streams.test_driver import TestInputTopic, TestOutputTopic, TopologyTestDriver
@@ -56,6 +57,7 @@ __all__ = [
     "KeyQuery",
     "KTable",
     "Materialized",
+    "MemberState",
     "Processor",
     "ProcessorContext",
     "ProcessorStateError",
@@ -67,6 +69,7 @@ __all__ = [
     "SerializationError",
     "SessionWindowedKStream",
     "SessionWindows",
+    "Share",
     "SlidingWindows",
     "StorageError",
     "StreamJoined",

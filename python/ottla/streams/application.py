@@ -18,7 +18,7 @@ import anyio.to_thread
 from ottla.streams.config import StreamsConfig
 from ottla.streams.errors import StreamsError
 from ottla.streams.queries import Query, Row
-from ottla.streams.runtime.environment import Environment, Restoration
+from ottla.streams.runtime.environment import Environment, Restoration, StandbyEvent
 from ottla.streams.runtime.global_thread import GlobalThread
 from ottla.streams.runtime.interactive import Interactive, QueryServer
 from ottla.streams.runtime.settings import RuntimeSettings
@@ -55,12 +55,14 @@ class Streams:
         *,
         state_listener: Callable[[ApplicationState, ApplicationState], object] | None = None,
         restore_listener: Callable[[Restoration], object] | None = None,
+        standby_listener: Callable[[StandbyEvent, Restoration], object] | None = None,
         uncaught_exception_handler: Callable[[BaseException], Reaction] | None = None,
     ) -> None:
         """Args:
             config: Settings by Kafka's names.
             state_listener: Called with the new state and the old one.
             restore_listener: Called while tasks get their state back, with what is left.
+            standby_listener: Called when a standby has "started", "loaded" records, is "promoted" or has "migrated".
             uncaught_exception_handler: Called with an error that ends a thread, in that thread. By default the
                 instance stops; "replace-thread" goes on from what was committed.
         Raises: ValueError, which names the setting.
@@ -75,6 +77,7 @@ class Streams:
         """What ended the application."""
         self._listener = state_listener
         self._restore_listener = restore_listener
+        self._standby_listener = standby_listener
         self._handler = uncaught_exception_handler
         self._state: ApplicationState = "CREATED"
         self._changed = threading.Condition(threading.RLock())
@@ -103,6 +106,7 @@ class Streams:
                 self.settings,
                 on_restored=self._restore_listener or (lambda restoration: None),
                 on_stopped_by_others=self._on_error,
+                standby_listener=self._standby_listener,
             )
             if address := self.settings.application_server:
                 try:

@@ -7,11 +7,14 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal, TypeAlias
 
 from ottla.streams import serdes
-from ottla.streams.records import Headers
+from ottla.streams.records import Headers, Record
 from ottla.streams.serdes import Serde
 from ottla.streams.timestamps import TimestampExtractor
 
 Verdict: TypeAlias = Literal["continue", "fail"]
+_Process: TypeAlias = Callable[[Record[Any, Any]], None]
+ProcessorWrapper: TypeAlias = Callable[[str, _Process], _Process]
+"""Takes a node's name and its function for a record. Returns the function to call instead. After KIP-1112."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +91,7 @@ class StreamsConfig:
     deserialization_handler: ErrorHandler = log_and_fail
     processing_handler: ErrorHandler = log_and_fail
     production_handler: ErrorHandler = log_and_fail
+    processor_wrapper: ProcessorWrapper | None = None
     max_task_idle_ms: int = 0
     window_changelog_additional_retention_ms: int = 24 * 60 * 60 * 1000
     emit_aggregates_ms: int = 1000
@@ -132,7 +136,7 @@ def _one_of(*names: str) -> Callable[[Any], bool]:
     return read
 
 
-def _function(value: Any) -> Callable[..., Any]:
+def read_function(value: Any) -> Callable[..., Any]:
     if not callable(value):
         raise TypeError(f"a function expected, got {value!r}")
     return value  # type: ignore[no-any-return]
@@ -148,7 +152,7 @@ _READERS: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "application.id": ("application_id", str),
     "default.key.serde": ("default_key_serde", _serde),
     "default.value.serde": ("default_value_serde", _serde),
-    "default.timestamp.extractor": ("default_timestamp_extractor", _function),
+    "default.timestamp.extractor": ("default_timestamp_extractor", read_function),
     "windowstore.changelog.additional.retention.ms": ("window_changelog_additional_retention_ms", int),
     "statestore.cache.max.bytes": ("cache_max_bytes", int),
     "dsl.store.suppliers.class": ("in_memory", _one_of("in-memory", "rocksdb")),
@@ -159,6 +163,7 @@ _READERS: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "deserialization.exception.handler": ("deserialization_handler", _handler),
     "processing.exception.handler": ("processing_handler", _handler),
     "production.exception.handler": ("production_handler", _handler),
+    "processor.wrapper.class": ("processor_wrapper", read_function),
     "max.task.idle.ms": ("max_task_idle_ms", int),
     _EMIT_AGGREGATES: ("emit_aggregates_ms", int),
     _EMIT_JOINS: ("emit_joins_ms", int),

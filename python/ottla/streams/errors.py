@@ -24,6 +24,10 @@ class StorageError(ProcessorStateError):
     """The disk below a store failed, or is full. No error handler may skip it: the store has lost writes."""
 
 
+class TaskCorruptedError(StorageError):
+    """A task's file is damaged. The thread deletes it and restores the stores. Kafka's TaskCorruptedException."""
+
+
 class SerializationError(ValueError):
     """Bytes are not what a serde expects."""
 

@@ -10,6 +10,7 @@ from ottla.streams.operators.node import Node, Process, TaskView, nothing
 from ottla.streams.records import Headers, Record, RecordMetadata, checked_timestamp
 
 if TYPE_CHECKING:
+    from ottla.streams.config import ProcessorWrapper
     from ottla.streams.task import Task
 
 KIn = TypeVar("KIn")
@@ -177,3 +178,16 @@ class UserNode(Node):
         if self._fixed_key:
             self._context._key = (key,)
         self._processor.process(Record(key, value, timestamp, headers))
+
+
+class WrappedNode(Node):
+    """Stands in for a node among its parents' children, and passes each record through `processor.wrapper.class`."""
+
+    __slots__ = ("_process",)
+
+    def __init__(self, node: Node, wrapper: ProcessorWrapper) -> None:
+        self.name = node.name
+        self._process = wrapper(node.name, lambda record: node.process(*record))
+
+    def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
+        self._process(Record(key, value, timestamp, headers))

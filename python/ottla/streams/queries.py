@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
+from ottla.common.topic_partition import TopicPartition
 from ottla.streams.errors import StreamsError
 from ottla.streams.records import ValueAndTimestamp, VersionedRecord
 from ottla.streams.stores.typed import KeyValueStore, TimestampedKeyValueStore, VersionedKeyValueStore
@@ -19,7 +20,13 @@ from ottla.streams.windows import MAX_TIME, Window, Windowed
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class KeyQuery:
+class _Bounded:
+    position_bound: Mapping[TopicPartition, int] = field(default_factory=dict, hash=False)
+    """Offsets of input records that the answer must include, or the query fails. Kafka's PositionBound."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeyQuery(_Bounded):
     """The value of a key. `as_of_ms`: what it was then, in a versioned store."""
 
     key: Any
@@ -27,7 +34,7 @@ class KeyQuery:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RangeQuery:
+class RangeQuery(_Bounded):
     """All keys from `first` to `last`, both included, in the order of their bytes. None: no bound."""
 
     first: Any = None
@@ -36,7 +43,7 @@ class RangeQuery:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class VersionsQuery:
+class VersionsQuery(_Bounded):
     """All versions of a key that were valid between these times, the latest first."""
 
     key: Any
@@ -45,7 +52,7 @@ class VersionsQuery:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class WindowQuery:
+class WindowQuery(_Bounded):
     """Windows that start from `first_ms` to `last_ms`, of one key or of all; of sessions those that end then."""
 
     key: Any = None
@@ -114,6 +121,8 @@ def _text(data: bytes) -> str:
 
 def encode_query(store: Any, query: Query) -> bytes:
     fields = {name: getattr(query, name) for name in query.__slots__}
+    if query.position_bound:
+        fields["position_bound"] = list(query.position_bound.items())
     for name in ("key", "first", "last"):
         if fields.get(name) is not None:
             fields[name] = _text(store.key_serde.serialize(fields[name]))
@@ -125,6 +134,7 @@ def decode_query(store: Any, data: bytes) -> Query:
     """Raises ValueError, KeyError, TypeError for what is no query."""
     fields = json.loads(data)
     kind = KINDS[fields.pop("kind")]
+    fields["position_bound"] = {TopicPartition(*p): int(offset) for p, offset in fields.get("position_bound", ())}
     for name in ("key", "first", "last"):
         if fields.get(name) is not None:
             fields[name] = store.key_serde.deserialize(base64.b64decode(fields[name]))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import repeat
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from ottla.streams.errors import SerializationError, StreamsError
 from ottla.streams.operators.node import Columns, Node, convert_all
@@ -30,6 +30,21 @@ class OutputRecord(NamedTuple):
 OutputRow: TypeAlias = tuple[str, int | None, bytes | None, bytes | None, int, Headers]
 """An `OutputRecord` as a plain tuple, which costs far less to make."""
 
+RECORD_OVERHEAD_BYTES: Final = 92
+"""The most that a batch of one record needs besides key, value and headers."""
+_HEADER_OVERHEAD_BYTES: Final = 10
+
+
+def header_bytes(headers: Headers) -> int:
+    """The most that these headers need in a record."""
+    return sum(_HEADER_OVERHEAD_BYTES + len(name.encode()) + len(value or b"") for name, value in headers)
+
+
+def too_large(what: str, size_bytes: int) -> SerializationError:
+    return SerializationError(
+        f"{what} needs {size_bytes + RECORD_OVERHEAD_BYTES} bytes, above producer.max.request.size"
+    )
+
 
 class SinkNode(Node):
     """Writes to a topic."""
@@ -50,8 +65,11 @@ class SinkNode(Node):
         try:
             key_data = None if key is None else self._serialize_key(key)
             value_data = None if value is None else self._serialize_value(value)
-            if value_data and len(value_data) > task.value_bytes_max:
-                raise SerializationError(f"a value of {len(value_data)} bytes is above producer.max.request.size")
+            size = len(key_data or b"") + len(value_data or b"")
+            if headers:
+                size += header_bytes(headers)
+            if size > task.record_bytes_max:
+                raise too_large("the record", size)
         except TypeError as error:
             text = f"{self.name}: the serdes do not fit what goes to topic {self._topic or self._spec.topic}: {error}"
             raise StreamsError(text, node=self.name) from error
@@ -80,11 +98,10 @@ class SinkNode(Node):
             return False
         keys = convert_all(self._serialize_key, columns.keys)
         values = convert_all(self._serialize_value, columns.values)
-        if (
-            keys is None
-            or values is None
-            or max(map(len, filter(None, values)), default=0) > self._task.value_bytes_max
-        ):
+        if keys is None or values is None:
+            return False
+        size = sum(max(map(len, filter(None, column)), default=0) for column in (keys, values))
+        if size + max(map(header_bytes, filter(None, columns.headers)), default=0) > self._task.record_bytes_max:
             return False
         self.count += len(keys)
         self._task.output += zip(repeat(self._topic), repeat(None), keys, values, columns.timestamps, columns.headers)

@@ -20,10 +20,10 @@ from ottla.streams.errors import ProcessorStateError, StorageError, StreamsError
 from ottla.streams.heap import Heap
 from ottla.streams.operators.batched import Background, Holding, MapBatches
 from ottla.streams.operators.node import Node, PassThrough, Process
-from ottla.streams.processor import Cancellable, Punctuator, TimeKind
+from ottla.streams.processor import Cancellable, Punctuator, TimeKind, WrappedNode
 from ottla.streams.queues import NO_SOURCE, InputRecord, PunctuationQueue, Queued, RecordQueue, Source
 from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, Headers
-from ottla.streams.sink import OutputRecord, OutputRow, SinkNode
+from ottla.streams.sink import OutputRecord, OutputRow, SinkNode, header_bytes, too_large
 from ottla.streams.stores.builders import StoreSetup
 from ottla.streams.stores.cache import CacheBudget
 from ottla.streams.stores.engine import Engines
@@ -80,8 +80,8 @@ class Task:
         self.now_ms = now_ms
         self.partition = partition
         self.output: list[OutputRow] = []
-        self.value_bytes_max = sys.maxsize
-        """A sink hands larger values to the production handler."""
+        self.record_bytes_max = sys.maxsize
+        """A record with more bytes of key, value and headers goes to the production handler."""
         self.dropped: Counter[tuple[str, str]] = Counter()
         """Records that were left out, by (node, reason)."""
         self.stores: dict[str, Any] = {}
@@ -141,6 +141,8 @@ class Task:
                 node = PassThrough().spawn(spec.name)
                 self._add_queues(spec, node)
             self._nodes[spec.name] = node
+            if self.config.processor_wrapper is not None and isinstance(spec, ProcessorSpec):
+                node = WrappedNode(node, self.config.processor_wrapper)
             for parent in spec.parents:
                 self._nodes[parent].children.append(node)
         entrance = self._guard if self.config.processing_handler is not log_and_fail else _enter
@@ -181,7 +183,17 @@ class Task:
         partition = self.partition
 
         def log(key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
-            self.output.append((topic, partition, key, value, timestamp, headers))
+            size = len(key) + len(value or b"")
+            if headers:
+                size += header_bytes(headers)
+            if size <= self.record_bytes_max:
+                self.output.append((topic, partition, key, value, timestamp, headers))
+                return
+            node, error = self.topology.users_of(self.changelogs[topic])[0], too_large(f"a record for {topic}", size)
+            if self._stops(self.config.production_handler, node, error):
+                # A processor may catch the error. The commit must not succeed without this record then.
+                self.output.append((topic, partition, key, value, timestamp, headers))
+                raise _Stopped(node, error)
 
         return log
 

@@ -7,10 +7,11 @@ Source of the rules: Kafka's HighAvailabilityTaskAssignor (KIP-441).
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
+from ottla.streams.errors import StreamsError
 from ottla.streams.runtime.layout import TaskId
 
 PROTOCOL: Final = "ottla-streams"
@@ -75,6 +76,29 @@ def assign(
         shares[runner].active.append(task)
     if rules.standby_replicas:
         _add_standbys(members, shares, stateful, progress, rules)
+    return shares
+
+
+TaskAssignor: TypeAlias = Callable[[Mapping[str, MemberState], dict[str, Share]], Mapping[str, Share]]
+"""Takes the members and the built-in assignment, both by member id. Returns the assignment to use. After KIP-924."""
+
+
+def reassign(
+    assignor: TaskAssignor, members: Mapping[str, MemberState], proposed: dict[str, Share]
+) -> dict[str, Share]:
+    """Ask `task.assignor.class`. Raises StreamsError if it fails, or if its assignment cannot run."""
+    tasks = {task for share in proposed.values() for task in share.active}
+    try:
+        shares = {member: Share() for member in members} | dict(assignor(members, proposed))
+        if unknown := shares.keys() - members.keys():
+            raise ValueError(f"there is no member {min(unknown)}")
+        if sorted(task for share in shares.values() for task in share.active) != sorted(tasks):
+            raise ValueError("each task must be active on exactly one member")
+        held = [(members[m].process_id, t) for m, s in shares.items() for t in (*s.active, *s.standby, *s.warmup)]
+        if len(set(held)) < len(held) or any(task not in tasks for _, task in held):
+            raise ValueError("a standby must be of a known task that its instance does not have yet")
+    except Exception as error:
+        raise StreamsError(f"task.assignor.class: {error}") from error
     return shares
 
 
@@ -200,6 +224,8 @@ class Assigned:
     share: Share
     members: Mapping[str, InstanceView]
     is_stopping: bool = False
+    stopped_by: tuple[str, ...] = ()
+    """The process ids of the instances that end the application."""
 
 
 def encode_assigned(member: str, shares: Mapping[str, Share], members: Mapping[str, MemberState]) -> bytes:
@@ -224,6 +250,7 @@ def encode_assigned(member: str, shares: Mapping[str, Share], members: Mapping[s
             "warmup": texts(share.warmup),
             "members": all_members,
             "stopping": any(state.is_stopping for state in members.values()),
+            "stopped_by": [state.process_id for state in members.values() if state.is_stopping],
         }
     ).encode()
 
@@ -248,4 +275,5 @@ def decode_assigned(data: bytes) -> Assigned:
             for member, (process_id, host, transactional_id, active, standby) in found["members"].items()
         },
         is_stopping=found["stopping"],
+        stopped_by=tuple(found.get("stopped_by", ())),
     )

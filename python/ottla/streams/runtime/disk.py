@@ -14,7 +14,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
-from ottla.streams.errors import StorageError
+from ottla.streams.errors import StorageError, TaskCorruptedError
 from ottla.streams.stores.engine import LATEST
 
 FILE_NAME: Final = "state.db"
@@ -65,18 +65,23 @@ class TaskDatabase:
         self._half_bytes = self.room_bytes = 0
         self.resize(4 * 1024 * 1024)
 
-    def execute(self, statement: str, values: Any = (), *, many: bool = False) -> sqlite3.Cursor:
-        """Raises StorageError."""
+    def execute(self, statement: str, values: Any = (), *, many: bool = False, one: bool = False) -> Any:
+        """Returns all rows, or with `one` the first row or None. Raises StorageError: any row may meet a bad page."""
         if self._failure is not None:
             raise self._failure
         try:
-            return (
-                self._connection.executemany(statement, values) if many else self._connection.execute(statement, values)
-            )
+            connection = self._connection
+            cursor = connection.executemany(statement, values) if many else connection.execute(statement, values)
+            return cursor.fetchone() if one else cursor.fetchall()
         except sqlite3.Error as error:
             text = f"{self._node}: the stores in {self.directory} ({', '.join(sorted(self.stores))}) failed: {error}"
-            self._failure = StorageError(text, node=self._node)
+            is_damaged = getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+            self._failure = (TaskCorruptedError if is_damaged else StorageError)(text, node=self._node)
             raise self._failure from error
+
+    @property
+    def is_damaged(self) -> bool:
+        return isinstance(self._failure, TaskCorruptedError)
 
     def resize(self, memory_bytes: int) -> None:
         """Keep so much in memory at most: half in SQLite's pages, half in buffered rows."""
@@ -122,21 +127,26 @@ class TaskDatabase:
         execute("BEGIN")
 
     def close(self) -> None:
-        """What was written since the last commit is forgotten."""
+        """What was written since the last commit is forgotten. A damaged file is deleted."""
         with suppress(sqlite3.Error):
             self._connection.rollback()
         self._connection.close()
         self._buffered = []
+        if self.is_damaged:
+            self._delete()
+
+    def _delete(self) -> None:
+        for path in self.directory.glob(f"{FILE_NAME}*"):
+            path.unlink(missing_ok=True)
 
     def wipe(self) -> None:
         """Forget everything."""
         self.close()
-        for path in self.directory.glob(f"{FILE_NAME}*"):
-            path.unlink()
+        self._delete()
         self._open()
 
     def _clock(self, name: str) -> int:
-        row = self.execute("SELECT latest FROM clocks WHERE store = ?", (name,)).fetchone()
+        row = self.execute("SELECT latest FROM clocks WHERE store = ?", (name,), one=True)
         return _BEFORE_TIME if row is None else int(row[0])
 
     # ---- engines ----
@@ -202,7 +212,7 @@ class DiskKeyValues:
     def get(self, key: bytes) -> bytes | None:
         value: bytes | None = self.rows.get(key, _UNKNOWN)
         if value is _UNKNOWN:
-            row = self._execute(self._get, (key,)).fetchone()
+            row = self._execute(self._get, (key,), one=True)
             value = self.rows[key] = None if row is None else row[0]
             self._grow(_BUFFERED_BYTES + len(key) + len(value or b""))
         return value
@@ -246,11 +256,11 @@ class DiskKeyValues:
         where = " AND ".join(test for test, _ in given) or "1"
         order = "DESC" if reverse else "ASC"
         query = f"SELECT key, value FROM {self._table} WHERE {where} ORDER BY key {order} LIMIT {limit}"
-        return self._execute(query, [bound for _, bound in given]).fetchall()
+        return list(self._execute(query, [bound for _, bound in given]))
 
     def __len__(self) -> int:
         self.flush()
-        return int(self._execute(f"SELECT COUNT(*) FROM {self._table}").fetchone()[0])
+        return int(self._execute(f"SELECT COUNT(*) FROM {self._table}", one=True)[0])
 
 
 def _later(read: Any) -> Iterator[tuple[bytes, bytes]]:
@@ -324,17 +334,17 @@ class DiskWindows(_Timed):
             self._execute(f"DELETE FROM {self._table} WHERE key = ? AND start = ?", (key, start))
 
     def get(self, key: bytes, start: int) -> bytes | None:
-        row = None if start <= self._expired else self._execute(self._get, (key, start)).fetchone()
+        row = None if start <= self._expired else self._execute(self._get, (key, start), one=True)
         return None if row is None else row[0]
 
     def fetch(self, key: bytes, first: int, last: int, *, reverse: bool = False) -> Iterator[tuple[int, bytes]]:
         order = " DESC, number DESC" if reverse else ", number"
         bounds = (key, max(first, self._expired + 1), min(last, _MAX))
-        return iter(self._execute(self._fetch + order, bounds).fetchall())
+        return iter(self._execute(self._fetch + order, bounds))
 
     def fetch_all(self, first: int, last: int) -> Iterator[tuple[int, bytes, bytes]]:
         query = f"SELECT start, key, value FROM {self._table} WHERE start BETWEEN ? AND ? ORDER BY start, key, number"
-        return iter(self._execute(query, (max(first, self._expired + 1), min(last, _MAX))).fetchall())
+        return iter(self._execute(query, (max(first, self._expired + 1), min(last, _MAX))))
 
 
 class DiskSessions(_Timed):
@@ -366,17 +376,17 @@ class DiskSessions(_Timed):
 
     def get(self, key: bytes, start: int, end: int) -> bytes | None:
         query = f"SELECT value FROM {self._table} WHERE key = ? AND ended = ? AND started = ?"
-        row = None if end <= self._expired else self._execute(query, (key, end, start)).fetchone()
+        row = None if end <= self._expired else self._execute(query, (key, end, start), one=True)
         return None if row is None else row[0]
 
     def find(self, key: bytes, earliest_end: int, latest_start: int) -> Iterator[tuple[int, int, bytes]]:
         bounds = (key, max(earliest_end, self._expired + 1), min(latest_start, _MAX))
-        return iter(self._execute(self._find, bounds).fetchall())
+        return iter(self._execute(self._find, bounds))
 
     def find_ended(self, first: int, last: int) -> Iterator[tuple[bytes, int, int, bytes]]:
         query = f"SELECT key, started, ended, value FROM {self._table} WHERE ended BETWEEN ? AND ?"
         order = " ORDER BY ended, started, key"
-        return iter(self._execute(query + order, (max(first, self._expired + 1), min(last, _MAX))).fetchall())
+        return iter(self._execute(query + order, (max(first, self._expired + 1), min(last, _MAX))))
 
 
 class DiskVersions(_Timed):
@@ -396,10 +406,10 @@ class DiskVersions(_Timed):
     def _before(self, key: bytes, timestamp: int) -> tuple[int, bytes | None] | None:
         """The version that was valid then."""
         query = self._around + "<= ? ORDER BY time DESC LIMIT 1"
-        return self._execute(query, (key, timestamp)).fetchone()  # type: ignore[no-any-return]
+        return self._execute(query, (key, timestamp), one=True)  # type: ignore[no-any-return]
 
     def _after(self, key: bytes, timestamp: int) -> int | None:
-        row = self._execute(self._around + "> ? ORDER BY time LIMIT 1", (key, timestamp)).fetchone()
+        row = self._execute(self._around + "> ? ORDER BY time LIMIT 1", (key, timestamp), one=True)
         return None if row is None else int(row[0])
 
     def get(self, key: bytes) -> tuple[int, bytes] | None:
@@ -426,8 +436,8 @@ class DiskVersions(_Timed):
         return LATEST if valid_to is None else valid_to
 
     def history(self, key: bytes) -> list[tuple[int, bytes | None]]:
-        return self._execute(self._around + "<= ? ORDER BY time DESC", (key, _MAX)).fetchall()
+        return list(self._execute(self._around + "<= ? ORDER BY time DESC", (key, _MAX)))
 
     def latest(self) -> Iterator[tuple[bytes, int, bytes]]:
         query = f"SELECT key, MAX(time), value FROM {self._table} GROUP BY key ORDER BY key"
-        return iter([row for row in self._execute(query).fetchall() if row[2] is not None])
+        return iter([row for row in self._execute(query) if row[2] is not None])

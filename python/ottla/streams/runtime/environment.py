@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
 from ottla.client import NewTopic, TopicPartition
 from ottla.streams.config import StreamsConfig
@@ -23,6 +24,13 @@ from ottla.streams.topology import SourceSpec, Topology
 
 if TYPE_CHECKING:
     from ottla.streams.runtime.client import ThreadClient
+
+StandbyEvent: TypeAlias = Literal["started", "loaded", "promoted", "migrated"]
+
+_memory_limits: dict[Environment, int] = {}
+"""`state.memory.max.bytes` of each instance that is open in this process."""
+
+logger = logging.getLogger("ottla.streams")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,6 +64,7 @@ class Environment:
         *,
         on_restored: Callable[[Restoration], object],
         on_stopped_by_others: Callable[[BaseException], object],
+        standby_listener: Callable[[StandbyEvent, Restoration], object] | None = None,
     ) -> None:
         """Raises OSError (state.dir)."""
         self.on_restored, self.on_stopped_by_others = on_restored, on_stopped_by_others
@@ -74,6 +83,16 @@ class Environment:
         self._shapes: dict[str, Any] = {}
         self._preparing = threading.Lock()
         self._is_prepared = False
+        self._standby_listener = standby_listener
+        _memory_limits[self] = settings.state_memory_bytes
+
+    def on_standby(self, event: StandbyEvent, progress: Restoration) -> None:
+        """Tell the standby listener. Never raises."""
+        if self._standby_listener is not None:
+            try:
+                self._standby_listener(event, progress)
+            except Exception:
+                logger.exception("the standby listener failed")
 
     def prepare(self, call: Callable[..., Any], client: ThreadClient) -> None:
         """Find the tasks, and make the topics that they need. Raises KafkaError, StreamsError."""
@@ -140,6 +159,7 @@ class Environment:
         return "earliest" if topic in self.layout.internal else self.settings.auto_offset_reset
 
     def close(self) -> None:
+        _memory_limits.pop(self, None)
         self.snapshots.close()
         self.state.close()
 
@@ -148,15 +168,20 @@ class Environment:
 
     # ---- state.memory.max.bytes: half for the threads' record caches, half for the tasks' databases ----
 
+    def _memory_bytes(self) -> int:
+        """The instances of a process share the lowest of their limits evenly."""
+        limits = _memory_limits | {self: self.settings.state_memory_bytes}
+        return min(limits.values()) // len(limits)
+
     def size_caches(self, budget: CacheBudget) -> None:
         """Give a thread's record caches their part: a quarter of it for contents, the rest for Python's objects."""
-        part = self.settings.state_memory_bytes // 2 // self.thread_count
+        part = self._memory_bytes() // 2 // self.thread_count
         budget.max_bytes = min(self.config.cache_max_bytes // self.thread_count, part // 4)
         budget.max_entries = (part - budget.max_bytes) // ENTRY_MEMORY_BYTES
 
     def database_bytes(self) -> int:
         """The part of each open task."""
-        return self.settings.state_memory_bytes // 2 // max(1, len(self.state.owned()))
+        return self._memory_bytes() // 2 // max(1, len(self.state.owned()))
 
 
 class _NoRecord:

@@ -6,7 +6,9 @@ All methods run on the event loop of the clients, so heartbeats go on while the 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
+
+import anyio
 
 from ottla.client import TopicPartition
 from ottla.client.core.assignors import Assignor, Subscriptions
@@ -24,9 +26,13 @@ from ottla.streams.runtime.assignment import (
     decode_state,
     encode_assigned,
     encode_state,
+    reassign,
 )
 from ottla.streams.runtime.client import ThreadClient
 from ottla.streams.runtime.environment import Environment
+
+ANNOUNCE_MS: Final = 30_000
+"""The longest that a member which ends the application waits for the others to leave."""
 
 
 class Joined(NamedTuple):
@@ -109,6 +115,8 @@ class ClassicGroup:
             rack_aware_tags=settings.rack_aware_tags,
         )
         found = assign(members, layout.inputs, layout.stateful, rules)
+        if settings.task_assignor is not None and not any(member.is_stopping for member in members.values()):
+            found = reassign(settings.task_assignor, members, found)
         self._shares.clear()
         self._shares.update({member: encode_assigned(member, found, members) for member in found})
         return {member: [p for task in share.active for p in layout.inputs[task]] for member, share in found.items()}
@@ -136,10 +144,26 @@ class ClassicGroup:
         return [each for each in transactional_ids if each not in self._alive]
 
     async def leave(self, stops_application: bool) -> None:
-        if stops_application and self._identity[1]:  # the member's state tells the others
-            self.request_assignment()
-            await self._member.join()
+        if stops_application and self._identity[1]:
+            await self._announce_stop()
         await self._member.leave()
+
+    async def _announce_stop(self) -> None:
+        """Stay until the other instances have left, so that each assignment tells them to stop.
+
+        One round is not enough: a rebalance discards the assignment of a member that has not fetched it yet.
+        Static members never leave, so the wait has a limit.
+        """
+        settings = self._environment.settings
+        until_s = anyio.current_time() + min(settings.session_timeout_ms, ANNOUNCE_MS) / 1000
+        self.request_assignment()
+        while True:
+            assigned = (await self.join()).assigned
+            if all(member.process_id in assigned.stopped_by for member in assigned.members.values()):
+                return
+            await anyio.sleep(settings.heartbeat_interval_ms / 1000)
+            if anyio.current_time() >= until_s:
+                return
 
     def on_released(self, share: Share) -> None:
         """Every member has committed before it joined, so no member waits for this."""

@@ -53,7 +53,10 @@ class Interactive:
     def query(self, name: str, query: Query, *, partition: int | None = None, standby: bool = False) -> list[Row]:
         """Rows of all partitions that may have some. Raises StreamsError if one cannot be asked."""
         shape, environment = self.shape(name), self._environment
+        standby = standby and not query.position_bound  # a standby does not know the offsets of the input
         if name in environment.global_stores:
+            if query.position_bound:
+                raise StreamsError(f"position_bound: the global store {name} has no position")
             return answer(shape, query)
         if not hasattr(environment, "layout"):
             raise StreamsError(f"store {name} is not available: the instance is starting")
@@ -132,7 +135,7 @@ def _query_of(shape: Any, key: str | None, options: dict[str, str]) -> Query:
                 return parsed
         return shape.key_serde.deserialize(text.encode())
 
-    times = {name: int(options[name]) for name in ("first_ms", "last_ms") if name in options}
+    times: dict[str, Any] = {name: int(options[name]) for name in ("first_ms", "last_ms") if name in options}
     if isinstance(shape, WindowStore | SessionStore):
         return WindowQuery(key=typed(key), **times)
     if key is None:

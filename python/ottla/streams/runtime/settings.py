@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ottla.streams import config as topology_config
+from ottla.streams.runtime.assignment import TaskAssignor
 
 _MIB: Final = 1024 * 1024
 _CLIENT_PREFIXES: Final = ("security.", "sasl.", "ssl.")
@@ -57,13 +58,14 @@ class RuntimeSettings:
     auto_offset_reset: str = "earliest"
     group_instance_id: str | None = None
     rack_aware_tags: tuple[str, ...] = ()
+    task_assignor: TaskAssignor | None = None
     snapshot_dir: str = ""
     """`state.snapshot.dir`: where copies of stores are kept for machines that never had them."""
     snapshot_interval_ms: int = 600_000
     cleanup_delay_ms: int = 600_000
     """`state.cleanup.delay.ms`: the state of a task that runs elsewhere is deleted after so long."""
     state_memory_bytes: int = 256 * _MIB
-    """`state.memory.max.bytes`: what record caches and stores on disk keep in memory, all threads together."""
+    """`state.memory.max.bytes`: what record caches and stores on disk keep in memory, in the whole process."""
     group_protocol: str = "classic"
     metadata_max_age_ms: int = 30_000
     """How often the instance looks for new partitions, and for new topics of a pattern."""
@@ -103,6 +105,8 @@ class RuntimeSettings:
         if values.get("group_protocol") == "streams":
             if values.get("group_instance_id"):
                 raise ValueError("group.instance.id: a streams group has no static members")
+            if values.get("task_assignor"):
+                raise ValueError("task.assignor.class: in a streams group the broker assigns the tasks")
             for key in ("num.standby.replicas", "session.timeout.ms"):
                 if key in settings:
                     logger.warning("%s has no effect in a streams group: set streams.%s of the group", key, key)
@@ -183,6 +187,7 @@ _READERS: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "metadata.max.age.ms": ("metadata_max_age_ms", _positive),
     "group.instance.id": ("group_instance_id", str),
     "rack.aware.assignment.tags": ("rack_aware_tags", _names),
+    "task.assignor.class": ("task_assignor", topology_config.read_function),
     "state.snapshot.dir": ("snapshot_dir", str),
     "state.snapshot.interval.ms": ("snapshot_interval_ms", _positive),
     "state.cleanup.delay.ms": ("cleanup_delay_ms", _positive),

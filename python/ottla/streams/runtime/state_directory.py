@@ -10,7 +10,7 @@ import shutil
 import threading
 import time
 import uuid
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import count
 from pathlib import Path
 from typing import IO
@@ -38,10 +38,8 @@ class StateDirectory:
         self._started_s = time.monotonic()
         self._released_s: dict[TaskId, float] = {}
         for directory in self.path.glob("[0-9]*_*[0-9]"):
-            with suppress(Exception):
-                database = TaskDatabase(directory)
+            with suppress(Exception), closing(TaskDatabase(directory)) as database:
                 self.progress[TaskId.parse(directory.name)] = sum(database.positions().values())
-                database.close()
 
     @staticmethod
     def _try_lock(path: Path) -> IO[bytes] | None:

@@ -12,20 +12,22 @@ from typing import Final
 from ottla.client import OffsetAndMetadata
 from ottla.client.sync import Deliveries
 from ottla.common.topic_partition import TopicPartition
-from ottla.streams.errors import ProcessorStateError, StorageError
+from ottla.streams.errors import ProcessorStateError, StorageError, StreamsError
+from ottla.streams.queries import Query, Row, answer
 from ottla.streams.runtime.background import EventLoop
 from ottla.streams.runtime.client import Changelog, Polled
 from ottla.streams.runtime.disk import TaskDatabase
 from ottla.streams.runtime.environment import Environment, Restoration
 from ottla.streams.runtime.layout import TaskId
 from ottla.streams.runtime.progress import decode_times, encode_times
+from ottla.streams.sink import RECORD_OVERHEAD_BYTES
 from ottla.streams.stores.cache import CacheBudget
 from ottla.streams.task import Task
 
 IDLE_CHECKPOINT_MS: Final = 30_000
 """A task without work notes this often that its stores are still current."""
 _CURRENT: Final = "current at"
-_FAMILIES: Final = {"TimestampedKeyValueStore": "KeyValueStore"}
+_FAMILIES: Final = {"TimestampedKeyValueStore": "KeyValueStore", "LruStore": "KeyValueStore"}
 """Kinds of store that can restore from the changelog of another kind."""
 
 logger = logging.getLogger("ottla.streams")
@@ -92,7 +94,7 @@ class StreamTask:
             if isinstance(error, sqlite3.Error | OSError):
                 raise StorageError(f"{node}: the stores in {directory} cannot be opened: {error}", node=node) from error
             raise
-        self.task.value_bytes_max = environment.settings.max_request_bytes
+        self.task.record_bytes_max = environment.settings.max_request_bytes - RECORD_OVERHEAD_BYTES
         self.positions = {
             p: kept.get(p.topic, found.first) if self._is_on_disk(p.topic) else found.first
             for p, found in changelogs.items()
@@ -206,6 +208,19 @@ class StreamTask:
         self.task.recall(self._times)
         self.is_running = True
 
+    def query(self, store: str, query: Query) -> list[Row]:
+        """Raises StreamsError, also if the task has not committed the records of the query's position bound."""
+        for (topic, partition), offset in query.position_bound.items():
+            if partition != self.task_id.partition:
+                continue
+            if (source := TopicPartition(topic, partition)) not in self.inputs:
+                raise StreamsError(f"position_bound: the task of store {store} does not read {source}")
+            # Before a commit, a cache or `map_async` in front of the store may still hold the record.
+            if self.committed.get(source, 0) <= offset:
+                self.task.commit_requested |= self.task.needs_commit
+                raise StreamsError(f"store {store} is not up to the bound: it lacks offset {offset} of {source}")
+        return answer(self.task.stores[store], query)
+
     # ---- committing ----
 
     def prepare_commit(self) -> None:
@@ -256,6 +271,8 @@ class StreamTask:
         try:
             if self.is_running:
                 self.task.close()
+            elif self.is_standby:
+                self._environment.on_standby("migrated", self.restoration())
         finally:
             if not any(self._is_on_disk(partition.topic) for partition in self.positions):
                 self._environment.state.progress.pop(self.task_id, None)
@@ -263,6 +280,8 @@ class StreamTask:
 
     def _let_go(self) -> None:
         if self._database is not None:
+            if self._database.is_damaged:
+                self._environment.state.progress.pop(self.task_id, None)
             self._database.close()
             self._database = None
         self._environment.state.release(self.task_id)

@@ -75,8 +75,12 @@ class TaskManager:
                 self.tasks.pop(task_id).close()
             if task_id not in self.tasks:
                 self.tasks[task_id] = StreamTask(task_id, environment, self._owner, changelogs, self.budget)
+            else:
+                environment.on_standby("promoted", self.tasks[task_id].restoration())
             if task_id in starting:
                 self.tasks[task_id].activate(changelogs, committed)
+            else:
+                environment.on_standby("started", self.tasks[task_id].restoration())
         self._run_restored()
 
     def abandon(self, *, keep_standbys: bool = False) -> None:
@@ -111,8 +115,11 @@ class TaskManager:
                 task.task.behind = {p.topic for p in task.inputs if waits and p in polled.behind}
                 continue
             before = task.to_read().keys()
-            if task.restore(polled) and not task.is_standby:
-                self._environment.on_restored(task.restoration())
+            if task.restore(polled):
+                if task.is_standby:
+                    self._environment.on_standby("loaded", task.restoration())
+                else:
+                    self._environment.on_restored(task.restoration())
             must_assign |= task.to_read().keys() != before
         if self._raise_limits() or must_assign:
             self._run_restored()

@@ -21,8 +21,8 @@ from typing import Any, Final, Literal, TypeAlias, TypeVar
 from ottla.client import OffsetAndMetadata, TopicPartition
 from ottla.client.sync import Producer, event_loop
 from ottla.errors import ErrorCode, KafkaError
-from ottla.streams.errors import StreamsError
-from ottla.streams.queries import Query, Row, answer
+from ottla.streams.errors import StreamsError, TaskCorruptedError
+from ottla.streams.queries import Query, Row
 from ottla.streams.runtime.assignment import (
     MemberState,
     Share,
@@ -70,6 +70,10 @@ logger = logging.getLogger("ottla.streams")
 
 class _Stopping(Exception):
     """The thread was asked to stop while it waited for brokers, with nothing left to commit."""
+
+
+def _is_corruption(error: BaseException | None) -> bool:
+    return error is not None and (isinstance(error, TaskCorruptedError) or _is_corruption(error.__cause__))
 
 
 class StreamThread:
@@ -152,7 +156,7 @@ class StreamThread:
             try:
                 future.set_result(
                     [
-                        answer(task.task.stores[store], query)
+                        task.query(store, query)
                         for task in self.tasks.values()
                         if store in task.task.stores
                         and (task.is_running or (standby and task.is_standby))
@@ -262,6 +266,10 @@ class StreamThread:
             logger.warning("%s begins anew from what was committed: %s", self.name, error)
             self._begin_anew(error)
         except StreamsError as error:
+            if _is_corruption(error):
+                logger.warning("%s deletes a damaged file and restores its stores: %s", self.name, error)
+                self._begin_anew(error)
+                return
             self._is_reported = True
             if not self._on_error(self, error):
                 raise

@@ -8,6 +8,7 @@ write.
 from ottla.streams.stores.builders import (
     StoreBuilder,
     key_value_store,
+    lru_store,
     session_store,
     timestamped_key_value_store,
     versioned_key_value_store,
@@ -17,6 +18,7 @@ from ottla.streams.stores.builders import (
 __all__ = [
     "StoreBuilder",
     "key_value_store",
+    "lru_store",
     "session_store",
     "timestamped_key_value_store",
     "versioned_key_value_store",

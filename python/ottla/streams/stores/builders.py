@@ -11,6 +11,7 @@ from ottla.streams.serdes import Serde
 from ottla.streams.stores.cache import CacheBudget
 from ottla.streams.stores.engine import Engines
 from ottla.streams.stores.expiry import ExpiryIndex
+from ottla.streams.stores.lru import LruStore
 from ottla.streams.stores.typed import (
     ChangeLog,
     KeyValueStore,
@@ -111,6 +112,32 @@ def key_value_store(
         )
 
     return StoreBuilder(name=name, build=build, ttl_ms=ttl_ms, caching=caching, logging=logging, in_memory=in_memory)
+
+
+def lru_store(
+    name: str,
+    max_entries: int,
+    key_serde: Serde[Any] | None = None,
+    value_serde: Serde[Any] | None = None,
+    *,
+    logging: bool = True,
+) -> StoreBuilder:
+    """A `KeyValueStore` in memory that keeps the `max_entries` most recently used keys. Kafka's `Stores.lruMap`."""
+    if max_entries < 1:
+        raise ValueError(f"store {name}: max_entries must be at least 1, got {max_entries}")
+
+    def build(setup: StoreSetup) -> StateStore:
+        return LruStore(
+            name,
+            setup.engines.key_values(name),
+            setup.key_serde(key_serde),
+            setup.value_serde(value_serde),
+            max_entries=max_entries,
+            context=setup.context,
+            log=setup.log,
+        )
+
+    return StoreBuilder(name=name, build=build, logging=logging, in_memory=True)
 
 
 def timestamped_key_value_store(

@@ -1,0 +1,45 @@
+"""A key-value store with a limit on its keys. Source: Kafka's MemoryLRUCache."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from contextlib import suppress
+from typing import Any
+
+from ottla.streams.records import Headers
+from ottla.streams.stores.typed import K, KeyValueStore, V
+
+
+class LruStore(KeyValueStore[K, V]):
+    """Deletes the least recently used key to make room, also from the changelog."""
+
+    __slots__ = ("_max_entries", "_used")
+
+    def __init__(self, *arguments: Any, max_entries: int, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._max_entries = max_entries
+        self._used: OrderedDict[bytes, None] = OrderedDict()
+
+    def _read(self, key: K) -> bytes | None:
+        data = self.key_serde.serialize(key)
+        with suppress(KeyError):
+            self._used.move_to_end(data)
+        return self._engine.get(data)
+
+    def _write(self, key: bytes, value: bytes | None, timestamp: int) -> None:
+        # The tombstone comes first: a restore does not know of reads, and would evict another key.
+        if (evicted := self._use(key, value)) is not None:
+            super()._write(evicted, None, timestamp)
+        super()._write(key, value, timestamp)
+
+    def restore(self, key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
+        if (evicted := self._use(key, value)) is not None:
+            self._engine.put(evicted, None)
+        self._engine.put(key, value)
+
+    def _use(self, key: bytes, value: bytes | None) -> bytes | None:
+        """Note a write. Returns the key that has to go for it."""
+        self._used.pop(key, None)
+        if value is not None:
+            self._used[key] = None
+        return self._used.popitem(last=False)[0] if len(self._used) > self._max_entries else None
