@@ -84,6 +84,8 @@ def page() -> str:
         "(Kafka: the name of the host), which is right wherever addresses are not translated. On a node that was "
         "formatted as a lone broker internal topics have one replica, whatever `offsets.topic.replication.factor` and "
         "its like say, because three, Kafka's default, could not be had there.",
+        "In a cluster `broker.heartbeat.interval.ms` is 500 (Kafka: 2000) and `broker.session.timeout.ms` is 2500 "
+        "(Kafka: 9000), so that a silent broker is replaced sooner. Ottla's nodes and Kafka's cannot share a cluster.",
         "## Answers that differ on purpose",
         "Of the odd requests in `tests/golden`, which keeps Apache Kafka's answers to them (those of 4.3.1, and what "
         "4.4.0 says otherwise), these are answered "

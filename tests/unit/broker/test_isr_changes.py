@@ -12,7 +12,7 @@ import trio
 from ottla.broker.replicas.isr_changes import IsrChanges
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.delta import MetadataDelta
-from ottla.metadata.records import PartitionRecord, TopicRecord
+from ottla.metadata.records import PartitionRecord, RemoveTopicRecord, TopicRecord
 from ottla.protocol.messages.alter_partition import (
     AlterPartitionRequest,
     AlterPartitionResponse,
@@ -54,7 +54,7 @@ class Plane:
         self.settled.set()
 
 
-def outcome(*answers: ErrorCode, topic: str = "t") -> tuple[list[Any], int]:
+def outcome(*answers: ErrorCode, topic: str = "t", is_made_again: bool = False) -> tuple[list[Any], int]:
     """What the plane is told, and how often the controller was asked, when it gives these answers in turn."""
     image = MetadataDelta().replay_all(
         [
@@ -64,6 +64,14 @@ def outcome(*answers: ErrorCode, topic: str = "t") -> tuple[list[Any], int]:
             ),
         ]
     )
+    found = later = image.image(offset=1, epoch=1)
+    if is_made_again:
+        other = uuid.UUID(int=6)
+        partition = PartitionRecord(
+            partition_id=0, topic_id=other, replicas=(2, 1), isr=(2, 1), leader=2, leader_epoch=0, partition_epoch=0
+        )
+        records = (RemoveTopicRecord(topic_id=TOPIC), TopicRecord(name="t", topic_id=other), partition)
+        later = MetadataDelta(found).replay_all(records).image(offset=4, epoch=1)
     asked: list[AlterPartitionRequest] = []
     last = trio.Event()
 
@@ -86,8 +94,9 @@ def outcome(*answers: ErrorCode, topic: str = "t") -> tuple[list[Any], int]:
 
     async def main() -> list[Any]:
         plane: Any = Plane()
-        found = image.image(offset=1, epoch=1)
-        changes = IsrChanges(plane, Controller(), node_id=1, broker_epoch=lambda: 10, image=lambda: found)
+        changes = IsrChanges(
+            plane, Controller(), node_id=1, broker_epoch=lambda: 10, image=lambda: later if asked else found
+        )
         with trio.fail_after(20):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(changes.run)
@@ -118,6 +127,10 @@ def test_a_controller_that_is_lost_or_knows_less_is_asked_again() -> None:
 def test_the_old_isr_counts_only_where_the_change_was_surely_not_made() -> None:
     assert outcome(ErrorCode.INELIGIBLE_REPLICA) == ([("refused", "t", 0, 7)], 1)
     assert outcome(ErrorCode.INVALID_UPDATE_VERSION) == ([], 1)
+
+
+def test_an_answer_about_a_deleted_topic_does_not_reach_its_namesake() -> None:
+    assert outcome(ErrorCode.NONE, is_made_again=True) == ([], 1)
 
 
 def test_a_topic_that_is_gone_needs_no_controller() -> None:

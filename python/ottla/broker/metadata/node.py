@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
+from ottla._native import QuorumNotLeaderError
 from ottla.broker.metadata import messages
 from ottla.broker.metadata.admin_api import AdminApi
 from ottla.broker.metadata.controller_link import ControllerLink
@@ -449,6 +450,8 @@ class ClusterNode:
                 if epoch == before:  # else an election is under way: another candidate would only take its votes
                     self._runtime.quorum.campaign()
                 pause_s = ELECTION_PAUSE_S + turn_s
+        except QuorumNotLeaderError:
+            return  # this node is stopping, and has closed the connection itself
         finally:
             self._is_seeking = False
 

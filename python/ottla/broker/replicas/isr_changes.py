@@ -110,7 +110,9 @@ class IsrChanges:
             partitions: dict[int, Proposal] = {} if topic.topic_id is None else by_topic.get(topic.topic_id, {})
             for answer in topic.partitions:
                 proposed = partitions.get(answer.partition_index)
-                if proposed is not None and not self._take_answer(proposed, answer):
+                if proposed is None or self._image().topic_ids.get(proposed[0]) != topic.topic_id:
+                    continue  # the epochs of a deleted topic would outrank those of a new one with its name
+                if not self._take_answer(proposed, answer):
                     again.append(proposed)
         return again
 

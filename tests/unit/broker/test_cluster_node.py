@@ -1,0 +1,19 @@
+"""A node of a cluster while it stops."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import trio
+
+from ottla._native import QuorumNotLeaderError
+from ottla.broker.metadata.node import ClusterNode
+
+
+def test_a_node_whose_quorum_has_stopped_seeks_no_leader() -> None:
+    """A stopping node closes its connection to the leader. The search that this starts may run after the quorum."""
+    node = Mock(_is_seeking=False)
+    node._runtime.quorum.voters.return_value = ()
+    node._runtime.quorum_status.side_effect = QuorumNotLeaderError("the quorum is not running")
+    trio.run(ClusterNode._seek_leader, node, 2, 0.0)
+    node._runtime.quorum.campaign.assert_not_called()
