@@ -85,7 +85,7 @@ def visit(page: Page, address: str, *patterns: str) -> None:
 def press(page: Page, name: str, *, then: str = "") -> None:
     page.get_by_role("button", name=name, exact=True).click()
     if then:
-        expect(page.locator("#toast:popover-open")).to_contain_text(then)
+        expect(page.locator("#poll ~ #toast:popover-open")).to_contain_text(then)  # not on a page that will reload
         page.wait_for_load_state()
 
 

@@ -21,7 +21,10 @@ import psutil
 import pytest
 
 from examples.word_count import topology
-from ottla.client import NewTopic, TopicPartition
+from ottla.cli.dev import app as dev_app
+from ottla.cli.plain import parse
+from ottla.cli.why import cluster as why_cluster
+from ottla.client import NewTopic, OffsetAndMetadata, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.streams import Streams
 from ottla.testing.broker import BrokerProcess
@@ -146,6 +149,21 @@ def test_why_names_members_that_left_or_fell_silent(servers: str) -> None:
     assert "visitor at 127.0.0.1 left" in said
 
 
+def test_why_cluster_judges_more_groups_and_transactions_than_fit_into_a_round(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("ottla.console.watch.GROUPS_FOR_S", -1)
+    monkeypatch.setattr("ottla.console.watch.TRANSACTIONS_A_ROUND", 0)
+    with BrokerProcess(tmp_path / "data", settings=SETTINGS) as broker, Admin(broker.bootstrap_servers) as admin:
+        fill(broker.bootstrap_servers)
+        hang_transaction(broker.bootstrap_servers, "payments")
+        for group in "xyz":
+            admin.groups.set_offsets(group, {TopicPartition("orders", 0): OffsetAndMetadata(0)})
+        why_cluster(broker.bootstrap_servers, watch=0, as_json=True)
+    found = json.loads(capsys.readouterr().out)
+    assert {finding["group"] or finding["topic"] for finding in found} >= {"billing", *"xyz", "payments"}
+
+
 def test_why_gives_the_command_that_ends_a_transaction(servers: str) -> None:
     def why() -> list[dict[str, str]]:
         return json.loads(ottla("why", "topic", "payments:0", "-b", servers, "--watch", "0", "--json"))
@@ -228,6 +246,10 @@ def test_top_in_a_pipe_and_on_a_terminal(servers: str) -> None:
             os.close(theirs)
 
 
+def test_dev_needs_no_slow_parser() -> None:
+    assert parse(dev_app, ["--no-samples"]).keywords == {"port": 9092, "data_dir": None, "no_samples": True}
+
+
 def test_dev_starts_four_parts_and_cleans_up_at_ctrl_c(tmp_path: Path) -> None:
     command, environment = [*OTTLA, "dev", "--port", "0"], os.environ | {"TMPDIR": str(tmp_path)}
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment, process_group=0) as dev:
@@ -238,7 +260,7 @@ def test_dev_starts_four_parts_and_cleans_up_at_ctrl_c(tmp_path: Path) -> None:
             with httpx.Client(base_url=addresses["console"], timeout=60) as console:
                 wait_until(lambda: "user-" in get(console, "/topics/clicks/messages").text)
                 wait_until(lambda: "No connectors yet" in get(console, "/connectors").text)
-                assert "No subjects yet" in get(console, "/schemas").text
+                wait_until(lambda: "No subjects yet" in get(console, "/schemas").text)
             parts = psutil.Process(dev.pid).children()
             assert [os.getpgid(part.pid) for part in parts] == [dev.pid] * 4
             os.killpg(dev.pid, signal.SIGINT)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import socket
 import sys
 from ipaddress import ip_address
@@ -41,12 +42,16 @@ def console(
         listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
     except OSError as error:
         raise OSError(f"cannot listen on {host}:{port}: {error.strerror}. See --host and --port.") from error
+    gc.disable()  # imports leave no garbage, and collecting takes a twentieth of the start
     try:
         from ottla.console.server import run
         from ottla.console.site import Options
     except ModuleNotFoundError as error:
         print(f"The console needs {error.name}: pip install 'ottla[console]'", file=sys.stderr)
         raise typer.Exit(2) from error
+    finally:
+        gc.freeze()
+        gc.enable()
     import trio
 
     if not ip_address(listener.getsockname()[0]).is_loopback:

@@ -137,7 +137,7 @@ def dev(
     data_dir: Annotated[
         Path | None, typer.Option("--data-dir", "-d", help="Where records are kept. Default: gone at the end.")
     ] = None,
-    samples: Annotated[bool, typer.Option(help=f"Keep writing sample data into the topic {TOPIC}.")] = True,
+    no_samples: Annotated[bool, typer.Option("--no-samples", help=f"Write no sample data into {TOPIC}.")] = False,
 ) -> None:
     """Start a broker, a schema registry, a Connect worker and the console, until Ctrl-C.
 
@@ -168,7 +168,7 @@ def dev(
             )
             parts.announce("broker", servers)
             parts.announce("console", console)
-            if samples:
+            if not no_samples:
                 sampler.start()
             settings.write_text(_worker_settings(servers, worker))
             parts.start("schema registry", "registry", "-b", servers, "--port", ports[2])

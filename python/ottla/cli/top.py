@@ -38,8 +38,9 @@ def top(
     async def main() -> None:
         async with Admin(bootstrap_server, client_id="ottla-top", request_timeout_ms=REQUEST_TIMEOUT_MS) as admin:
             await reach(admin.network, bootstrap_server, timeout_ms=REACH_TIMEOUT_MS)
-            watcher = Watcher(admin, bootstrap_server)
-            if once or as_json or not sys.stdout.isatty():
+            is_single = once or as_json or not sys.stdout.isatty()
+            watcher = Watcher(admin, bootstrap_server, is_thorough=is_single)
+            if is_single:
                 await watcher.look()
                 await anyio.sleep(interval)
                 await watcher.look()

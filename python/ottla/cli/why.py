@@ -36,13 +36,14 @@ def _watch(servers: str, seconds: float | None, *, topic: str | None = None, gro
 
     async def main() -> Picture:
         async with open_admin(servers, topics=[topic] if topic else [], group=group) as admin:
-            watcher = Watcher(admin, servers)
+            watcher = Watcher(admin, servers, is_thorough=True)
             if topic is not None:
                 await admin.topics.describe([topic])
-                watcher = Watcher(admin, servers, topics=[topic], groups=[])
+                watcher = Watcher(admin, servers, topics=[topic], groups=[], is_thorough=True)
             elif group is not None:
                 lags = await admin.groups.lag(await admin.groups.describe(group))
-                watcher = Watcher(admin, servers, topics={lag.partition.topic for lag in lags}, groups=[group])
+                read = {lag.partition.topic for lag in lags}
+                watcher = Watcher(admin, servers, topics=read, groups=[group], is_thorough=True)
             await watcher.look()
             is_late = any(g.lag_ms and g.state != "Empty" for g in watcher.picture.groups.values())
             watched_s = seconds if seconds is not None else LONG_S if is_late else SHORT_S
@@ -114,5 +115,6 @@ def cluster(bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, watch: Watch = None
 
     Example: ottla why cluster
     """
-    otherwise = "Found nothing wrong with brokers, replicas, transactions and groups."
-    _print(_watch(bootstrap_server, watch).findings, as_json=as_json, otherwise=otherwise)
+    picture = _watch(bootstrap_server, watch)
+    checked = "the parts that could be read" if picture.gaps else "brokers, replicas, transactions and groups"
+    _print(picture.findings, as_json=as_json, otherwise=f"Found nothing wrong with {checked}.")

@@ -128,7 +128,7 @@ class GroupState:
             for lag in lags
         }
         was_empty = self.description is not None and not self.description.members
-        if was_empty and not new.members and now_ms in self.committed_ms.values():
+        if was_empty and not new.members and any(before.get(lag.partition, -1) != lag.committed for lag in lags):
             self.outside_commits_ms = self.outside_commits_ms[1], now_ms
         self.description, self.kind, self.state, self.lags = new, new.kind, new.state, lags
         self.assignor = new.assignor or self.assignor

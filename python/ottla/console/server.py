@@ -62,6 +62,7 @@ async def run(servers: str, options: Options, *, listener: socket.socket, on_rea
     config = Config()
     config.bind = [f"fd://{listener.detach()}"]
     config.accesslog = None
+    config.keep_alive_timeout = 75  # clients drop idle connections first, so none closes under a request
     config.loglevel = "WARNING"
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with (

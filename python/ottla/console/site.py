@@ -159,7 +159,8 @@ class Site:
     def _http(self) -> httpx.AsyncClient:
         import httpx  # takes a tenth of a second, which the first page does not need
 
-        return httpx.AsyncClient(timeout=None)
+        # Servers close idle connections after as little as 5 s, and a request that crosses the close fails.
+        return httpx.AsyncClient(timeout=None, limits=httpx.Limits(max_connections=100, keepalive_expiry=1))
 
     async def rest(self, base: str | None, path: str, method: str = "GET", body: Any = None) -> Any:
         """The JSON that a Connect worker, a registry or an application answers. Raises: PageError."""

@@ -56,8 +56,14 @@ class Watcher:
         *,
         topics: Collection[str] | None = None,
         groups: Collection[str] | None = None,
+        is_thorough: bool = False,
     ) -> None:
-        """Args: topics, groups: Only these are read; None means all."""
+        """
+        Args:
+            topics, groups: Only these are read; None means all.
+            is_thorough: A round judges every group and open transaction, for commands that end after a few rounds.
+        """
+        self._is_thorough = is_thorough
         self._admin, self._network = admin, admin.network
         self._topics, self._groups = topics, groups
         self.picture = Picture(servers)
@@ -176,7 +182,9 @@ class Watcher:
         standing = {p: self._explained_ms.get(p, 0) for p, at in listed.items() if before.get(p) == at.offset < ends[p]}
         self._explained_ms = standing
         picture.transactions = {p: known for p, known in picture.transactions.items() if p in standing}
-        for partition in sorted(standing, key=standing.__getitem__)[:TRANSACTIONS_A_ROUND]:
+        for partition in sorted(standing, key=standing.__getitem__)[
+            : None if self._is_thorough else TRANSACTIONS_A_ROUND
+        ]:
             standing[partition] = now_ms()
             if (found := await self._open_transaction(partition, before[partition], ends[partition])) is not None:
                 picture.transactions[partition] = found
@@ -222,7 +230,8 @@ class Watcher:
                 await self.look_at_group(name, timestamps_max=TIMESTAMPS_A_GROUP)
             except KafkaError as error:
                 failure = failure if error.code is ErrorCode.GROUP_ID_NOT_FOUND else error
-            if anyio.current_time() > deadline_s:
+            goes_on = self._is_thorough and not (failure and failure.retriable)  # each could wait for a time-out
+            if anyio.current_time() > deadline_s and not goes_on:
                 break
         for topic in picture.topics.values():
             topic.readers = {}

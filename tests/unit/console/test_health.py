@@ -80,6 +80,19 @@ def test_rebalances_are_observed_where_the_broker_tells_none() -> None:
     assert "20 s ago app at h left or was removed." in finding.why
 
 
+def test_a_reset_that_is_seen_twice_in_a_millisecond_is_not_taken_for_a_consumer() -> None:
+    group = GroupState("g")
+    empty = GroupDescription(
+        group_id="g", kind="classic", state="Empty", protocol_type="", assignor="", coordinator_id=1, members=()
+    )
+    for now_ms, at in ((START_MS, 10), (START_MS + 2000, 40), (START_MS + 2000, 40)):
+        lag = PartitionLag(
+            partition=ORDERS, committed=at, log_start_offset=0, log_end_offset=60, lag=60 - at, members=()
+        )
+        group.on_described(empty, [lag], None, now_ms)
+    assert of_group(Picture("host:1"), group, now_ms)[0].why == "It has no members."
+
+
 def test_each_missing_replica_has_its_own_cause() -> None:
     picture = Picture("host:1", brokers={node: Broker(node, "host", node) for node in (1, 3, 4, 5)})
     view = PartitionView(1, 0, replicas=(1, 2, 3, 4, 5), isr=(1,), offline_replicas=(2, 3))

@@ -98,7 +98,7 @@ on("DOMContentLoaded", () => {
   const current = one("header [aria-current]");
   if (current) current.parentElement.scrollLeft = current.offsetLeft - 140;
   if (sessionStorage.toast) say("good", sessionStorage.toast);
-  delete sessionStorage.toast;
+  if (!one("#retry")) delete sessionStorage.toast; // a new connector has no status yet: its page will load again
   show();
   addEventListener("resize", show);
   prefersDark.addEventListener("change", show);
