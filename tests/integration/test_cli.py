@@ -207,7 +207,7 @@ def test_near_names_are_offered(ottla: Ottla, at: EmbeddedBroker, tmp_path: Path
     assert "Did you mean near-readers?" in ottla("groups", "describe", "near-raeders").err
     ottla("groups", "delete", "near-readers", "-y")
     assert ottla("topic", "list", "--json").json == ottla("topics", "list", "--json").json
-    assert "Did you mean 'topics'?" in ottla("toopics", "list").err
+    assert "Did you mean 'topics', 'top'?" in ottla("toopics", "list").err
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "meta.properties").touch()
     (tmp_path / "mail.log").write_text("no segment\n")

@@ -85,7 +85,7 @@ def test_a_broker_without_a_replica_sends_clients_to_the_leader(pair: LocalClust
         assert wire.fetch("elsewhere", partition=1).error_code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
 
-def test_records_are_deleted_while_a_follower_is_down(pair: LocalCluster) -> None:
+def test_records_are_deleted_for_good_while_a_follower_is_down(pair: LocalCluster) -> None:
     create(pair, "trimmed", [1, 2])
     partition = delete_records.DeleteRecordsPartition(partition_index=0, offset=1)
     topic = delete_records.DeleteRecordsTopic(name="trimmed", partitions=(partition,))
@@ -94,3 +94,6 @@ def test_records_are_deleted_while_a_follower_is_down(pair: LocalCluster) -> Non
         pair.nodes[2].terminate()
         request = delete_records.DeleteRecordsRequest(topics=(topic,), timeout_ms=9000)
         assert wire.ask(ApiKey.DELETE_RECORDS, 2, request).topics[0].partitions[0].low_watermark == 1
+    pair.nodes[1].kill()
+    with Wire(pair.nodes[1].start().port) as wire:
+        wait_until(lambda: wire.fetch("trimmed").error_code is ErrorCode.OFFSET_OUT_OF_RANGE)

@@ -174,6 +174,7 @@ def unregister(node_id: NodeId, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
 def recover(
     data_dir: Annotated[Path, typer.Argument(help="The metadata directory of a stopped controller.")],
     execute: Annotated[bool, typer.Option("--execute", help="Do it. Without this, only show the log's end.")] = False,
+    as_json: AsJson = False,
 ) -> None:
     """Make one controller the only voter, after most voters were lost for good. Metadata that it lacks is lost.
 
@@ -185,6 +186,10 @@ def recover(
         found = recover_quorum(data_dir, execute=execute)
     except REFUSALS as error:
         raise typer.BadParameter(str(error)) from error
+    if as_json:
+        names = ("node_id", "voters", "epoch", "log_end_offset")
+        print_json({name: getattr(found, name) for name in names} | {"executed": execute})
+        return
     voters = ", ".join(map(str, found.voters))
     print(f"node {found.node_id}: voters {voters}; epoch {found.epoch}; the log ends at offset {found.log_end_offset}")
     print(f"Node {found.node_id} is now the only voter." if execute else "Add --execute to make it the only voter.")

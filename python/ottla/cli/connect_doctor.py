@@ -23,7 +23,10 @@ def oracle(
     column: Annotated[str, typer.Option(help="As poll.column.")] = "",
     as_json: AsJson = False,
 ) -> None:
-    """Check login, archive logs, supplemental logging and grants, and print the SQL that mends each failure."""
+    """Check login, archive logs, supplemental logging and grants, and print the SQL that mends each failure.
+
+    Example: ottla connect doctor oracle --dsn db:1521/ORCLCDB --user ottla
+    """
     from ottla.connect.api import ConnectError
     from ottla.connect.settings import ConfigError, InvalidConfig, read_config
 

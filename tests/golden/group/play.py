@@ -58,7 +58,9 @@ def plain(value: Any, names: Mapping[str, Any]) -> Any:
         found = {f.name: plain(getattr(value, f.name), names) for f in dataclasses.fields(value)}
         if found.get("error_message") not in (None, "", "NONE"):
             found["error_message"] = "<text>"
-        return {k: v for k, v in found.items() if k != "throttle_time_ms"}
+        # Ottla's own tagged fields are not on the wire while they have their defaults.
+        absent = {name for name in ("has_member_events", "member_events") if not found.get(name)}
+        return {k: v for k, v in found.items() if k not in {"throttle_time_ms", *absent}}
     return value
 
 

@@ -182,6 +182,7 @@ class FakeBroker:
             version=version,
             client_id=client_id,
             now=instant(),
+            may_describe=lambda _topic: True,
             connection=SimpleNamespace(peer=("127.0.0.1", 4242)),
             advertised_endpoint=lambda: ("127.0.0.1", 9092),
             endpoint_of=lambda broker_id: ("127.0.0.1", 9092) if broker_id == NODE_ID else None,

@@ -117,6 +117,7 @@ class World:
                 node_id=NODE_ID,
             ),
             version=version,
+            may_describe=lambda _topic: True,
             client_id=None,
             now=instant(),
             connection=SimpleNamespace(peer=("127.0.0.1", 4242)),

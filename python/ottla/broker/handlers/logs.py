@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -54,6 +55,8 @@ async def handle_delete_records(context: RequestContext, request: DeleteRecordsR
         if partitions
     }
     deadline_s = trio.current_time() + request.timeout_ms / 1000
+    with trio.move_on_at(deadline_s):
+        await _checkpoint(context, deleted)
     return DeleteRecordsResponse(
         topics=tuple(
             [
@@ -65,6 +68,21 @@ async def handle_delete_records(context: RequestContext, request: DeleteRecordsR
             ]
         )
     )
+
+
+async def _checkpoint(context: RequestContext, deleted: Mapping[str, list[DeleteRecordsPartitionResult]]) -> None:
+    """Write the new log start offsets down, so that a crash does not bring the records back."""
+    plane = context.broker.plane
+    log_dirs = {
+        partition.log_dir
+        for topic, results in deleted.items()
+        for result in results
+        if result.error_code is ErrorCode.NONE and (partition := plane.partition(topic, result.partition_index))
+    }
+    for log_dir in log_dirs:
+        # Operators delete records to free a full disk. The periodic checkpoint reports failures, and tries again.
+        with suppress(KafkaError, OSError):
+            await in_thread(partial(plane.write_checkpoints, log_dir), limiter=context.broker.disk_threads[log_dir])
 
 
 async def _deleted_everywhere(
