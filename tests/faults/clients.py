@@ -6,11 +6,14 @@
 from __future__ import annotations
 
 import itertools
+import os
 import random
 import select
 import sys
+import threading
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
@@ -98,10 +101,22 @@ def copier(servers: str) -> None:
             producer.init_transactions(15)
             consumer.subscribe(["plain"])
             while True:
-                copy_some(consumer, producer)
+                with watchdog():
+                    copy_some(consumer, producer)
         except KafkaException as error:
             print(error, file=sys.stderr)
             consumer.close()
+
+
+@contextmanager
+def watchdog() -> Iterator[None]:
+    """Start this process anew after 40 s: librdkafka was seen to hang beyond the time-out of a call."""
+    timer = threading.Timer(40, os.execv, (sys.executable, sys.orig_argv))
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 def copy_some(consumer: Consumer, producer: Producer) -> None:

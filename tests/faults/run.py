@@ -72,7 +72,7 @@ def start_loads(servers: str, directory: Path) -> dict[str, subprocess.Popen[byt
         for name in ("idempotent", "transactional", "copier", "reader", "sharer")
     }
     source = str(Path(__file__).with_name("Writer.java"))
-    commands["java"] = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", str(JARS), source, servers]
+    commands["java"] = ["java", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp", str(JARS), source, servers]
     loads = {}
     for name, command in commands.items():
         with (directory / f"{name}.history").open("wb") as out, (directory / f"{name}.log").open("wb") as err:
