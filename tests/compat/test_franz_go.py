@@ -23,6 +23,8 @@ CHECKS = [
 ]
 SKIPPED = "SCRAM"
 """Tests of SASL."""
+ONE_BROKER_ONLY = "Test848RegexBrokerResolves"
+"""It subscribes to three topics, stops at any two, and expects a certain two: only a single fetch makes that sure."""
 
 
 def in_module(*command: str) -> str:
@@ -75,6 +77,7 @@ def test_own_suite_on_a_cluster(tmp_path: Path) -> None:
 
 def run_own_suite(bootstrap: str, *, replicas: int) -> None:
     package = in_module("go", "list", "-f", "{{.Dir}}", "github.com/twmb/franz-go/pkg/kgo")
+    skipped = SKIPPED if replicas == 1 else f"{SKIPPED}|{ONE_BROKER_ONLY}"
     settings = {
         "KGO_SEEDS": bootstrap,
         "KGO_TEST_RF": str(replicas),
@@ -83,7 +86,7 @@ def run_own_suite(bootstrap: str, *, replicas: int) -> None:
         "KGO_LOG_LEVEL": "error",
     }
     result = subprocess.run(
-        [str(GO / "kgo.test"), "-test.v", "-test.timeout=240s", f"-test.skip={SKIPPED}"],
+        [str(GO / "kgo.test"), "-test.v", "-test.timeout=240s", f"-test.skip={skipped}"],
         cwd=package,
         env=os.environ | settings,
         stdout=subprocess.PIPE,
