@@ -13,6 +13,7 @@ from ottla._native_producing import *  # and this
 from ottla._native_quorum import *  # and this
 from ottla._native_records import *  # and of this
 from ottla._native_replication import *  # and this
+from ottla._native_simulation import *  # and this
 from ottla._native_tls import *  # and this
 from ottla._native_types import *  # every shape is part of this module, too
 
@@ -34,13 +35,16 @@ class DataPlane(ReplicatedPlane):
     `now_ms` is monotonic, `wall_ms` Unix time. `KafkaError` is `ottla.errors.KafkaError`.
     """
 
-    def __new__(cls, *, broker_id: int, log_dirs: Sequence[str], options: Mapping[str, str]) -> DataPlane:
+    def __new__(
+        cls, *, broker_id: int, log_dirs: Sequence[str], options: Mapping[str, str], disk: SimulatedDisk | None = None
+    ) -> DataPlane:
         """Open and lock formatted log directories and start their writers, without those whose disks fail. SLOW.
 
         `options` are broker configs by Kafka's names (socket.request.max.bytes, fetch.max.bytes,
         max.incremental.fetch.session.cache.slots, replica.lag.time.max.ms, replica.fetch.wait.max.ms and its kin,
         replica.socket.timeout.ms, and ottla.log.dir.tail.max.bytes: appends of a log directory that are
         taken and not yet written before producers must wait); those that the data plane does not need are ignored.
+        On a simulated `disk` no thread runs: the owner calls `step`, `step_disks` and `step_fetchers`.
 
         Raises: KafkaError (an option's value; a directory that is not formatted, in use or another node's), OSError
         (all disks fail).
@@ -64,6 +68,12 @@ class DataPlane(ReplicatedPlane):
 
     def step(self, now_ms: int, wall_ms: int) -> None:
         """Without the thread: do what there is to do, for about a millisecond. Raises: OSError (the thread does it)."""
+
+    def step_disks(self) -> bool:
+        """On a simulated disk: do one job of the writers, readers or checkers. Returns False if there was none."""
+
+    def step_fetchers(self) -> int | None:
+        """On a simulated disk: give each fetcher a turn. Returns the µs until one is due; None: never by itself."""
 
     def step_fileno(self) -> int:
         """Without the thread: readable when `step` has something to do before the next deadline. QUICK."""
@@ -427,6 +437,9 @@ class Partition:
         is always there. `max_bytes` is soft: the first batch comes whole, the last may be cut. Raises: KafkaError
         (OFFSET_OUT_OF_RANGE, KAFKA_STORAGE_ERROR), OSError.
         """
+
+    def read_replica(self, offset: int) -> bytes:
+        """As `read_records`, on a follower too, up to the end of a segment: for a simulation's checks."""
 
     def read_batches(
         self, offset: int, *, max_bytes: int, committed_only: bool = False

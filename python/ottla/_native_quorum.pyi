@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import final
 
+from ottla._native_simulation import SimulatedDisk
 from ottla._native_types import QuorumEvent
 
 class QuorumNotLeaderError(Exception):
@@ -58,6 +59,7 @@ class Quorum:
         segment_bytes: int,
         snapshots_kept: int,
         wall_ms: int,
+        disk: SimulatedDisk | None = None,
     ) -> tuple[Quorum, QuorumLog, tuple[int, list[str], int]]:
         """Open or create a log directory (`__cluster_metadata-0`), recover it and start. SLOW.
 

@@ -199,7 +199,8 @@ class Peer:
         except ConnectionLost as error:
             self.refusal = f"{name}: {error.message}"
             return False
-        stream.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_MS_MAX)
+        if hasattr(socket, "TCP_USER_TIMEOUT"):  # only Linux has it
+            stream.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_MS_MAX)
         connection = Connection(stream, name)
         try:
             async with trio.open_nursery() as nursery:

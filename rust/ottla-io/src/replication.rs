@@ -1,18 +1,17 @@
 //! Following other brokers: a thread for each leader with a blocking connection to it, which never meets the interpreter's lock.
 //!
 //! A thread opens plain connections itself. Where brokers use TLS or SASL, the control plane connects and logs in, and hands
-//! the finished `Link` over.
+//! the finished `Link` over. A simulation has no threads, and steps the same code.
 
 use std::collections::HashMap;
-use std::io::{self, Read, Write};
-use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::net::UnixStream;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use ottla_core::data_plane::DataPlane;
 use ottla_core::partition::{BrokerEpochs, Partition};
+use ottla_core::platform::Notifier;
 use ottla_core::replication::{Fetcher, FetcherOptions};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -23,50 +22,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A descriptor that is readable from `raise` until `clear`.
-#[derive(Debug)]
-pub struct Signal {
-    sender: UnixStream,
-    receiver: UnixStream,
-}
-
-impl Signal {
-    fn new() -> io::Result<Self> {
-        let (sender, receiver) = UnixStream::pair()?;
-        sender.set_nonblocking(true)?;
-        receiver.set_nonblocking(true)?;
-        Ok(Self { sender, receiver })
-    }
-
-    /// One that is raised when the controller is to be asked for a change of an ISR.
-    pub fn for_isr_changes(core: &mut DataPlane) -> io::Result<Arc<Self>> {
-        let signal = Arc::new(Self::new()?);
-        let raised = Arc::clone(&signal);
-        core.wake_for_isr_changes(Arc::new(move || raised.raise()));
-        Ok(signal)
-    }
-
-    /// The descriptor to wait for.
-    pub fn fd(&self) -> RawFd {
-        self.receiver.as_raw_fd()
-    }
-
-    fn raise(&self) {
-        // It fails only if so many bytes are there that it is raised already.
-        let _ = (&self.sender).write(&[0]);
-    }
-
-    /// Make the descriptor unreadable.
-    pub fn clear(&self) {
-        while matches!((&self.receiver).read(&mut [0; 64]), Ok(64)) {}
-    }
-}
-
 /// The links that threads have asked the control plane for: the leader's id, host and port.
 #[derive(Debug)]
 struct LinkRequests {
     wanted: Mutex<Vec<(i32, String, u16)>>,
-    signal: Signal,
+    signal: Notifier,
 }
 
 /// What a fetching thread is told.
@@ -84,7 +44,7 @@ struct Shared {
     leader_id: i32,
     inbox: Mutex<Inbox>,
     link_requests: Option<Arc<LinkRequests>>,
-    signal: Signal,
+    signal: Notifier,
     broker_epochs: Arc<BrokerEpochs>,
     warnings: Arc<Mutex<Vec<String>>>,
 }
@@ -92,7 +52,7 @@ struct Shared {
 impl Shared {
     fn tell(&self, change: impl FnOnce(&mut Inbox)) {
         change(&mut lock(&self.inbox));
-        self.signal.raise();
+        self.signal.notify();
     }
 }
 
@@ -105,24 +65,29 @@ pub struct ReplicaFetchers {
     state: Mutex<State>,
     link_requests: OnceLock<Arc<LinkRequests>>,
     warnings: Arc<Mutex<Vec<String>>>,
+    has_threads: bool,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    threads: HashMap<i32, (Arc<Shared>, JoinHandle<()>)>,
+    leaders: HashMap<i32, Arc<Shared>>,
+    threads: Vec<(i32, JoinHandle<()>)>,
+    /// In place of threads.
+    stepped: Vec<FetcherThread>,
     addresses: HashMap<i32, (String, u16)>,
     is_closed: bool,
 }
 
 impl ReplicaFetchers {
-    /// No thread runs until a partition is followed.
-    pub fn new(options: FetcherOptions, broker_epochs: Arc<BrokerEpochs>) -> Self {
+    /// No thread runs until a partition is followed. Without threads the owner calls `step`, and gives the links.
+    pub fn new(options: FetcherOptions, broker_epochs: Arc<BrokerEpochs>, has_threads: bool) -> Self {
         Self {
             options,
             broker_epochs,
             state: Mutex::default(),
             link_requests: OnceLock::new(),
             warnings: Arc::default(),
+            has_threads,
         }
     }
 
@@ -131,9 +96,14 @@ impl ReplicaFetchers {
     pub fn delegate_links(&self) -> io::Result<RawFd> {
         let requests = LinkRequests {
             wanted: Mutex::default(),
-            signal: Signal::new()?,
+            signal: Notifier::new()?,
         };
-        Ok(self.link_requests.get_or_init(|| Arc::new(requests)).signal.fd())
+        Ok(self
+            .link_requests
+            .get_or_init(|| Arc::new(requests))
+            .signal
+            .as_fd()
+            .as_raw_fd())
     }
 
     /// The leaders to connect to, with host and port. Each request needs one call of `give_link`.
@@ -146,7 +116,7 @@ impl ReplicaFetchers {
 
     /// Answer a request for a link.
     pub fn give_link(&self, leader_id: i32, link: io::Result<Link>) {
-        if let Some((shared, _)) = lock(&self.state).threads.get(&leader_id) {
+        if let Some(shared) = lock(&self.state).leaders.get(&leader_id) {
             shared.tell(|inbox| inbox.link = Some(link));
         }
     }
@@ -154,7 +124,7 @@ impl ReplicaFetchers {
     /// Where the brokers are reached.
     pub fn set_addresses(&self, addresses: HashMap<i32, (String, u16)>) {
         let mut state = lock(&self.state);
-        for (leader_id, (shared, _)) in &state.threads {
+        for (leader_id, shared) in &state.leaders {
             let address = addresses.get(leader_id).cloned();
             if state.addresses.get(leader_id) != address.as_ref() {
                 shared.tell(|inbox| inbox.address = address);
@@ -169,7 +139,7 @@ impl ReplicaFetchers {
         if state.is_closed {
             return Ok(());
         }
-        if !state.threads.contains_key(&leader_id) {
+        if !state.leaders.contains_key(&leader_id) {
             let shared = Arc::new(Shared {
                 leader_id,
                 inbox: Mutex::new(Inbox {
@@ -177,20 +147,29 @@ impl ReplicaFetchers {
                     ..Inbox::default()
                 }),
                 link_requests: self.link_requests.get().cloned(),
-                signal: Signal::new()?,
+                signal: Notifier::new()?,
                 broker_epochs: Arc::clone(&self.broker_epochs),
                 warnings: Arc::clone(&self.warnings),
             });
             let mut thread = FetcherThread::new(Arc::clone(&shared), self.options.clone());
-            let thread = std::thread::Builder::new()
-                .name(format!("fetcher-{leader_id}"))
-                .spawn(move || thread.run())?;
-            state.threads.insert(leader_id, (shared, thread));
+            if self.has_threads {
+                let builder = std::thread::Builder::new().name(format!("fetcher-{leader_id}"));
+                state.threads.push((leader_id, builder.spawn(move || thread.run())?));
+            } else {
+                state.stepped.push(thread);
+            }
+            state.leaders.insert(leader_id, shared);
         }
-        if let Some((shared, _)) = state.threads.get(&leader_id) {
+        if let Some(shared) = state.leaders.get(&leader_id) {
             shared.tell(|inbox| inbox.followed.push((partition, leader_epoch)));
         }
         Ok(())
+    }
+
+    /// Without threads: give each fetcher one turn. Returns how long none has anything to do unless a leader sends.
+    pub fn step(&self) -> Option<Duration> {
+        let mut state = lock(&self.state);
+        state.stepped.iter_mut().filter_map(FetcherThread::step).min()
     }
 
     /// What was found wrong since the last call.
@@ -200,22 +179,22 @@ impl ReplicaFetchers {
 
     /// Have all threads end, and wait for them; nothing is followed any more.
     pub fn close(&self) {
-        for (shared, thread) in self.stop() {
+        for (leader_id, thread) in self.stop() {
             if thread.join().is_err() {
-                let warning = format!("the thread that followed broker {} panicked", shared.leader_id);
+                let warning = format!("the thread that followed broker {leader_id} panicked");
                 lock(&self.warnings).push(warning);
             }
         }
     }
 
-    fn stop(&self) -> Vec<(Arc<Shared>, JoinHandle<()>)> {
+    fn stop(&self) -> Vec<(i32, JoinHandle<()>)> {
         let mut state = lock(&self.state);
         state.is_closed = true;
-        let threads: Vec<_> = state.threads.drain().map(|(_, thread)| thread).collect();
-        for (shared, _) in &threads {
+        state.stepped.clear();
+        for (_, shared) in state.leaders.drain() {
             shared.tell(|inbox| inbox.is_closing = true);
         }
-        threads
+        std::mem::take(&mut state.threads)
     }
 }
 
@@ -229,6 +208,7 @@ impl Drop for ReplicaFetchers {
 /// All fetchers count time from here, because they share a throttle.
 static STARTED: std::sync::LazyLock<Instant> = std::sync::LazyLock::new(Instant::now);
 
+#[derive(Debug)]
 struct FetcherThread {
     shared: Arc<Shared>,
     fetcher: Fetcher,
@@ -245,11 +225,12 @@ struct FetcherThread {
 
 impl FetcherThread {
     fn new(shared: Arc<Shared>, options: FetcherOptions) -> Self {
+        let address = lock(&shared.inbox).address.clone();
         Self {
             shared,
             socket_timeout: Duration::from_millis(options.socket_timeout_ms.unsigned_abs()),
             fetcher: Fetcher::new(options),
-            address: None,
+            address,
             connection: None,
             requested: None,
             started: *STARTED,
@@ -263,42 +244,60 @@ impl FetcherThread {
     }
 
     fn run(&mut self) {
-        self.address.clone_from(&lock(&self.shared.inbox).address);
-        loop {
-            self.shared.signal.clear();
-            let (address, followed, link, is_closing) = {
-                let mut inbox = lock(&self.shared.inbox);
-                let followed = std::mem::take(&mut inbox.followed);
-                (inbox.address.clone(), followed, inbox.link.take(), inbox.is_closing)
-            };
-            if is_closing {
-                return;
-            }
-            if address != self.address {
-                self.address = address;
-                self.connection = None;
-                self.fetcher.on_disconnected(self.now_ms());
-            }
-            if let Some(link) = link
-                && self.requested.take() == self.address
-            {
-                match link.and_then(|link| link.blocking(self.socket_timeout)) {
-                    Ok(link) => self.connection = Some(link),
-                    Err(error) => self.on_failure(&error),
-                }
-            }
-            let has_more = !followed.is_empty();
-            for (partition, leader_epoch) in followed {
-                self.fetcher.follow(partition, leader_epoch);
-            }
-            if let Err(error) = self.turn(has_more) {
+        while let Some(has_more) = self.take_news() {
+            let sent = self.send_next(has_more);
+            if let Err(error) = sent.and_then(|wait| self.receive(wait)) {
                 self.on_failure(&error);
             }
         }
     }
 
-    /// Send what there is to send, wait for an answer, a deadline or news, and take the answer in.
-    fn turn(&mut self, has_more: bool) -> io::Result<()> {
+    /// One round of `run` that does not wait. Returns how long it would have.
+    fn step(&mut self) -> Option<Duration> {
+        let has_more = self.take_news()?;
+        let turn = self.send_next(has_more).and_then(|wait| {
+            let has_received = self.receive(Some(Duration::ZERO))?;
+            Ok(if has_received { Some(Duration::ZERO) } else { wait })
+        });
+        turn.unwrap_or_else(|error| {
+            self.on_failure(&error);
+            Some(Duration::ZERO)
+        })
+    }
+
+    /// Empty the inbox. Returns whether there are more partitions to follow; None: the fetcher is to end.
+    fn take_news(&mut self) -> Option<bool> {
+        self.shared.signal.clear();
+        let (address, followed, link, is_closing) = {
+            let mut inbox = lock(&self.shared.inbox);
+            let followed = std::mem::take(&mut inbox.followed);
+            (inbox.address.clone(), followed, inbox.link.take(), inbox.is_closing)
+        };
+        if is_closing {
+            return None;
+        }
+        if address != self.address {
+            self.address = address;
+            self.connection = None;
+            self.fetcher.on_disconnected(self.now_ms());
+        }
+        if let Some(link) = link
+            && self.requested.take() == self.address
+        {
+            match link.and_then(|link| link.blocking(self.socket_timeout)) {
+                Ok(link) => self.connection = Some(link),
+                Err(error) => self.on_failure(&error),
+            }
+        }
+        let has_more = !followed.is_empty();
+        for (partition, leader_epoch) in followed {
+            self.fetcher.follow(partition, leader_epoch);
+        }
+        Some(has_more)
+    }
+
+    /// Send what there is to send. Returns how long to wait for an answer or news; None: without an end.
+    fn send_next(&mut self, has_more: bool) -> io::Result<Option<Duration>> {
         let (now_ms, broker_epoch) = (self.now_ms(), self.shared.broker_epochs.get(self.fetcher.node_id()));
         if !self.fetcher.is_waiting() && self.connection.as_ref().is_some_and(Link::is_expired) {
             self.connection = None; // the fetch session continues on the next link
@@ -306,7 +305,7 @@ impl FetcherThread {
         if self.connection.is_none()
             && let Some(requests) = self.shared.link_requests.clone()
         {
-            return self.request_link(&requests, now_ms);
+            return Ok(self.request_link(&requests, now_ms));
         }
         let request = match has_more.then(|| self.fetcher.nudge(broker_epoch)).flatten() {
             Some(nudge) => Some(nudge),
@@ -316,20 +315,19 @@ impl FetcherThread {
         if let Some(request) = request {
             self.send(&request)?;
         }
-        let wait = if self.fetcher.is_waiting() {
+        if self.fetcher.is_waiting() {
             let left = self.socket_timeout.checked_sub(self.last_active.elapsed());
-            Some(left.ok_or(io::ErrorKind::TimedOut)?)
-        } else {
-            let deadline_ms = self.fetcher.next_deadline_ms().filter(|_| self.address.is_some());
-            deadline_ms.map(|deadline_ms| {
-                Duration::from_millis(deadline_ms.saturating_sub(self.now_ms()).max(0).unsigned_abs())
-            })
-        };
-        if !self.wait(wait)? {
-            return Ok(());
+            return Ok(Some(left.ok_or(io::ErrorKind::TimedOut)?));
         }
-        let Some(connection) = &mut self.connection else {
-            return Ok(());
+        let deadline_ms = self.fetcher.next_deadline_ms().filter(|_| self.address.is_some());
+        let left_ms = deadline_ms.map(|deadline_ms| deadline_ms.saturating_sub(self.now_ms()).max(0));
+        Ok(left_ms.map(|left_ms| Duration::from_millis(left_ms.unsigned_abs())))
+    }
+
+    /// Wait for the leader, for news, or at most so long, and take in what the leader sent. Returns whether it did.
+    fn receive(&mut self, wait_max: Option<Duration>) -> io::Result<bool> {
+        let (true, Some(connection)) = (self.wait(wait_max)?, &mut self.connection) else {
+            return Ok(false);
         };
         let frames = connection.receive()?;
         self.last_active = Instant::now();
@@ -342,11 +340,11 @@ impl FetcherThread {
             taken.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
             self.has_failed = false;
         }
-        Ok(())
+        Ok(true)
     }
 
-    /// Ask the control plane for a link once there is something to fetch, and wait for news.
-    fn request_link(&mut self, requests: &LinkRequests, now_ms: i64) -> io::Result<()> {
+    /// Ask the control plane for a link once there is something to fetch. Returns how long that is not so.
+    fn request_link(&mut self, requests: &LinkRequests, now_ms: i64) -> Option<Duration> {
         let mut wait = None;
         if self.requested.is_none()
             && let (Some((host, port)), Some(due_ms)) = (&self.address, self.fetcher.next_deadline_ms())
@@ -355,11 +353,11 @@ impl FetcherThread {
                 wait = Some(Duration::from_millis(due_ms.abs_diff(now_ms)));
             } else if self.fetcher.forget_unfollowed() {
                 lock(&requests.wanted).push((self.shared.leader_id, host.clone(), *port));
-                requests.signal.raise();
+                requests.signal.notify();
                 self.requested.clone_from(&self.address);
             }
         }
-        self.wait(wait).map(|_| ())
+        wait
     }
 
     fn send(&mut self, request: &[u8]) -> io::Result<()> {
@@ -375,7 +373,7 @@ impl FetcherThread {
 
     /// Wait for the leader, for news, or at most so long; returns whether the leader sent something.
     fn wait(&self, wait_max: Option<Duration>) -> io::Result<bool> {
-        let mut watched = vec![PollFd::new(&self.shared.signal.receiver, PollFlags::IN)];
+        let mut watched = vec![PollFd::new(&self.shared.signal, PollFlags::IN)];
         watched.extend(self.connection.iter().map(|link| PollFd::new(link, PollFlags::IN)));
         let wait_max = wait_max.and_then(|wait| Timespec::try_from(wait).ok());
         match poll(&mut watched, wait_max.as_ref()) {

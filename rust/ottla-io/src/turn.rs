@@ -41,7 +41,6 @@ impl Connections {
         }
         let started = self.core.has_quotas().then(Instant::now);
         let turn = catch_unwind(AssertUnwindSafe(|| self.exchange(session_id, now))).unwrap_or_else(|_| {
-            self.core.cork(false);
             self.abort(session_id, "internal error while serving a request".to_owned());
             Turn::Over
         });

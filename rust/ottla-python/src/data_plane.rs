@@ -13,12 +13,13 @@ use ottla_core::data_plane::validation::Validator;
 use ottla_core::data_plane::{DataPlane as Core, Options, SessionId};
 use ottla_core::error::Error;
 use ottla_core::partition::PartitionOptions;
+use ottla_core::platform::Notifier;
 use ottla_core::storage::log_dir::LogDir;
 use ottla_core::types::{TopicId, TopicPartition};
 use ottla_io::Plane;
 use ottla_io::admission::Limits;
 use ottla_io::inbox::Command;
-use ottla_io::replication::{ReplicaFetchers, Signal};
+use ottla_io::replication::ReplicaFetchers;
 use pyo3::exceptions::{PyIndexError, PyKeyError, PyOSError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
@@ -35,6 +36,7 @@ use crate::partition::Partition;
 use crate::permissions;
 use crate::placement::Placement;
 use crate::replicated::ReplicatedPlane;
+use crate::simulation::SimulatedDisk;
 use crate::tls::TlsSettings;
 
 /// Threads that check large compressed batches, at most; there is no use in more than the machine has cores.
@@ -50,17 +52,20 @@ pub struct DataPlane {
     was_clean: Vec<bool>,
     placement: Placement,
     fetchers: Arc<ReplicaFetchers>,
+    /// False on a simulated disk, where the owner steps.
+    has_threads: bool,
 }
 
 #[pymethods]
 impl DataPlane {
     #[new]
-    #[pyo3(signature = (*, broker_id, log_dirs, options))]
+    #[pyo3(signature = (*, broker_id, log_dirs, options, disk=None))]
     fn new(
         py: Python<'_>,
         broker_id: i32,
         log_dirs: Vec<PathBuf>,
         options: HashMap<String, String>,
+        disk: Option<&SimulatedDisk>,
     ) -> PyResult<(Self, ReplicatedPlane)> {
         let core_options = Options {
             broker_id,
@@ -69,27 +74,25 @@ impl DataPlane {
         if log_dirs.is_empty() {
             return Err(PyValueError::new_err("the data plane has no log directory"));
         }
+        let has_threads = disk.is_none();
         let mut offline_log_dirs = Vec::new();
         let plane = Plane::new(|waker| {
             let (log_dirs, offline) = py
-                .detach(|| open_log_dirs(broker_id, log_dirs, &waker))
+                .detach(|| open_log_dirs(broker_id, log_dirs, &waker, disk))
                 .map_err(|error| into_py(py, &error))?;
             offline_log_dirs = offline;
             let threads = available_parallelism().map_or(1, usize::from).min(CHECK_THREADS_MAX);
-            let validator = Validator::new(threads, waker).map_err(PyOSError::new_err)?;
+            let validator = Validator::new(if has_threads { threads } else { 0 }, waker).map_err(PyOSError::new_err)?;
             Ok::<_, PyErr>(Core::new(core_options, log_dirs, validator))
         })?;
-        let (log_dirs, broker_epochs, isr_signal) = {
-            let mut all = plane.lock();
-            let isr_signal = Signal::for_isr_changes(&mut all.core).map_err(PyOSError::new_err)?;
-            (
-                all.core.log_dirs().to_vec(),
-                Arc::clone(all.core.broker_epochs()),
-                isr_signal,
-            )
+        let isr_signal = Arc::new(Notifier::new()?);
+        let (log_dirs, broker_epochs) = {
+            let (mut all, signal) = (plane.lock(), Arc::clone(&isr_signal));
+            all.core.wake_for_isr_changes(Arc::new(move || signal.notify()));
+            (all.core.log_dirs().to_vec(), Arc::clone(all.core.broker_epochs()))
         };
         let fetcher_options = parse_fetcher_options(py, broker_id, &options)?;
-        let fetchers = Arc::new(ReplicaFetchers::new(fetcher_options, broker_epochs));
+        let fetchers = Arc::new(ReplicaFetchers::new(fetcher_options, broker_epochs, has_threads));
         let replicated = ReplicatedPlane::new(Arc::clone(&plane), Arc::clone(&fetchers), isr_signal);
         let data_plane = Self {
             plane,
@@ -98,12 +101,16 @@ impl DataPlane {
             offline_log_dirs,
             placement: Placement::default(),
             fetchers,
+            has_threads,
         };
         Ok((data_plane, replicated))
     }
 
     fn start(&self, monotonic_ns: i64) -> PyResult<()> {
-        self.plane.start(monotonic_ns).map_err(PyOSError::new_err)
+        if self.has_threads {
+            self.plane.start(monotonic_ns)?;
+        }
+        Ok(())
     }
 
     fn stop(&self, py: Python<'_>) {
@@ -121,6 +128,16 @@ impl DataPlane {
     fn step(&self, py: Python<'_>, now_ms: i64, wall_ms: i64) -> PyResult<()> {
         py.detach(|| self.plane.step(now_ms, wall_ms))
             .map_err(PyOSError::new_err)
+    }
+
+    fn step_disks(&self) -> bool {
+        let checked = self.plane.lock().core.validator().step();
+        let step = |dir: &Arc<LogDir>| dir.step_writer() || dir.readers().step() || dir.step_background();
+        checked || self.log_dirs.iter().any(step)
+    }
+
+    fn step_fetchers(&self) -> Option<u128> {
+        self.fetchers.step().map(|wait| wait.as_micros())
     }
 
     fn step_fileno(&self) -> RawFd {

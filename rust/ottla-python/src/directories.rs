@@ -1,12 +1,12 @@
-//! Opens log directories on the real disk.
+//! Opens log directories.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use ottla_core::error::Error;
-use ottla_core::storage::fs::LogFs;
 use ottla_core::storage::log_dir::{LogDir, LogDirOptions};
-use ottla_core::storage::real_fs::RealFs;
+
+use crate::simulation::{SimulatedDisk, file_system};
 
 /// Descriptors that closed segments of a log directory may hold open.
 const OPEN_FILES_MAX: usize = 256;
@@ -26,8 +26,9 @@ pub fn open_log_dirs(
     broker_id: i32,
     paths: Vec<PathBuf>,
     waker: &Arc<dyn Fn() + Send + Sync>,
+    disk: Option<&SimulatedDisk>,
 ) -> Result<Opened, Error> {
-    let fs: Arc<dyn LogFs> = Arc::new(RealFs);
+    let fs = file_system(disk);
     let open = |path: PathBuf| {
         let meta = LogDir::read_meta(&*fs, &path)?.ok_or_else(|| Error::MalformedFile {
             file: path.join("meta.properties").display().to_string(),
@@ -45,7 +46,7 @@ pub fn open_log_dirs(
             path,
             meta,
             waker: Arc::clone(waker),
-            threads: true,
+            threads: disk.is_none(),
             open_files_max: OPEN_FILES_MAX,
             index_cache_bytes: INDEX_CACHE_BYTES,
             reserved_bytes: RESERVED_BYTES,

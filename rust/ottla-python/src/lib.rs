@@ -23,6 +23,7 @@ mod quorum;
 mod record_slice;
 mod records;
 mod replicated;
+mod simulation;
 mod source_record;
 mod tls;
 
@@ -66,6 +67,8 @@ mod _native {
     use crate::records::{RecordBatch, build_batch, decode_batches, find_batch, murmur2};
     #[pymodule_export]
     use crate::replicated::ReplicatedPlane;
+    #[pymodule_export]
+    use crate::simulation::SimulatedDisk;
     #[pymodule_export]
     use crate::source_record::{SourceRecord, murmur3_128, source_records};
     #[pymodule_export]

@@ -1,12 +1,12 @@
 //! Configuration by Kafka's keys, as Python hands it over: text by name.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 
 use ottla_core::data_plane::Options;
 use ottla_core::data_plane::rules::ProduceRules;
 use ottla_core::replication::FetcherOptions;
 use ottla_core::storage::config::LogConfig;
-use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 
 use crate::errors::into_py;
@@ -14,7 +14,7 @@ use crate::errors::into_py;
 /// What the data plane needs of a broker's configuration; other keys are ignored.
 pub fn parse_options(py: Python<'_>, given: &HashMap<String, String>) -> PyResult<Options> {
     let mut options = Options {
-        seed: random_seed()?,
+        seed: RandomState::new().hash_one(()),
         ..Options::default()
     };
     for (key, value) in given {
@@ -37,16 +37,6 @@ pub fn parse_fetcher_options(
         options.set(key, value).map_err(|error| into_py(py, &error))?;
     }
     Ok(options)
-}
-
-fn random_seed() -> PyResult<u64> {
-    let mut seed = [0_u8; 8];
-    // SAFETY: writes at most eight bytes into an array of eight.
-    let filled = unsafe { libc::getrandom(seed.as_mut_ptr().cast(), seed.len(), 0) };
-    if filled != 8 {
-        return Err(PyOSError::new_err("the system has no random numbers"));
-    }
-    Ok(u64::from_ne_bytes(seed))
 }
 
 /// What a partition needs of its topic's configuration.

@@ -249,6 +249,16 @@ impl Partition {
         Ok(PyBytes::new(py, &bytes))
     }
 
+    fn read_replica<'py>(&self, py: Python<'py>, offset: i64) -> PyResult<Bound<'py, PyBytes>> {
+        let read = self
+            .core
+            .read(offset, usize::MAX >> 1, Isolation::ReadUncommitted, true, -1, -1);
+        Ok(PyBytes::new(
+            py,
+            &read.map_err(|error| into_py(py, &error))?.to_bytes()?,
+        ))
+    }
+
     #[pyo3(signature = (offset, *, max_bytes, committed_only=false))]
     fn read_batches<'py>(
         &self,

@@ -3,15 +3,16 @@
 #![allow(clippy::needless_pass_by_value)] // arguments come from Python as owned values
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use ottla_core::quorum::{Event, JobDone, LogWriter, PersistJob, Quorum, QuorumConfig, QuorumError, Voter};
-use ottla_core::storage::real_fs::RealFs;
 use pyo3::create_exception;
 use pyo3::exceptions::{PyException, PyOSError, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple};
+
+use crate::simulation::{SimulatedDisk, file_system};
 
 create_exception!(ottla._native, QuorumNotLeaderError, PyException);
 create_exception!(ottla._native, QuorumDamagedError, PyException);
@@ -124,7 +125,7 @@ type Status = (i32, i32, bool, i64, i64, i64, Vec<(i32, i64)>);
 #[pymethods]
 impl PyQuorum {
     #[staticmethod]
-    #[pyo3(signature = (directory, *, node_id, directory_id, voters, seed, election_ticks, heartbeat_ticks, segment_bytes, snapshots_kept, wall_ms))]
+    #[pyo3(signature = (directory, *, node_id, directory_id, voters, seed, election_ticks, heartbeat_ticks, segment_bytes, snapshots_kept, wall_ms, disk=None))]
     #[allow(clippy::too_many_arguments)] // keyword-only in Python
     fn open(
         py: Python<'_>,
@@ -138,6 +139,7 @@ impl PyQuorum {
         segment_bytes: u64,
         snapshots_kept: usize,
         wall_ms: i64,
+        disk: Option<&SimulatedDisk>,
     ) -> PyResult<(Self, QuorumLog, Report)> {
         let config = QuorumConfig {
             directory_id,
@@ -149,7 +151,7 @@ impl PyQuorum {
             ..QuorumConfig::new(node_id, voters)
         };
         let (quorum, writer, report) = py
-            .detach(|| Quorum::open(Arc::new(RealFs), Path::new(directory), &config, wall_ms))
+            .detach(|| Quorum::open(file_system(disk), Path::new(directory), &config, wall_ms))
             .map_err(|error| into_py(&error))?;
         Ok((
             Self {

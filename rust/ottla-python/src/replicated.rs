@@ -4,16 +4,17 @@
 
 use std::collections::HashMap;
 use std::net::TcpStream;
-use std::os::fd::{FromRawFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ottla_core::error::Error;
 use ottla_core::partition::{FollowerRole, LeaderRole};
+use ottla_core::platform::Notifier;
 use ottla_core::types::TopicId;
 use ottla_io::Plane;
 use ottla_io::link::Link;
-use ottla_io::replication::{ReplicaFetchers, Signal};
+use ottla_io::replication::ReplicaFetchers;
 use pyo3::exceptions::{PyKeyError, PyOSError};
 use pyo3::prelude::*;
 
@@ -30,11 +31,11 @@ pub struct ReplicatedPlane {
     plane: Arc<Plane>,
     fetchers: Arc<ReplicaFetchers>,
     /// Raised when there is something for `take_isr_changes`.
-    isr_signal: Arc<Signal>,
+    isr_signal: Arc<Notifier>,
 }
 
 impl ReplicatedPlane {
-    pub fn new(plane: Arc<Plane>, fetchers: Arc<ReplicaFetchers>, isr_signal: Arc<Signal>) -> Self {
+    pub fn new(plane: Arc<Plane>, fetchers: Arc<ReplicaFetchers>, isr_signal: Arc<Notifier>) -> Self {
         Self {
             plane,
             fetchers,
@@ -201,7 +202,7 @@ impl ReplicatedPlane {
     }
 
     fn replication_fileno(&self) -> RawFd {
-        self.isr_signal.fd()
+        self.isr_signal.as_fd().as_raw_fd()
     }
 
     fn take_isr_changes(&self, py: Python<'_>) -> Vec<IsrChangeTuple> {

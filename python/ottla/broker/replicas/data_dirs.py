@@ -11,6 +11,7 @@ import contextlib
 import fcntl
 import os
 import struct
+import sys
 import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import field, replace
@@ -87,7 +88,10 @@ def lock_directory(path: str) -> IO[bytes]:
     """
     file = (Path(path) / LOCK).open("ab")
     try:
-        fcntl.fcntl(file, fcntl.F_OFD_SETLK, struct.pack("hhqqi", fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0))
+        if sys.platform == "linux":
+            fcntl.fcntl(file, fcntl.F_OFD_SETLK, struct.pack("hhqqi", fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0))
+        else:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         file.close()
         raise InvalidDataDirectory(f"{path} is locked by another process") from None

@@ -280,18 +280,12 @@ impl DataPlane {
         now: Now,
         owed: &mut Vec<ControlRequest>,
     ) -> bool {
-        let mut is_corked = false;
         self.hurry_follower(session_id, now);
         for _ in 0..requests_max {
             let step = self
                 .sessions
                 .get_mut(&session_id)
                 .and_then(|session| session.next_step(now.now_ms));
-            let appends = matches!(&step, Some(Step::Native(request)) if request.api_key == PRODUCE);
-            if appends && !std::mem::replace(&mut is_corked, true) {
-                // The writers take the appends of all these requests together.
-                self.cork(true);
-            }
             match step {
                 None => break,
                 Some(Step::AwaitingPython(request)) => owed.push(request),
@@ -303,23 +297,8 @@ impl DataPlane {
                 }
             }
         }
-        if is_corked {
-            self.cork(false);
-        }
         owed.extend(self.take_question(session_id));
         !self.sessions.get(&session_id).is_some_and(Session::can_step)
-    }
-
-    /// Let appends come together before the log directories' writers are woken, until this is taken back, which must
-    /// follow soon.
-    pub fn cork(&self, corked: bool) {
-        for dir in &self.log_dirs {
-            if corked {
-                dir.cork();
-            } else {
-                dir.uncork();
-            }
-        }
     }
 }
 

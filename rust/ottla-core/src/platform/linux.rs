@@ -125,3 +125,20 @@ pub fn event_counter() -> io::Result<OwnedFd> {
     use rustix::event::{EventfdFlags, eventfd};
     Ok(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?)
 }
+
+/// An open-file-description lock. Unlike flock(2) it conflicts with the POSIX record lock that Apache Kafka takes on the
+/// same file. Unlike a POSIX lock it survives when another descriptor of the file is closed (fcntl(2)).
+pub fn lock_file(file: RawFd) -> io::Result<()> {
+    // SAFETY: zero is a valid value for every field of flock.
+    let mut lock: libc::flock = unsafe { std::mem::zeroed() };
+    lock.l_type = libc::F_WRLCK as libc::c_short;
+    // SAFETY: `lock` outlives the call.
+    if unsafe { libc::fcntl(file, libc::F_OFD_SETLK, &raw const lock) } == 0 {
+        return Ok(());
+    }
+    let error = io::Error::last_os_error();
+    Err(match error.raw_os_error() {
+        Some(libc::EACCES) => io::ErrorKind::WouldBlock.into(),
+        _ => error,
+    })
+}

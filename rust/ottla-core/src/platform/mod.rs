@@ -6,6 +6,7 @@
 mod linux;
 
 use std::env;
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -72,6 +73,39 @@ pub fn send_file(socket: BorrowedFd<'_>, file: BorrowedFd<'_>, position: u64, le
     }
     let _ = (socket, file, position, len);
     None
+}
+
+/// Make all that was written to the file system of a directory durable.
+pub(crate) fn sync_file_system(directory: BorrowedFd<'_>) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    return Ok(rustix::fs::syncfs(directory)?);
+    #[cfg(not(target_os = "linux"))]
+    {
+        rustix::fs::sync();
+        Ok(rustix::fs::fsync(directory)?)
+    }
+}
+
+/// Lock a file until its descriptor is closed; `WouldBlock` if another process has it. On BSD and macOS flock(2) conflicts
+/// with Apache Kafka's lock.
+pub(crate) fn lock_file(file: BorrowedFd<'_>) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    return linux::lock_file(std::os::fd::AsRawFd::as_raw_fd(&file));
+    #[cfg(not(target_os = "linux"))]
+    Ok(rustix::fs::flock(
+        file,
+        rustix::fs::FlockOperation::NonBlockingLockExclusive,
+    )?)
+}
+
+/// A name for this boot of the machine. Where the system has none each process has its own, so that a crash counts as a
+/// power failure: recovery then reads more than it had to.
+pub(crate) fn boot_id() -> &'static str {
+    static BOOT_ID: OnceLock<String> = OnceLock::new();
+    BOOT_ID.get_or_init(|| match std::fs::read_to_string("/proc/sys/kernel/random/boot_id") {
+        Ok(text) => text.trim().to_owned(),
+        Err(_) => format!("process-{:x}", RandomState::new().hash_one(())),
+    })
 }
 
 /// Makes a descriptor readable, for somebody who waits for it in an event loop of his own.

@@ -4,7 +4,6 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::UNIX_EPOCH;
 
 use super::fs::{DirEntry, LogFile, LogFs, OpenMode};
-use crate::platform::page_cache;
+use crate::platform::{self, page_cache};
 
 /// `pwritev` takes at most this many buffers (`IOV_MAX` on Linux).
 const IOV_MAX: usize = 1024;
@@ -191,12 +190,7 @@ impl LogFs for RealFs {
     }
 
     fn sync_all(&self, path: &Path) -> io::Result<()> {
-        let dir = File::open(path)?;
-        // SAFETY: the descriptor is open.
-        match unsafe { libc::syncfs(dir.as_raw_fd()) } {
-            0 => Ok(()),
-            _ => Err(io::Error::last_os_error()),
-        }
+        platform::sync_file_system(File::open(path)?.as_fd())
     }
 
     fn file_size_bytes(&self, path: &Path) -> io::Result<u64> {
@@ -218,36 +212,16 @@ impl LogFs for RealFs {
             .create(true)
             .truncate(false)
             .open(path)?;
-        // An open-file-description lock: unlike flock(2) it also conflicts with the POSIX record lock that Apache Kafka
-        // (java.nio FileLock) takes on the same file, and unlike a POSIX lock it is not lost when another descriptor of
-        // the file is closed (fcntl(2), "Open file description locks").
-        // SAFETY: zero is a valid value for every field of flock.
-        let mut lock: libc::flock = unsafe { std::mem::zeroed() };
-        lock.l_type = libc::F_WRLCK as libc::c_short;
-        lock.l_whence = libc::SEEK_SET as libc::c_short;
-        // SAFETY: the descriptor is open and `lock` outlives the call.
-        if unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) } != 0 {
-            let error = io::Error::last_os_error();
-            return Err(match error.raw_os_error() {
-                Some(libc::EAGAIN | libc::EACCES) => io::ErrorKind::WouldBlock.into(),
-                _ => error,
-            });
-        }
+        platform::lock_file(file.as_fd())?;
         Ok(Box::new(file))
     }
 
     fn available_bytes(&self, path: &Path) -> io::Result<u64> {
-        let path = std::ffi::CString::new(path.as_os_str().as_bytes()).map_err(io::Error::other)?;
-        // SAFETY: zero is a valid value for every field of statvfs, and the path is terminated.
-        let mut found: libc::statvfs = unsafe { std::mem::zeroed() };
-        // SAFETY: as above.
-        if unsafe { libc::statvfs(path.as_ptr(), &raw mut found) } != 0 {
-            return Err(io::Error::last_os_error());
-        }
+        let found = rustix::fs::statvfs(path)?;
         Ok(found.f_bavail * found.f_frsize)
     }
 
     fn boot_id(&self) -> io::Result<String> {
-        Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
+        Ok(platform::boot_id().to_owned())
     }
 }
