@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Awaitable, Callable
-from types import SimpleNamespace
 from typing import Any, cast
 
 import trio
 
 from ottla.broker.clock import now_ms
 from ottla.broker.coordinators.share_partitions import LedSharePartition, ShareKey, SharePartitions, WriteOutcome
-from ottla.broker.coordinators.share_settings import EARLIEST, LATEST, ShareGroupSettings
-from ottla.errors import ErrorCode, KafkaError
+from ottla.broker.coordinators.share_settings import ShareGroupSettings
+from ottla.errors import ErrorCode
 from ottla.metadata.image import MetadataImage, PartitionRegistration, TopicImage
 from ottla.protocol.messages import (
     initialize_share_group_state,
@@ -22,67 +21,12 @@ from ottla.protocol.messages import (
 )
 from ottla.share.acknowledgement import Acknowledgement
 from ottla.share.partition import FetchedBatch, ShareSettings
+from tests.kit.fakes import FakePartition
 
 TOPIC = uuid.UUID(int=7)
 KEY = ShareKey("g", TOPIC, 0)
 SETTINGS = ShareGroupSettings(ShareSettings(record_lock_duration_ms=3_600_000))
 ACCEPT = (1,)
-
-
-class FakeNative:
-    """A partition with a leader, a batch for each offset, and somebody who watches it, or not."""
-
-    log_dir = 0
-
-    def __init__(self) -> None:
-        self.topic_id = TOPIC.bytes
-        self.watchers = 0
-        self.before_watch: Callable[[], None] = lambda: None
-        self.log_start_offset, self.high_watermark = 0, 5
-        self.epoch_ends: dict[int, int] = {}
-        """Where leader epochs have ended; others are not known."""
-        self.before_read: Callable[[], None] = lambda: None
-        self.reads = 0
-        self.looks = 0
-        """How often somebody asked for the offsets."""
-
-    def offsets(self) -> Any:
-        self.looks += 1
-        return SimpleNamespace(
-            leader_epoch=3,
-            log_start_offset=self.log_start_offset,
-            high_watermark=self.high_watermark,
-            log_end_offset=self.high_watermark,
-        )
-
-    def end_offset_for_epoch(self, leader_epoch: int) -> tuple[int, int]:
-        end_offset = self.epoch_ends.get(leader_epoch, -1)
-        return (-1 if end_offset < 0 else leader_epoch), end_offset
-
-    def read_batches(
-        self, offset: int, *, max_bytes: int, committed_only: bool
-    ) -> tuple[bytes, list[tuple[int, int, int, bool]]]:
-        assert max_bytes > 0
-        assert not committed_only
-        self.reads += 1
-        self.before_read()
-        if offset < self.log_start_offset:
-            raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
-        offsets = range(offset, self.high_watermark)
-        return bytes(len(offsets)), [(at, at, at - offset, False) for at in offsets]
-
-    def bytes_available(self, offset: int, *, committed_only: bool) -> int:
-        assert not committed_only
-        return max(0, self.high_watermark - offset)
-
-    def list_offset(self, timestamp: int, *, isolation_level: int) -> tuple[int, int, int]:
-        """(timestamp, offset, leader epoch) of the log's ends."""
-        assert isolation_level == 0
-        return -1, {LATEST: self.high_watermark, EARLIEST: self.log_start_offset}[timestamp], 3
-
-    def watch(self, is_watched: bool = True) -> None:
-        self.before_watch()
-        self.watchers += 1 if is_watched else -1
 
 
 class World:
@@ -92,7 +36,7 @@ class World:
         led = PartitionRegistration(replicas=(1,), isr=(1,), leader=1, leader_epoch=3, partition_epoch=0)
         topic = TopicImage(name="t", topic_id=TOPIC, partitions={0: led})
         self.image = MetadataImage(topics={TOPIC: topic}, topic_ids={"t": TOPIC})
-        self.native = FakeNative()
+        self.native = FakePartition(high_watermark=5, topic_id=TOPIC.bytes)
         self.start_offset = 5
         self.batches: tuple[read_share_group_state.StateBatch, ...] = ()
         self.written_by = 3
@@ -105,7 +49,7 @@ class World:
         self.may_answer.set()
         self.partitions = SharePartitions(cast(Any, self), cast(Any, self), node_id=1, image=lambda: self.image)
 
-    def partition(self, topic: str, index: int) -> FakeNative | None:
+    def partition(self, topic: str, index: int) -> FakePartition | None:
         assert (topic, index) == ("t", 0)
         return self.native
 

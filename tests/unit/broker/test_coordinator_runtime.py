@@ -27,7 +27,8 @@ from ottla.protocol.messages.offset_commit import (
     OffsetCommitResponse,
 )
 from ottla.protocol.messages.offset_fetch import OffsetFetchRequestGroup
-from tests.unit.broker.group_fakes import FakeBatch, FakeCoordinator, FakeLog
+from tests.kit.fakes import FakeBatch, FakeLog
+from tests.unit.broker.group_fakes import FakeCoordinator
 
 GROUP = "group"
 

@@ -12,7 +12,6 @@ import pytest
 import trio
 import trio.testing
 
-from ottla._native import build_batch
 from ottla.broker.clock import instant
 from ottla.broker.coordinators.group_coordinator import GroupCoordinator, group_config
 from ottla.broker.handlers import handler_of, respond
@@ -39,40 +38,12 @@ from ottla.protocol.messages.offset_commit import (
 )
 from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic
 from ottla.protocol.versions import ApiKey
+from tests.kit.fakes import FakePartition
 from tests.unit.broker.group_fakes import NODE_ID, image_of
 
 TOPIC_ID = uuid.UUID(int=0xC0)
 WORDS_ID = uuid.UUID(int=0xD0)
 WITH_TOPIC = image_of({CONSUMER_OFFSETS: (TOPIC_ID, 3), "words": (WORDS_ID, 1)})
-
-
-class FakePartition:
-    """A native partition whose log is given; it only counts appends."""
-
-    def __init__(self, *committed: records.CoordinatorRecord, high_watermark: int | None = None) -> None:
-        self.data = build_batch([(r.key, r.value, 0, ()) for r in committed]) if committed else b""
-        self.end_offset = len(committed)
-        self.high_watermark = self.end_offset if high_watermark is None else high_watermark
-        self.is_watched = False
-        self.appends = 0
-
-    def take_lost_tail(self) -> None:
-        return None
-
-    def append_batch(
-        self, _batch: bytes, *, wall_ms: int, expected: tuple[int, int], guard: int | None = None
-    ) -> tuple[int, int]:
-        self.appends += 1
-        return self.end_offset, self.end_offset
-
-    def watch(self) -> None:
-        self.is_watched = True
-
-    def offsets(self) -> Any:
-        return SimpleNamespace(log_start_offset=0, high_watermark=self.high_watermark, log_end_offset=self.end_offset)
-
-    def read_records(self, offset: int, *, max_bytes: int, latest_only: bool = False) -> bytes:
-        return self.data if self.high_watermark else b""
 
 
 class World:
@@ -228,7 +199,7 @@ def test_while_groups_are_loaded_each_api_says_so_in_its_own_way() -> None:
         assert (await world.call(ApiKey.OFFSET_FETCH, 9, groups)).groups[0].error_code is loading
         for partition in world.partitions.values():
             assert partition is not None
-            assert partition.is_watched
+            assert partition.watchers
             partition.high_watermark = 1
         for i in range(3):
             world.coordinator.runtime.on_partition_moved(i, 1)

@@ -15,7 +15,8 @@ from ottla.coordinator.transaction import records
 from ottla.coordinator.transaction.transaction import Transaction, TransactionState
 from ottla.errors import ErrorCode
 from ottla.metadata.image import MetadataImage
-from tests.unit.broker.group_fakes import NODE_ID, FakeLog
+from tests.kit.fakes import FakeLog
+from tests.unit.broker.group_fakes import NODE_ID
 
 UNUSED = cast(Any, None)
 

@@ -12,46 +12,10 @@ import trio.testing
 from ottla.broker.coordinators.transaction_markers import COMMIT_TIMEOUT_S, TransactionMarkers
 from ottla.coordinator.shard import TransactionEnd
 from ottla.errors import ErrorCode, KafkaError
+from tests.kit.fakes import FakePartition
 
 GROUPS = ("__consumer_offsets", 3)
 A, B = ("a", 0), ("b", 0)
-
-
-class FakePending:
-    def __init__(self) -> None:
-        self.committed = False
-        self.error: ErrorCode | None = None
-
-    def is_committed(self) -> bool:
-        if self.error is not None:
-            raise KafkaError(self.error)
-        return self.committed
-
-
-class FakePartition:
-    def __init__(self) -> None:
-        self.watchers = 0
-        self.markers: list[dict[str, Any]] = []
-        self.pending: list[FakePending] = []
-        self.error: ErrorCode | None = None
-        self.open_producers: list[tuple[int, int]] = []
-
-    def producers(self) -> list[tuple[int, int, int, int, int, int]]:
-        if self.error is not None:
-            raise KafkaError(self.error)
-        opened = [(producer_id, epoch, 0, 0, 0, 10) for producer_id, epoch in self.open_producers]
-        return [(7, 2, 0, 0, 0, -1), *opened]
-
-    def watch(self, is_watched: bool = True) -> None:
-        self.watchers += 1 if is_watched else -1
-
-    def append_marker(self, *, wall_ms: int, **marker: Any) -> FakePending:
-        assert wall_ms > 0
-        if self.error is not None:
-            raise KafkaError(self.error)
-        self.markers.append(marker)
-        self.pending.append(FakePending())
-        return self.pending[-1]
 
 
 class World:

@@ -6,7 +6,7 @@ from typing import Any, cast
 
 from ottla.coordinator.replaying import to_replay
 from ottla.coordinator.shard import LoadedRecord, TransactionMarker
-from tests.unit.broker.group_fakes import FakeBatch
+from tests.kit.fakes import FakeBatch
 
 
 def replayed(*records: tuple[bytes, bytes | None], **kwargs: Any) -> list[Any]:
