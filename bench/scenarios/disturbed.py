@@ -24,7 +24,9 @@ from bench.wire import (
 )
 from ottla.common.config import ResourceType
 from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
+from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.versions import ApiKey
 
 PROBE_INTERVAL_S = 0.02
@@ -55,29 +57,36 @@ def _heartbeat_beside_gzip(server: Server, tools: Tools) -> dict[str, float]:
     return {"heartbeat p99 ms": percentile(latencies, 0.99)}
 
 
-def _produce_beside_configs(server: Server, tools: Tools) -> dict[str, float]:
-    """A small producer beside a client that asks for the configurations of 500 topics again and again."""
-    probed, names = server.fresh("small"), [server.fresh(f"described-{number}") for number in range(500)]
+def _produce_beside(server: Server, topic_count: int, question: Callable[[list[str]], bytes]) -> dict[str, float]:
+    """A small producer beside a client that asks one question about many topics again and again."""
+    probed, names = server.fresh("small"), [server.fresh(f"asked-{number}") for number in range(topic_count)]
     create_topic(server.port, probed, partitions=1)
     wanted = tuple(CreatableTopic(name=name, num_partitions=1, replication_factor=1) for name in names)
     ask(server.port, ApiKey.CREATE_TOPICS, 5, CreateTopicsRequest(topics=wanted, timeout_ms=60_000))
-    resources = tuple(DescribeConfigsResource(resource_type=ResourceType.TOPIC, resource_name=name) for name in names)
     answers_ms: list[float] = []
 
-    def describe() -> None:
-        frame = framed(ApiKey.DESCRIBE_CONFIGS, 4, DescribeConfigsRequest(resources=resources))
+    async def keep_asking() -> None:
+        await repeat(await Client.connect(server.port), question(names), answers_ms, 0.0, 10.0, 0.0)
 
-        async def main() -> None:
-            await repeat(await Client.connect(server.port), frame, answers_ms, 0.0, 10.0, 0.0)
-
-        trio.run(main)
-
-    latencies = _probe_beside(server, produce_frame(probed, 0, b"v" * 100), describe)
+    latencies = _probe_beside(server, produce_frame(probed, 0, b"v" * 100), lambda: trio.run(keep_asking))
+    ask(server.port, ApiKey.DELETE_TOPICS, 5, DeleteTopicsRequest(topic_names=tuple(names), timeout_ms=60_000))
     return {
         "produce p50 ms": percentile(latencies, 0.5),
         "produce p99 ms": percentile(latencies, 0.99),
-        "configs p50 ms": percentile(answers_ms, 0.5),
+        "answer p50 ms": percentile(answers_ms, 0.5),
     }
+
+
+def _produce_beside_configs(server: Server, _: Tools) -> dict[str, float]:
+    def question(names: list[str]) -> bytes:
+        resources = tuple(DescribeConfigsResource(resource_type=ResourceType.TOPIC, resource_name=n) for n in names)
+        return framed(ApiKey.DESCRIBE_CONFIGS, 4, DescribeConfigsRequest(resources=resources))
+
+    return _produce_beside(server, 500, question)
+
+
+def _produce_beside_metadata(server: Server, _: Tools) -> dict[str, float]:
+    return _produce_beside(server, 2000, lambda _: framed(ApiKey.METADATA, 12, MetadataRequest(topics=None)))
 
 
 def _drop_from_cache(directory: Path) -> None:
@@ -114,8 +123,14 @@ def _cold_replay(server: Server, tools: Tools) -> dict[str, float]:
     }
 
 
+_UNDISTURBED = Goal("produce p99 ms", absolute_max=10.0)
 SCENARIOS = (
-    Scenario("small producer beside configs", _produce_beside_configs, (Goal("produce p99 ms", absolute_max=10.0),)),
+    Scenario(
+        "small producer beside configs",
+        _produce_beside_configs,
+        (_UNDISTURBED, Goal("answer p50 ms", absolute_max=40.0)),
+    ),
+    Scenario("small producer beside metadata", _produce_beside_metadata, (_UNDISTURBED,)),
     Scenario("heartbeat beside a gzip producer", _heartbeat_beside_gzip, no_worse("heartbeat p99 ms")),
     Scenario(
         "cold replay",

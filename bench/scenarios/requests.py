@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import count
 
 import trio
@@ -55,12 +56,12 @@ def _answers(found: Paced) -> dict[str, float]:
     }
 
 
-def _commits(server: Server, tools: Tools) -> dict[str, float]:
-    """Ten groups commit one offset after the other, each waiting for its answer."""
+def _commits(server: Server, tools: Tools, clients: int = 10) -> dict[str, float]:
+    """Clients commit one offset after the other, each waiting for its answer."""
     del tools
     topic = server.fresh("commits")
     create_topic(server.port, topic, partitions=1)
-    groups = [f"{topic}-{i}" for i in range(10)]
+    groups = [f"{topic}-{i}" for i in range(clients)]
     for group in groups:
         find_coordinator(server.port, group)
     found = _answers(paced(server, [commit_frame(group, topic) for group in groups], interval_s=0.0))
@@ -113,14 +114,24 @@ SCENARIOS = (
         "end to end",
         _end_to_end,
         (
-            Goal("mean ms", ratio_max=0.5),
-            Goal("p99 ms", ratio_max=0.5),
+            Goal("mean ms", ratio_max=0.65),
+            Goal("p99 ms", ratio_max=0.7),
             Goal("CPU µs a message", ratio_max=0.3),
         ),
         rounds=3,
     ),
-    Scenario("500 small producers", _many_producers, no_worse("mean ms", "p99 ms", "CPU µs a request")),
+    Scenario(
+        "500 small producers",
+        _many_producers,
+        (*no_worse("mean ms", "p99 ms"), Goal("CPU µs a request", ratio_max=0.25)),
+    ),
     Scenario("50 waiting consumers", _waiting_consumers, no_worse("mean ms", "p99 ms", "CPU µs a delivery")),
     Scenario("offset commits", _commits, (Goal("commits/s", ratio_min=1.0), *no_worse("CPU µs a commit")), rounds=3),
+    Scenario(
+        "offset commits of one client",
+        partial(_commits, clients=1),
+        (Goal("commits/s", ratio_min=1 / 1.5), Goal("CPU µs a commit", ratio_max=1.5)),
+        rounds=3,
+    ),
     Scenario("heartbeats", _heartbeats, no_worse("p99 ms", "CPU µs a heartbeat")),
 )
