@@ -2,11 +2,12 @@
 # FUZZ_SECONDS bounds each target of `make fuzz`. TEST_WORKERS processes share the tests of `make test`, which wait more
 # than they compute, and COMPAT_WORKERS those of `make compat`, each with a broker of its own; 0 is for a debugger.
 # PROFILE=dev builds the native module unoptimised, and faster again; figures are measured with that of a release.
-# SOAK_SECONDS bounds one battery of `make soak`.
+# SOAK_SECONDS bounds one battery of `make soak`. SEEDS is the number of simulated clusters of `make test`.
 
 PYTHON ?= $(shell command -v python3.11 || command -v python3)
 PROFILE ?= quick
 SOAK_SECONDS ?= 300
+SEEDS ?= 200
 FUZZ_SECONDS ?= 300
 PYTEST_ARGS ?=
 TEST_WORKERS ?= 4
@@ -23,20 +24,23 @@ RUST_SOURCES := Cargo.toml Cargo.lock $(shell find rust/ottla-core/src rust/ottl
 # Tests start some two hundred interpreters, which compile everything again where they may not keep it.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run test test-rust test-python check compat compat-tools connect connect-light connect-tools bench profile soak fuzz fmt clean
+.PHONY: run test test-rust test-simulation test-python check compat compat-tools connect connect-light connect-tools bench profile soak fuzz fmt clean
 
 run: $(NATIVE)
 	$(BIN)/ottla demo --logs-dir examples
 
 CARGO_TEST := cargo test --quiet --profile quick --package ottla-core --package ottla-io
 
-# Rust's tests take what those in Python leave of the processors while they wait.
+# Rust's tests and the simulation take what those in Python leave of the processors while they wait.
 test: $(NATIVE)
 	$(CARGO_TEST) --no-run
-	$(MAKE) --no-print-directory --jobs=2 test-rust test-python
+	$(MAKE) --no-print-directory --jobs=3 test-rust test-simulation test-python
 
 test-rust:
 	+nice $(CARGO_TEST)
+
+test-simulation: $(NATIVE)
+	nice -n 19 $(BIN)/python -m tests.sim.cluster 0 --count $(SEEDS)
 
 # PYTEST_ARGS may select tests of one kind only: then pytest says 5 of the other.
 MAY_BE_NONE := $(if $(PYTEST_ARGS),|| [ $$? -eq 5 ])

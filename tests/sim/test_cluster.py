@@ -1,56 +1,54 @@
-"""Brokers die, messages are lost, doubled and late, replicas move, controllers change: nothing acknowledged is lost.
+"""The simulation of a whole cluster can be trusted: it repeats itself, and it notices known bugs.
 
-A failing seed is replayed by `python -m tests.sim.test_cluster SEED`.
+`make test` runs its seeds beside these tests, and `make soak` runs more.
 """
 
 from __future__ import annotations
 
+import os
+import random
+import re
+import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
-from tests.sim.cluster.world import World
-
-SEEDS = 8
-TROUBLES = 40
-HEALING_MS = 12_000
+SEED_S = 2
+"""About how long a seed takes."""
 
 
-def live(seed: int, *, elr: bool) -> World:
-    """A cluster's life: it starts, gets into trouble, and recovers."""
-    world = World(seed, elr=elr)
-    world.run(2_000)
-    world.create_topics()
-    for _ in range(TROUBLES):
-        for _ in range(world.random.randrange(20)):
-            world.run(world.random.randint(1, 100))
-            world.produce()
-        world.trouble()
-    world.heal()
-    world.run(HEALING_MS)
-    world.check_rest()
-    before = sum(map(len, world.acknowledged.values()))
-    for _ in range(20):
-        world.produce()
-        world.run(200)
-    world.run(2_000)
-    assert sum(map(len, world.acknowledged.values())) == before + 20, "what is written now is acknowledged"
-    return world
+def simulate(seed: int, *options: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "tests.sim.cluster", str(seed), *options]
+    return subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
 
 
-@pytest.mark.parametrize("elr", [False, True])
-def test_nothing_acknowledged_is_lost_and_all_comes_to_rest(elr: bool) -> None:
-    for seed in range(SEEDS):
-        try:
-            world = live(seed, elr=elr)
-        except AssertionError as broken:
-            raise AssertionError(f"python -m tests.sim.test_cluster {seed} {int(elr)}") from broken
-        assert sum(map(len, world.acknowledged.values())) > 50
+def test_a_seed_gives_the_same_run_alone_and_among_others() -> None:
+    alone, among_others = simulate(2), simulate(1, "--count", "2")
+    first, second, _ = among_others.stdout.splitlines()
+    assert alone.stdout.splitlines()[-2] == second
+    assert second.startswith("seed 2: passed, digest ")
+    assert first.split()[-1] != second.split()[-1]
 
 
-def test_a_seed_gives_the_same_life_again() -> None:
-    assert live(7, elr=True).trace.digest() == live(7, elr=True).trace.digest()
+@pytest.mark.parametrize(
+    "bug",
+    [
+        "early_watermark",
+        "skipped_sync",
+        "isr_without_the_controller",
+        pytest.param("forgotten_epoch_check", marks=pytest.mark.soak),
+    ],
+)
+def test_a_known_bug_is_caught_and_its_seed_named(bug: str) -> None:
+    found = simulate(0, "--count", "200", "--bug", bug, "--until-failure").stdout
+    replay = re.search(rf"replay it: python -m tests.sim.cluster (\d+) --bug {bug}", found)
+    assert replay is not None
+    assert "no progress" not in found, "the bug is to cost records, not time"
+    assert simulate(int(replay[1]), "--count", "1").returncode == 0, "the seed fails without the bug too"
 
 
-if __name__ == "__main__":
-    live(int(sys.argv[1]), elr="0" not in sys.argv[2:])
+@pytest.mark.soak
+def test_fresh_seeds() -> None:
+    found = simulate(random.randrange(1 << 30), "--count", str(int(os.environ.get("SOAK_SECONDS", "300")) // SEED_S))
+    assert found.returncode == 0, found.stdout + found.stderr

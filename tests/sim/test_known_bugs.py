@@ -15,9 +15,9 @@ import pytest
 from ottla.controller.isr_control import IsrControl
 from ottla.controller.partition_control import PartitionControl
 from ottla.protocol.messages.alter_partition import AlterPartitionRequest
-from tests.sim.cluster.broker import Broker
-from tests.sim.cluster.replica import LAG_MAX_MS, Replica
-from tests.sim.cluster.world import SESSION_MS, World
+from tests.sim.controller.broker import Broker
+from tests.sim.controller.replica import LAG_MAX_MS, Replica
+from tests.sim.controller.world import SESSION_MS, World
 
 
 class Story:

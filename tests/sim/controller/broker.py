@@ -20,13 +20,13 @@ from ottla.protocol.messages.broker_registration import (
     BrokerRegistrationResponse,
     Listener,
 )
-from ottla.replication.roles import Follower, Leader, role_changes
+from ottla.replication.roles import Follower, Leader, role_of
 from ottla.replication.roles import Replica as At
-from tests.sim.cluster.replica import Fetch, Fetched, Replica
+from tests.sim.controller.replica import Fetch, Fetched, Replica
 from tests.unit.controller.helpers import CLUSTER_ID, FEATURES
 
 if TYPE_CHECKING:
-    from tests.sim.cluster.world import World
+    from tests.sim.controller.world import World
 
 STEP_MS: Final = 90
 HEARTBEAT_MS: Final = 300
@@ -124,14 +124,16 @@ class Broker:
             return
         if not self.knows_its_start(registered):
             return
-        changes = role_changes(self.image, image, self.node)
-        self.image = image
-        for at in changes.removed:
-            self.replicas.pop(at, None)
-        for at, role in changes.roles.items():
-            if at not in self.replicas:
-                self.replicas[at] = Replica(self.node, min_isr=self.world.min_isr)
-            self._take_role(at, role)
+        before, self.image = self.image, image
+        for topic_id, topic in image.topics.items():
+            for index, partition in topic.partitions.items():
+                at, role = (topic_id, index), role_of(partition, self.node)
+                was = before.partition(topic.name, index)
+                if role is None:
+                    self.replicas.pop(at, None)
+                elif was is None or role != role_of(was, self.node):
+                    self.replicas.setdefault(at, Replica(self.node, min_isr=self.world.min_isr))
+                    self._take_role(at, role)
 
     def knows_its_start(self, registered: BrokerRegistration) -> bool:
         return registered.incarnation_id == self.incarnation_id

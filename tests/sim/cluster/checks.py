@@ -1,0 +1,117 @@
+"""What must hold after every event of a simulated cluster.
+
+The first replica whose high watermark passes a batch defines the committed log. Every other replica must agree with it,
+and so must every acknowledgement and every read. In the end each replica holds all of it: nothing of that was lost.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from ottla._native import DataPlane, Partition, decode_batches
+from ottla.broker.metadata.controller_runtime import ControllerRuntime
+from ottla.broker.metadata.node import ClusterNode
+from ottla.broker.metadata.publisher import MetadataPublisher
+from ottla.broker.metadata.quorum_runtime import CommittedBatch
+from ottla.errors import KafkaError
+from ottla.replication.roles import Leader, Role
+from tests.sim.cluster.node import ServerProcess, current
+
+PASSING_TOPIC: Final = "passing"
+"""It is deleted and made again, so its name stands for no one log."""
+Entry = tuple[int, int, bytes | None]
+"""A committed record's leader epoch, producer id and value."""
+
+
+def before(owner: type, name: str, listen: Callable[..., None]) -> None:
+    """Call `listen` with the arguments of each call of a method."""
+    method = getattr(owner, name)
+
+    @functools.wraps(method)
+    def listened(*arguments: Any) -> Any:
+        listen(*arguments)
+        return method(*arguments)
+
+    setattr(owner, name, listened)
+
+
+class Checks:
+    def __init__(self, fail: Callable[[BaseException], None]) -> None:
+        self.committed: dict[tuple[str, int], dict[int, Entry]] = defaultdict(dict)
+        """By topic and partition, by offset."""
+        self._fail = fail
+        self._metadata: dict[int, tuple[int, Sequence[bytes]]] = {}
+        self._leaders: dict[tuple[str, int, int], str] = {}
+        self._replicas: dict[ServerProcess, dict[tuple[str, int], list[Any]]] = defaultdict(dict)
+        """The open replicas of each process, with the offset below which they were compared."""
+        before(ControllerRuntime, "on_claimed", lambda _, epoch: self._on_leader("metadata", 0, epoch))
+        before(ClusterNode, "on_committed", lambda _, batches: self._on_metadata(batches))
+        before(MetadataPublisher, "_enter", lambda _, *arguments: self._on_role(*arguments))
+
+    def expect(self, holds: bool, broken: str) -> None:
+        """As `assert`, but no handler in the server can swallow it."""
+        if not holds:
+            self._fail(AssertionError(broken))
+
+    def _on_leader(self, topic: str, partition: int, epoch: int) -> None:
+        host = current().host
+        first = self._leaders.setdefault((topic, partition, epoch), host)
+        self.expect(first == host, f"two leaders in one epoch: {first} and {host} lead {topic}-{partition} in {epoch}")
+
+    def _on_metadata(self, batches: Sequence[CommittedBatch]) -> None:
+        for batch in batches:
+            entry = batch.epoch, batch.records
+            for offset in range(batch.base_offset, batch.last_offset + 1):
+                agrees = self._metadata.setdefault(offset, entry) == entry
+                self.expect(agrees, f"committed logs differ: {current().host} has other metadata at {offset}")
+
+    def _on_role(self, topic: str, index: int, role: Role) -> None:
+        process = current()
+        if topic == PASSING_TOPIC or process.plane is None:
+            return
+        if isinstance(role, Leader):
+            self._on_leader(topic, index, role.leader_epoch)
+        self._replicas[process].setdefault((topic, index), [0])
+
+    def on_step(self, process: ServerProcess, plane: DataPlane) -> None:
+        for at, compared in list(self._replicas[process].items()):
+            partition = plane.partition(*at)
+            if partition is None:
+                del self._replicas[process][at]
+            elif (high_watermark := partition.offsets().high_watermark) > compared[0]:
+                compared[0] = self._compare(process.host, partition, compared[0], high_watermark)
+            elif high_watermark < compared[0]:
+                went_back = f"the high watermark of {at} went back from {compared[0]} on {process.host}"
+                self.expect(process.node.may_fail, went_back)  # a log that failed starts again from its checkpoint
+                compared[0] = high_watermark
+
+    def _compare(self, host: str, partition: Partition, offset: int, high_watermark: int) -> int:
+        at = partition.topic, partition.partition
+        offset = max(offset, partition.offsets().log_start_offset)
+        while offset < high_watermark:
+            try:
+                batches = decode_batches(partition.read_replica(offset))
+            except KafkaError:
+                break  # the log is offline
+            self.expect(bool(batches), f"{at} has nothing from {offset} to its high watermark on {host}")
+            for batch in batches:
+                for record in batch.records:
+                    entry = batch.partition_leader_epoch, batch.producer_id, record[3]
+                    first = self.committed[at].setdefault(record[0], entry)
+                    self.expect(
+                        first == entry, f"committed logs differ: {at} had {first} at {record[0]}, {host} {entry}"
+                    )
+                offset = batch.last_offset + 1
+        return offset
+
+    def on_told(self, what: str, at: tuple[str, int], offset: int, value: bytes | None) -> None:
+        """A client has had a record acknowledged, or has read it."""
+        entry = self.committed[at].get(offset)
+        self.expect(entry is not None and entry[2] == value, f"{value!r} was {what} at {offset} of {at}: {entry}")
+
+    def has_all(self, process: ServerProcess, at: tuple[str, int]) -> bool:
+        """Whether a replica was compared up to the end of the committed log."""
+        return self._replicas[process].get(at, [0])[0] > max(self.committed[at], default=-1)
