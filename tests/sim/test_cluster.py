@@ -37,7 +37,7 @@ def test_a_seed_gives_the_same_run_alone_and_among_others() -> None:
         "early_watermark",
         "skipped_sync",
         "isr_without_the_controller",
-        pytest.param("forgotten_epoch_check", marks=pytest.mark.soak),
+        "forgotten_epoch_check",
     ],
 )
 def test_a_known_bug_is_caught_and_its_seed_named(bug: str) -> None:
