@@ -9,7 +9,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Literal, TypeVar
 
-from ottla.client.core.records import ProducerRecord, known_timestamp
 from ottla.connect.api import ConnectRecord, Header, SinkRecord, SourceRecord, SourceValues
 from ottla.connect.convert import Converter
 from ottla.connect.plugins import Kind, find
@@ -19,6 +18,8 @@ from ottla.connect.transform import Predicate, Transform
 Stage = Literal[
     "TRANSFORMATION", "KEY_CONVERTER", "VALUE_CONVERTER", "HEADER_CONVERTER", "TASK_POLL", "TASK_PUT", "KAFKA_PRODUCE"
 ]
+Produced = tuple[str, int | None, bytes | None, bytes | None, int, list[tuple[str, bytes | None]]]
+"""Topic, partition, key, value, timestamp in ms and headers: the form that costs `Producer.send_many` least."""
 R = TypeVar("R", bound=ConnectRecord)
 _new: Final = object.__new__
 
@@ -116,8 +117,8 @@ class Converters:
         made = configured(class_name, kind, below(name + ".", config), is_key=name == "key.converter")
         return find(class_name, kind).name, made
 
-    def to_kafka(self, record: SourceRecord) -> ProducerRecord:
-        """Raises StageError."""
+    def to_kafka(self, record: SourceRecord, now_ms: int) -> Produced:
+        """A record without a timestamp gets `now_ms`. Raises StageError."""
         topic, stage, class_name = record.topic, "HEADER_CONVERTER", self._header_class
         try:
             headers = (
@@ -131,14 +132,8 @@ class Converters:
             value = self.value.to_bytes(topic, record.value_schema, record.value)
         except Exception as error:
             raise StageError(stage, class_name, error) from error  # type: ignore[arg-type]
-        return ProducerRecord(
-            value,
-            topic=topic,
-            key=key,
-            partition=record.partition,
-            headers=headers,
-            timestamp_ms=known_timestamp(record.timestamp_ms),
-        )
+        at_ms = record.timestamp_ms
+        return topic, record.partition, key, value, now_ms if at_ms is None or at_ms < 0 else at_ms, headers
 
     def values_to_kafka(self, batch: SourceValues) -> list[bytes | None] | None:
         """The converted values. None: the batch needs `to_kafka`, record by record, which also explains errors."""

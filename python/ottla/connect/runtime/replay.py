@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -206,7 +207,7 @@ class _Source:
             try:
                 made = self._parts.transforms.apply(source_record(letter))
                 if made is not None:
-                    produced.append(self._parts.converters.to_kafka(made))
+                    produced.append(self._parts.converters.to_kafka(made, time.time_ns() // 1_000_000))
             except (StageError, ConnectError, ValueError) as error:
                 refused.append((letter, error))
         await (await self._producer.send_many(produced)).wait()

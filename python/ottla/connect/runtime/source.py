@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections import deque
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
@@ -12,11 +13,11 @@ from typing import Any, Protocol
 
 import trio
 
-from ottla.client import Delivery, Producer, ProducerRecord
+from ottla.client import Delivery, Producer
 from ottla.client.deliveries import Deliveries
 from ottla.client.signal import Event
 from ottla.connect.api import Json, SourceRecord, SourceTask, SourceValues
-from ottla.connect.pipeline import Converters, StageError, Transforms
+from ottla.connect.pipeline import Converters, Produced, StageError, Transforms
 from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task
 from ottla.connect.runtime.task_topics import TopicCreation
 from ottla.connect.runtime.tolerance import Tolerance
@@ -191,15 +192,16 @@ class SourceRunner:
             await self._pause(0.05)  # a task that does not wait would keep a CPU busy with nothing
         return records
 
-    async def _convert(self, records: Sequence[SourceRecord]) -> tuple[list[ProducerRecord], list[SourceRecord]]:
+    async def _convert(self, records: Sequence[SourceRecord]) -> tuple[list[Produced], list[SourceRecord]]:
         """What is to be produced, and what it was made of. Dropped records do not move offsets, as in Kafka."""
-        produced, kept = [], []
+        produced, kept, now_ms = [], [], time.time_ns() // 1_000_000
+        make = self._made if self._transforms else self._converters.to_kafka
         for record in records:
             try:
-                made = self._made(record)
+                made = make(record, now_ms)
             except StageError as error:
                 try:
-                    made = await self._retries.convert(partial(self._made, record), self._pause)
+                    made = await self._retries.convert(partial(make, record, now_ms), self._pause)
                 except StageError:
                     await self._on_error(error, record)
                     continue
@@ -223,20 +225,15 @@ class SourceRunner:
                 await self._topics.prepare(topics := {records.topic})
                 return _Sent(records, records, topics, await self._producer.send_many(values, topic=records.topic))
         produced, kept = await self._convert(records)
-        await self._topics.prepare(topics := {record.topic for record in produced if record.topic is not None})
+        await self._topics.prepare(topics := {record[0] for record in produced})
         if not one_by_one:
             return _Sent(records, kept, topics, await self._producer.send_many(produced))
         return _Sent(records, kept, topics, [await self._send_one(record) for record in produced])
 
-    async def _send_one(self, record: ProducerRecord) -> Delivery:
-        assert record.topic is not None
+    async def _send_one(self, record: Produced) -> Delivery:
+        topic, partition, key, value, timestamp_ms, headers = record
         delivery = await self._producer.send(
-            record.topic,
-            record.value,
-            key=record.key,
-            partition=record.partition,
-            headers=record.headers,
-            timestamp_ms=record.timestamp_ms,
+            topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
         )
         delivery.event(Event)  # `_wait` hears of its error: a later `send` must not raise it
         return delivery
@@ -259,10 +256,10 @@ class SourceRunner:
         await self._calls(self._task.on_written, sent.records)
         await self._worker.on_topics(sent.topics)
 
-    def _made(self, record: SourceRecord) -> ProducerRecord | None:
+    def _made(self, record: SourceRecord, now_ms: int) -> Produced | None:
         """Raises StageError."""
         transformed = self._transforms.apply(record)
-        return None if transformed is None else self._converters.to_kafka(transformed)
+        return None if transformed is None else self._converters.to_kafka(transformed, now_ms)
 
     # at least once
 
