@@ -185,6 +185,27 @@ def test_no_row_goes_back_in_time_while_a_snapshot_restarts(server: MariaDb) -> 
         seen[id_] = n
 
 
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        ("DATE", "'2020-00-00'"),
+        ("DATETIME", "0"),
+        ("DATETIME(2)", "'2020-01-00 01:02:03.5'"),
+        ("TIMESTAMP(3)", "0"),
+        ("BINARY(3)", "x'ff'"),
+    ],
+)
+def test_keys_that_python_has_no_value_for_or_that_the_log_shortens(server: MariaDb, kind: str, value: str) -> None:
+    """The second chunk follows such a key, and the log's change of a row wins over that chunk."""
+    run(server, f"DROP TABLE t; SET sql_mode=''; CREATE TABLE t (k {kind}, id INT, n INT, PRIMARY KEY (k, id))")
+    run(server, "SET sql_mode=''; INSERT t VALUES " + ",".join(f"({value}, {n}, 0)" for n in range(5)))
+    with Source(settings(server), incremental_snapshot_chunk_size=2) as source:
+        values = source.values(2)
+        run(server, "SET sql_mode=''; UPDATE t SET n = 1 WHERE id = 2")
+        values += source.values(3)
+    assert [(v["op"], v["after"]["id"]) for v in values] == [("r", 0), ("r", 1), ("u", 2), ("r", 3), ("r", 4)]
+
+
 def test_tagged_gtids(tmp_path: Path) -> None:
     with MySql(tmp_path) as server:
         run(server, "CREATE DATABASE shop; CREATE TABLE shop.t (n INT)", None)
@@ -256,6 +277,22 @@ def test_passwords_and_grants(server: MariaDb) -> None:
     with Source(reader) as source, pytest.raises(ConfigError, match="REPLICATION SLAVE"):
         source.records(1)
     run(server, "GRANT REPLICATION SLAVE ON *.* TO reader; INSERT t VALUES (1, 1)")
+    with source:
+        assert source.values(1)[0]["after"] == {"id": 1, "n": 1}
+
+
+@pytest.mark.parametrize("wanted", [{}, {"database_include_list": "shop"}, {"table_include_list": r"shop\.t"}])
+def test_a_table_that_the_user_cannot_see_is_not_skipped(server: MariaDb, wanted: dict[str, str]) -> None:
+    run(server, "DROP USER IF EXISTS blind; CREATE USER blind")
+    run(server, "GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO blind")
+    blind = wanted | {"database_user": "blind"}
+    with pytest.raises(ConfigError, match="GRANT SELECT"):
+        connector(settings(server), **blind).validate()
+    run(server, "CREATE TABLE u (n INT); GRANT SELECT ON shop.u TO blind")
+    source = away(server, "INSERT t VALUES (1, 1)", **blind | {"table_include_list": r"shop\..*"})
+    with source, pytest.raises(ConfigError, match=r"GRANT SELECT.*table\.exclude\.list"):
+        source.records(1)
+    run(server, "GRANT SELECT ON shop.t TO blind")
     with source:
         assert source.values(1)[0]["after"] == {"id": 1, "n": 1}
 

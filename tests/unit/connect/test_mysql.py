@@ -81,7 +81,6 @@ def test_a_row_that_gets_another_key_is_deleted_and_made() -> None:
         ("datetime", "datetime", datetime(1970, 1, 1, 0, 0, 1), 1000),
         ("datetime", "datetime(6)", datetime(1970, 1, 1, 0, 0, 1), 1_000_000),
         ("datetime", "datetime", "0000-00-00 00:00:00", None),
-        ("binary", "binary(4)", b"ab", b"ab\0\0"),
         ("bit", "bit(1)", b"\1", True),
         ("bit", "bit(12)", b"\x05\x01", b"\x01\x05"),
     ],

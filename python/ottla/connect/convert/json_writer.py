@@ -5,7 +5,7 @@ It covers the usual values. Any other value goes to `json_values.encoder`, which
 
 from __future__ import annotations
 
-from base64 import b64encode
+from binascii import b2a_base64
 from collections.abc import Callable
 from decimal import Decimal
 from json.encoder import encode_basestring
@@ -31,7 +31,9 @@ def writer(schema: Schema, *, numeric: bool, keep_null: bool, name: str = "") ->
 
     if schema.name == DECIMAL_NAME and not numeric:
         scale = scale_of(schema)
-        return lambda v: f'"{b64encode(unscaled(v, scale)).decode()}"' if type(v) is Decimal else general(v)
+        return lambda v: (
+            f'"{b2a_base64(unscaled(v, scale), newline=False).decode()}"' if type(v) is Decimal else general(v)
+        )
     if schema.type is not SchemaType.STRUCT or not schema.fields or plain_form(schema):
         return general
     # No text of the schema gets into the code: it refers to names and labels by number.

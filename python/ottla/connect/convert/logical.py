@@ -66,9 +66,8 @@ def decimal_of(data: bytes, scale: int) -> Decimal:
 def unscaled(value: Decimal, scale: int) -> bytes:
     """Raises DataError where the value has more digits behind the point than the schema."""
     number = value.scaleb(scale, _EXACT)
-    if number != number.to_integral_value():
+    if not number.is_finite() or number != (whole := int(number)):
         raise DataError(f"{value} has more than {scale} digits behind the point, which its schema says")
-    whole = int(number)
     return whole.to_bytes((whole if whole >= 0 else ~whole).bit_length() // 8 + 1, "big", signed=True)
 
 

@@ -36,6 +36,12 @@ def names(what: str) -> Setting:
     return Setting(f"{what}. {how}", group="Tables", check=_check_names)
 
 
+def plain_names(listed: str | None) -> list[str]:
+    """The entries of an include list that are names rather than patterns."""
+    entries = (re.sub(r"\\\.|\[\.]", ".", entry.strip()) for entry in (listed or "").split(","))
+    return [entry for entry in entries if re.fullmatch(r"[\w-]+(\.[\w-]+)?", entry)]
+
+
 def is_listed(name: str, include: str | None, exclude: str | None) -> bool:
     if include and not _pattern(include).fullmatch(name):
         return False

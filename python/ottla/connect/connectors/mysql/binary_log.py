@@ -223,9 +223,7 @@ class BinaryLog:
             known = present.by_name if present else {}
             columns = [column_of(logged, known.get(logged.name), config.modes) for logged in event.columns]
         elif present is None:
-            log.warning(
-                "changes of %s are left out: it is gone or not granted, and binlog_row_metadata is not FULL", table_id
-            )
+            log.warning("changes of %s are left out: it is gone, and binlog_row_metadata is not FULL", table_id)
             return None
         elif len(present.layout) == len(event.columns) and all(map(is_stored_as, present.layout, event.columns)):
             columns = list(present.layout)

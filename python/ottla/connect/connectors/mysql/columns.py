@@ -114,9 +114,6 @@ class Column:
             return _INTEGERS[kind][self.unsigned], None
         if kind in _TEXTS:
             return STRING, None
-        if kind == "binary":  # the log leaves out the zeros at the end
-            size = self.arguments[0] if self.arguments else 1
-            return BYTES, lambda value: _bytes(value).ljust(size, b"\0")
         if kind in _BINARIES:
             return BYTES, _bytes
         if kind == "decimal":

@@ -15,6 +15,7 @@ from pymysql.converters import conversions
 from pymysql.cursors import SSCursor
 
 from ottla.connect.api import ConfigError, ConnectError
+from ottla.connect.connectors.changes.config import plain_names
 from ottla.connect.connectors.changes.envelope import Row, TableId
 from ottla.connect.connectors.mysql.columns import SOURCE, Column, Table, quote
 from ottla.connect.connectors.mysql.config import MySqlConfig
@@ -28,14 +29,15 @@ _NEEDED: Final = {  # variable: value, what it is for
     "binlog_transaction_compression": ("OFF", "SET GLOBAL binlog_transaction_compression = OFF"),
     "log_bin_compress": ("OFF", "SET GLOBAL log_bin_compress = OFF"),
 }
+_MISSING: Final = (1049, 1146)  # the codes of an unknown database and an unknown table
 
 
-def _datetime(text: str) -> datetime | None:
-    """Many times faster than PyMySQL's regular expression."""
+def _datetime(text: str) -> datetime | str:
+    """Many times faster than PyMySQL's regular expression. 0000-00-00 and the like stay text, with six decimals."""
     try:
         return datetime.fromisoformat(text)
-    except ValueError:  # 0000-00-00
-        return None
+    except ValueError:
+        return (text if "." in text else text + ".").ljust(26, "0")
 
 
 def connection_settings(config: MySqlConfig) -> dict[str, Any]:
@@ -122,6 +124,29 @@ class Database:
                     f"The server's {name} is {value or 'empty'} and has to be {wanted or 'empty'}: {remedy}.",
                 )
         self.position()
+        self._check_grants()
+
+    def _check_grants(self) -> None:
+        """The server hides the tables that the user may not read, so a snapshot would pass them in silence."""
+        config, visible = self._config, {str(table).lower() for table in self.tables()}
+        for name in plain_names(config.table_include_list):
+            table = TableId(*name.partition(".")[::2])
+            if table.table and name.lower() not in visible and config.wants(table):
+                self._check_grant(table)
+        if not any(config.wants_database(name) for (name,) in self.query("SHOW DATABASES")):
+            named = plain_names(config.database_include_list) + plain_names(config.table_include_list)
+            self._check_grant(TableId(named[0].partition(".")[0] if named else "any", "any"))
+
+    def _check_grant(self, table: TableId) -> None:
+        """Raises ConfigError unless the user may read the table, be it there or not."""
+        try:
+            self.query(f"SELECT 1 FROM {_name(table)} LIMIT 0")
+        except ConfigError as error:
+            other = "or leave out what it may not read, with table.include.list or table.exclude.list"
+            raise ConfigError(error.name, f"{error.message}, {other}.") from error
+        except ConnectError as error:
+            if error.__cause__ is None or error.__cause__.args[0] not in _MISSING:
+                raise
 
     def position(self) -> Position:
         """Where the binary log ends now."""
@@ -170,6 +195,7 @@ class Database:
             for name, kind, whole, nullable, charset in rows
         )
         if not columns:
+            self._check_grant(table)
             return None
         indexes: dict[str, list[tuple[str, bool]]] = {}
         for index, column, nullable, part in self.query(

@@ -117,6 +117,8 @@ def _content(column: Column) -> Callable[[bytes], Any]:
         return lambda data: _json(parse_json(data[0], data[1:])) if data else "null"
     if column.data_type in _PACKED:
         return lambda data: str(_PACKED[column.data_type](data))
+    if column.data_type == "binary":  # the log leaves out the zeros at the end
+        return lambda data: data.ljust((column.arguments or (1,))[0], b"\0")
     if column.charset is None or not column.data_type.endswith(("char", "text")):
         return bytes
     if column.charset == "latin1":
@@ -147,10 +149,11 @@ def _members(mask: int, members: Sequence[str]) -> str:
 
 
 def _valid(kind: Any, *parts: int) -> Any:
+    """0000-00-00 and the like are text, as from a query: a snapshot compares the keys of both."""
     try:
         return kind(*parts)
-    except ValueError:  # 0000-00-00 and the like
-        return None
+    except ValueError:
+        return ("{:04}-{:02}-{:02}" + " {:02}:{:02}:{:02}.{:06}" * (kind is datetime)).format(*parts)
 
 
 def _date(data: Reader, _: int) -> Any:
@@ -166,7 +169,7 @@ def _datetime(data: Reader, size: int) -> Any:
 
 def _timestamp(data: Reader, size: int) -> Any:
     since = timedelta(seconds=data.big(4), microseconds=data.big(size) * 100 ** (3 - size))
-    return EPOCH + since if since else None
+    return EPOCH + since if since else _valid(datetime, *[0] * 7)
 
 
 def _time(data: Reader, size: int) -> Any:
