@@ -198,6 +198,11 @@ def test_search_engine_and_http(feed: Feed, tmp_path: Path, kind: type[OpenSearc
         feed.fails("search", "lift the block")
         block(False)
         feed.arrives(numbers)
+        httpx.post(f"{server.url}/events/_close", timeout=60).raise_for_status()
+        feed.write(10)
+        feed.fails("search", "Create or open it")
+        httpx.post(f"{server.url}/events/_open", timeout=60).raise_for_status()
+        feed.arrives(numbers)
         feed.write(1, n="no number")
         feed.fails("search", "failed to parse field [n]")
 
@@ -221,7 +226,7 @@ def test_email_logs_in_over_tls(tmp_path: Path) -> None:
         made = connector(settings, security="starttls", user="ann", subject="{value}", **more)
         task = made.task_type(made.config, Context("mails", 0))
         task.start()
-        task.put(records_of(["two\nlines"]))
+        task.put(records_of(["two\nlines\ud800"]))
         task.finish([])
 
     server.start()
@@ -233,4 +238,4 @@ def test_email_logs_in_over_tls(tmp_path: Path) -> None:
         send(password="right", ssl_ca=tmp_path / "ca.pem")
     finally:
         server.stop()
-    assert [mail["Subject"] for mail in handler.mailbox] == ["two lines"]
+    assert [mail["Subject"] for mail in handler.mailbox] == ["two lines?"]

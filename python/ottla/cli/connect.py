@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -78,13 +77,15 @@ def _read(files: list[Path]) -> Any:
     from ottla.connect.files import read_files
     from ottla.connect.settings import keys_of
     from ottla.connect.tasks import resolved
-    from ottla.connect.validation import typos
+    from ottla.connect.validation import known_keys, typos
     from ottla.connect.worker_config import WorkerConfig
 
     try:
         found = read_files(files)
         found.worker = resolved(found.worker, found.worker)
-        for _, message in typos(found.worker, (key.name for key in keys_of(WorkerConfig))):
+        for _, message in typos(
+            found.worker, [*(key.name for key in keys_of(WorkerConfig)), *known_keys(found.worker)]
+        ):
             raise typer.BadParameter(message)
         return found
     except ValueError as error:
@@ -107,8 +108,7 @@ def run(
 
     Example: ottla connect run lines.yaml
     """
-    from ottla.connect import plugins
-    from ottla.connect.validation import plugin_keys, typos
+    from ottla.connect.validation import known_keys, typos
 
     found = _read(files)
     if not found.connectors:
@@ -121,10 +121,8 @@ def run(
     }
     texts.pop("group.id", None)
     for name, config in found.connectors.items():
-        with suppress(plugins.UnknownPlugin):  # the worker explains that
-            keys = plugin_keys(plugins.find(config.get("connector.class", ""), "source", "sink"))
-            for _, message in typos(config, (key.name for key in keys)):
-                raise typer.BadParameter(f"{name}: {message}")
+        for _, message in typos(config, known_keys(config)):
+            raise typer.BadParameter(f"{name}: {message}")
     _serve(texts, list(found.connectors.values()))
 
 
@@ -197,7 +195,7 @@ def validate(files: Files, as_json: AsJson = False) -> None:
     Example: ottla connect validate lines.yaml
     """
     from ottla.connect import plugins
-    from ottla.connect.validation import errors_of, names_in, typos
+    from ottla.connect.validation import errors_of, known_keys, typos
     from ottla.connect.validation import validate as check
     from ottla.connect.worker_config import Worker
 
@@ -208,7 +206,7 @@ def validate(files: Files, as_json: AsJson = False) -> None:
             plugin = plugins.find(config.get("connector.class", ""), "source", "sink")
             settings = Worker(found.worker)
             answer = check(plugin, config, settings.texts, is_exactly_once=settings.config.is_exactly_once)
-            wrong[name] = [*typos(config, names_in(answer)), *errors_of(answer)]
+            wrong[name] = [*typos(config, known_keys(config)), *errors_of(answer)]
         except ValueError as error:
             wrong[name] = [("connector.class", str(error))]
     if as_json:

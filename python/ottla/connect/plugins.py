@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from difflib import get_close_matches
 from functools import cache
 from importlib import import_module
 from importlib.metadata import entry_points
@@ -27,6 +28,13 @@ _ORDER: Final[tuple[Kind, ...]] = (
     "header_converter",
 )
 KAFKA: Final = "org.apache.kafka.connect."
+_EXTRAS: Final = {name: name for name in ("cassandra", "mongodb", "mysql", "oracle", "postgresql", "redis")} | {
+    "files.hdfs": "hdfs",
+    "files.s3": "s3",
+    "monitoring.prometheus": "prometheus",
+    "otlp_source": "opentelemetry",
+}
+"""By a connector's module: the extra that installs its driver."""
 
 
 class UnknownPlugin(ValueError):
@@ -48,7 +56,10 @@ class Plugin:
         try:
             return getattr(import_module(module), attribute)
         except ModuleNotFoundError as error:
-            raise UnknownPlugin(f"{self.name} needs the library {error.name}, which is not installed") from error
+            extra = _EXTRAS.get(module.removeprefix("ottla.connect.connectors."), "connect")
+            way_out = f": pip install 'ottla[{extra}]'" if module.startswith("ottla.") else ""
+            text = f"{self.name} needs the library {error.name}, which is not installed{way_out}"
+            raise UnknownPlugin(text) from error
         except (ImportError, AttributeError) as error:
             raise UnknownPlugin(f"{self.name} cannot be loaded from {self.place}: {error}") from error
 
@@ -209,8 +220,6 @@ def plugins() -> tuple[Plugin, ...]:
 
 def _short_names(plugin: Plugin) -> set[str]:
     simple = plugin.name.rpartition(".")[2]
-    if "$" in simple:
-        return set()
     return {simple, simple.removesuffix("Connector")} if plugin.kind in ("source", "sink") else {simple}
 
 
@@ -229,4 +238,6 @@ def find(name: str, *kinds: Kind) -> Plugin:
     if ":" in name and (described := _described(name, kind)) is not None:
         return described
     known = ", ".join(sorted({p.name for p in candidates}))
-    raise UnknownPlugin(f"there is no {' or '.join(kinds) or 'plugin'} {name!r}; there are {known}")
+    near = get_close_matches(name, [n for p in candidates for n in (p.name, *p.also, *_short_names(p))], 1, 0.8)
+    hint = f" (did you mean {near[0]}?)" if near else ""
+    raise UnknownPlugin(f"there is no {' or '.join(kinds) or 'plugin'} {name!r}{hint}; there are {known}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -13,7 +14,7 @@ from ottla.connect import plugins
 from ottla.connect.api import ConnectError
 from ottla.connect.connector_config import ConnectorKind, connector_keys
 from ottla.connect.errors import RestError, bad_request
-from ottla.connect.pipeline import SIMPLE_HEADERS, names
+from ottla.connect.pipeline import SIMPLE_HEADERS, below, names
 from ottla.connect.plugins import Plugin, UnknownPlugin
 from ottla.connect.secrets import masked, scrubbed
 from ottla.connect.settings import (
@@ -33,6 +34,11 @@ from ottla.connect.worker_config import WorkerConfig
 
 Json = dict[str, Any]
 _IMPORTANCE: Final = {"HIGH": 0, "MEDIUM": 1, "LOW": 2}
+_CONVERTERS: Final[Mapping[str, plugins.Kind]] = {
+    "key.converter": "converter",
+    "value.converter": "converter",
+    "header.converter": "header_converter",
+}
 CONVERTER_TYPE: Final = ConfigKey(
     "converter.type",
     ConfigType.STRING,
@@ -135,6 +141,7 @@ class _Validation:
         for error in refusals(self._connector.config_type, self.config):
             self.found[error.name] = Checked(ConfigKey(error.name, ConfigType.STRING, None), None, [error.message])
         self._check_overrides()
+        self._check_converters()
         if self.kind == "sink":
             self._check_topics()
         else:
@@ -161,6 +168,16 @@ class _Validation:
             if setting and client in ("producer", "consumer", "admin") and not worker.allows_override(setting):
                 text = f"the worker's connector.client.config.override.policy does not allow {name}"
                 self.found[name] = Checked(ConfigKey(name, ConfigType.STRING, None), self.config[name], [text])
+
+    def _check_converters(self) -> None:
+        for name, kind in _CONVERTERS.items():
+            if name in self.config and not self.found[name].errors and self.problem is None:
+                try:
+                    config_type = plugins.find(self.config[name], kind).load().config_type
+                    read_config(config_type, below(name + ".", self.config))
+                except InvalidConfig as invalid:
+                    for error in invalid.errors:
+                        self.fail(name, f"{name}.{error.name}: {error.message}")
 
     def fail(self, name: str, message: str) -> None:
         self.found.get(name, self.found["connector.class"]).errors.append(message)
@@ -339,9 +356,19 @@ def typos(config: Mapping[str, str], known: Iterable[str]) -> list[tuple[str, st
     ]
 
 
-def names_in(answer: Json) -> list[str]:
-    """All keys that a validation has looked at."""
-    return [config["value"]["name"] for config in answer["configs"]]
+def known_keys(config: Mapping[str, str]) -> Iterator[str]:
+    """The keys of the connector, converters, transforms and predicates that a configuration names."""
+    parts: list[tuple[str, str, tuple[plugins.Kind, ...]]] = [("", "connector.class", ("source", "sink"))]
+    parts += [(name + ".", name, (kind,)) for name, kind in _CONVERTERS.items()]
+    for alias in names(config.get("transforms", "")):
+        parts.append((f"transforms.{alias}.", f"transforms.{alias}.type", ("transformation",)))
+        yield from (f"transforms.{alias}.predicate", f"transforms.{alias}.negate")
+    parts += [(f"predicates.{a}.", f"predicates.{a}.type", ("predicate",)) for a in names(config.get("predicates", ""))]
+    for prefix, class_key, kinds in parts:
+        yield class_key
+        with suppress(UnknownPlugin):  # `validate` explains that
+            if class_key in config:
+                yield from (prefix + key.name for key in plugin_keys(plugins.find(config[class_key], *kinds)))
 
 
 def refuse_invalid(config: Mapping[str, str], worker: Mapping[str, str], is_exactly_once: bool) -> None:
@@ -353,7 +380,7 @@ def refuse_invalid(config: Mapping[str, str], worker: Mapping[str, str], is_exac
         answer = validate(plugin, config, worker, is_exactly_once=is_exactly_once)
     except UnknownPlugin as error:
         raise bad_request(f"Failed to find any class that implements Connector: {error}") from None
-    hints = [message for _, message in typos(config, names_in(answer))]
+    hints = [message for _, message in typos(config, known_keys(config))]
     for hint in hints:  # Kafka Connect accepts unknown keys
         logging.getLogger("ottla.connect").warning("%s: %s", config.get("name"), hint)
     if errors := errors_of(answer):

@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from ottla.connect.api import DataError, SinkRecord
-from ottla.connect.connectors.opensearch.bulk import action, outcome
+from ottla.connect.api import INT64, ConnectError, DataError, SinkRecord
+from ottla.connect.connectors.changes.types import named
+from ottla.connect.connectors.opensearch.bulk import action, document, document_id, outcome
 
 
 def record(key: Any, value: Any, offset: int = 7) -> SinkRecord:
@@ -33,7 +34,9 @@ def test_without_keys_each_record_is_a_document() -> None:
     assert action(record(None, None), "t", by_key=False, method="insert") is None
 
 
-@pytest.mark.parametrize(("key", "value"), [(None, {}), ("k" * 513, {}), ("k", [1]), ("k", "text")])
+@pytest.mark.parametrize(
+    ("key", "value"), [(None, {}), ("k" * 513, {}), ("k", [1]), ("k", "text"), ("k", {"n": "\ud800"})]
+)
 def test_what_makes_no_document_is_an_error(key: Any, value: Any) -> None:
     with pytest.raises(DataError):
         action(record(key, value), "t", by_key=True, method="insert")
@@ -49,3 +52,18 @@ def test_what_is_refused_what_is_old_and_what_may_be_sent_again() -> None:
     found = outcome(actions, {"errors": True, "items": items})
     assert list(found.again) == [actions[3]]
     assert list(found.refused) == [(actions[4], "failed to parse: not a date")]
+    assert list(found.outdated) == [actions[1]]
+    error["type"] = "index_closed_exception"
+    with pytest.raises(ConnectError, match=r"index\.name"):
+        outcome(actions, {"errors": True, "items": items})
+
+
+def test_two_keys_never_share_a_document() -> None:
+    keys = [{"a": "x_y", "b": "z"}, {"a": "x", "b": "y_z"}, {"a": "x%5Fy", "b": "z"}, b"\xff", b"\xfe"]
+    assert len(set(map(document_id, keys))) == len(keys)
+
+
+def test_times_beyond_the_clock_and_the_calendar() -> None:
+    assert document(-100 * 3_600_000_000, named(INT64, "time.MicroTime")) == "-100:00:00.000000"
+    with pytest.raises(DataError):
+        document(2**62, named(INT64, "time.Timestamp"))

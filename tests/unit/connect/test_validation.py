@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import sys
+import tomllib
+from pathlib import Path
+
 import pytest
 
 from ottla.connect.api import DataError
 from ottla.connect.connectors.changes.config import TablesConfig, is_listed
+from ottla.connect.connectors.file_stream import FileStreamSinkConfig, FileStreamSinkTask
 from ottla.connect.convert.json import JsonConfig, JsonConverter
-from ottla.connect.plugins import find
+from ottla.connect.plugins import UnknownPlugin, find
+from ottla.connect.runtime.sink import Context
 from ottla.connect.secrets import masked, scrubbed
 from ottla.connect.settings import InvalidConfig, read_config
-from ottla.connect.validation import errors_of, typos, validate
+from ottla.connect.validation import errors_of, known_keys, typos, validate
 from ottla.connect.worker_config import Worker
+from tests.unit.connect.test_file_sinks import records_of
 
 SINK = {"name": "n", "connector.class": "HttpSink", "topics": "t", "url": "http://h"}
 
@@ -20,6 +27,41 @@ SINK = {"name": "n", "connector.class": "HttpSink", "topics": "t", "url": "http:
 def test_a_typo_is_named_and_another_setting_is_not(written: str) -> None:
     found = typos({written: "", "table.exclude.list": ""}, ["flush.size", "table.include.list"])
     assert found == [(written, f"there is no setting {written}: did you mean flush.size?")]
+
+
+def test_typos_and_errors_in_converters_transforms_and_class_names() -> None:
+    config = SINK | {"value.converter": "JsonConverter", "value.converter.schema.enable": "false", "transforms": "a"}
+    config |= {"transforms.a.type": "MaskField$Value", "transforms.a.fields": "pin", "transforms.a.replacment": "*"}
+    slips = [name for name, _ in typos(config, known_keys(config))]
+    assert slips == ["transforms.a.replacment", "value.converter.schema.enable"]
+    ((_, error),) = errors_of(validate(find("HttpSink"), config | {"key.converter": "AvroConverter"}, {}))
+    assert "key.converter.schema.registry.url" in error
+    with pytest.raises(UnknownPlugin, match="did you mean HttpSink"):
+        find("HtpSink")
+
+
+@pytest.mark.parametrize(
+    ("name", "library", "extra"), [("MySql", "pymysql", "mysql"), ("PrometheusSink", "cramjam", "prometheus")]
+)
+def test_a_missing_driver_names_its_extra(monkeypatch: pytest.MonkeyPatch, name: str, library: str, extra: str) -> None:
+    monkeypatch.setitem(sys.modules, library, None)
+    for module in [module for module in sys.modules if module.startswith(find(name).place.partition(":")[0])]:
+        monkeypatch.delitem(sys.modules, module)
+    with pytest.raises(UnknownPlugin, match=rf"pip install 'ottla\[{extra}]'"):
+        find(name).load()
+    project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
+    assert library in str(project["optional-dependencies"][extra])
+
+
+def test_json_that_would_crash_a_sink(tmp_path: Path) -> None:
+    converter = JsonConverter(JsonConfig(schemas_enable=False))
+    with pytest.raises(DataError, match="200 levels"):
+        converter.from_bytes("t", b"[" * 201 + b"]" * 201)
+    task = FileStreamSinkTask(FileStreamSinkConfig(file=str(tmp_path / "out")), Context("c", 0))
+    task.start()
+    task.put(records_of([converter.from_bytes("t", b"[" * 200 + b'"\\ud800"' + b"]" * 200)[1]]))
+    task.stop()
+    assert (tmp_path / "out").read_text() == "[" * 200 + "?" + "]" * 200 + "\n"
 
 
 def test_secrets_stay_hidden(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -140,14 +140,14 @@ class FileStreamSinkTask(SinkTask[FileStreamSinkConfig]):
     def start(self) -> None:
         path = self.config.file
         try:
-            self._file = sys.stdout if path is None else Path(path).open("a", encoding="utf-8", newline="\n")  # noqa: SIM115
+            self._file = sys.stdout.buffer if path is None else Path(path).open("ab")  # noqa: SIM115
         except OSError as error:
             raise ConnectError(f"{path} cannot be written: {error.strerror}") from error
 
     def put(self, records: Sequence[SinkRecord]) -> None:
         lines = [r.value if type(r.value) is str else text_of(r.value, r.value_schema) for r in records]
         try:
-            self._file.write("\n".join([*lines, ""]))
+            self._file.write("\n".join([*lines, ""]).encode(errors="replace"))  # half a surrogate pair is ?, as in Java
             self._file.flush()  # a reader that follows the file sees the lines at once
         except OSError as error:
             raise ConnectError(f"file {self.config.file} cannot be written: {error.strerror}") from error

@@ -25,12 +25,12 @@ def field_of(value: Any, path: str) -> Any:
 
 
 def filled(template: str, record: SinkRecord, escape: Callable[[str], str] = str) -> str:
-    """The template with the record's parts in its placeholders. A missing field is an empty text."""
+    """The template with the record's parts in its placeholders. A missing field is empty, and invalid Unicode is ?."""
 
     def text(found: re.Match[str]) -> str:
         whole = getattr(record, found[1])
         value = field_of(whole, found[2]) if found[2] else whole
-        return escape("" if value is None else text_of(value))
+        return escape("" if value is None else text_of(value).encode(errors="replace").decode())
 
     return _PLACEHOLDER.sub(text, template)
 

@@ -18,6 +18,7 @@ from ottla.connect.convert.logical import days_of, ms_of, ms_of_day, plain_form
 from ottla.connect.schema import DECIMAL_NAME, Schema, SchemaType
 
 Convert = Callable[[Any], Any]
+DEPTH_MAX: Final = 200
 _BITS: Final = {SchemaType.INT8: 7, SchemaType.INT16: 15, SchemaType.INT32: 31, SchemaType.INT64: 63}
 _PYTHON: Final[Mapping[SchemaType, type | tuple[type, ...]]] = {
     SchemaType.FLOAT32: (float, int),
@@ -264,8 +265,20 @@ def write_json(value: Any) -> bytes:
 
 
 def read_json(data: bytes) -> Any:
-    """Raises DataError."""
+    """Raises DataError, also beyond `DEPTH_MAX` levels: transforms and sinks walk a value by recursion."""
     try:
-        return json.loads(data)
+        found = json.loads(data)
     except (ValueError, RecursionError) as error:
         raise DataError(f"the bytes are no JSON: {error}") from None
+    if len(data) > 2 * DEPTH_MAX and data.count(b"[") + data.count(b"{") > DEPTH_MAX and _is_too_deep(found):
+        raise DataError(f"the JSON has more than {DEPTH_MAX} levels")
+    return found
+
+
+def _is_too_deep(value: Any) -> bool:
+    level = [[value]]
+    for _ in range(DEPTH_MAX + 1):
+        parts = (part.values() if isinstance(part, dict) else part for part in level)
+        if not (level := [inner for part in parts for inner in part if isinstance(inner, (dict, list))]):
+            return False
+    return True

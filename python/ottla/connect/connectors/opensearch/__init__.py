@@ -133,6 +133,14 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
                     raise
                 continue
             result = outcome(batch, answer)
+            if result.outdated:
+                log.warning(
+                    "%d records are no newer than their documents and change nothing, the last one %s@%d. That is "
+                    "right after a restart. If the topic was made anew or got more partitions, set a new index.name.",
+                    len(result.outdated),
+                    result.outdated[-1].record.origin,
+                    result.outdated[-1].record.offset,
+                )
             for sent, reason in result.refused:
                 if "cluster_block" in reason or "blocked by" in reason:
                     raise ConnectError(f"The index takes no documents: {reason}. Free disk space, or lift the block.")
@@ -147,10 +155,10 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
     async def _post(self, batch: Sequence[Action]) -> Any:
         urls = self.config.connection_url
         url = urls[self._url % len(urls)].rstrip("/")
-        content = "\n".join([*(sent.lines for sent in batch), ""])
+        content = b"\n".join([*(sent.lines for sent in batch), b""])
         try:
             response = await self._client.post(
-                f"{url}/_bulk", content=content.encode(), headers={"content-type": "application/x-ndjson"}
+                f"{url}/_bulk", content=content, headers={"content-type": "application/x-ndjson"}
             )
         except httpx.HTTPError as error:
             self._url += 1

@@ -10,14 +10,19 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, Final, Literal
+from urllib.parse import quote
 
-from ottla.connect.api import DataError, Schema, SchemaType, SinkRecord
+from ottla.connect.api import ConnectError, DataError, Schema, SchemaType, SinkRecord
+from ottla.connect.connectors.changes.types import clock_text
 
 Method = Literal["insert", "upsert"]
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _DEBEZIUM: Final = "io.debezium.time."
-_UNITS: Final = {"Timestamp": 1000, "MicroTimestamp": 1, "MicroTime": 1, "Time": 1000}  # microseconds
+_UNITS: Final = {"Timestamp": 1000, "MicroTimestamp": 1, "MicroTime": 1, "Time": 1000, "Date": 86_400_000_000}
+"""In microseconds."""
+_OF_THE_INDEX: Final = ("index_closed_exception", "index_not_found_exception", "validation_exception")
+"""Errors of an item for which its record is not at fault. The last one is that of a cluster without a free shard."""
 
 
 def document(value: Any, schema: Schema | None) -> Any:
@@ -37,11 +42,17 @@ def document(value: Any, schema: Schema | None) -> Any:
 
 
 def _moment(kind: str, value: int) -> Any:
-    if kind == "Date":
-        return (_EPOCH + timedelta(days=value)).date().isoformat()
     if kind not in _UNITS:
         return value
-    moment = _EPOCH + timedelta(microseconds=value * _UNITS[kind])
+    microseconds = value * _UNITS[kind]
+    if kind.endswith("Time") and not 0 <= microseconds < _UNITS["Date"]:  # MySQL's TIME is also a duration
+        return clock_text(microseconds)
+    try:
+        moment = _EPOCH + timedelta(microseconds=microseconds)
+    except OverflowError:
+        raise DataError(f"The {kind} {value} is not between the years 1 and 9999") from None
+    if kind == "Date":
+        return moment.date().isoformat()
     if kind.endswith("Timestamp"):
         return moment.isoformat(timespec="milliseconds" if kind == "Timestamp" else "microseconds").replace(
             "+00:00", "Z"
@@ -72,18 +83,29 @@ def _plain(value: Any) -> Any:
 def document_id(key: Any) -> str:
     """The id of a record's document: its key. Keys of several fields are joined by `_`, in their order.
 
+    Two keys of one shape never share an id: `%` and `_` are escaped in all fields but the last, and so are the bytes
+    of a key that is not UTF-8.
+
     Raises: DataError (there is none, or it is too long for an id).
     """
     if isinstance(key, dict) and key:
         parts = [str(_plain(part)) for part in key.values()]
+        parts[:-1] = [part.replace("%", "%25").replace("_", "%5F") for part in parts[:-1]]
     elif key is None or isinstance(key, dict | list):
         raise DataError("The record has no key that could be the document's id: set key.ignore=true")
     else:
-        parts = [key.decode(errors="replace") if isinstance(key, bytes) else str(_plain(key))]
+        parts = [_bytes_id(key) if isinstance(key, bytes) else str(_plain(key))]
     text = "_".join(parts)
-    if not text or len(text.encode()) > 512:
+    if not text or len(text.encode(errors="replace")) > 512:
         raise DataError("The record's key makes no id: ids have 1 to 512 bytes")
     return text
+
+
+def _bytes_id(key: bytes) -> str:
+    try:
+        return key.decode()
+    except UnicodeDecodeError:
+        return quote(key)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +113,7 @@ class Action:
     """One record's lines, without the line feed behind the last."""
 
     record: SinkRecord
-    lines: str
+    lines: bytes
 
 
 def action(record: SinkRecord, index: str, *, by_key: bool, method: Method) -> Action | None:
@@ -110,7 +132,7 @@ def action(record: SinkRecord, index: str, *, by_key: bool, method: Method) -> A
             return None
         target["_id"] = f"{record.original_topic}+{record.original_partition}+{record.offset}"
     if record.value is None:
-        return Action(record, json.dumps({"delete": target}))
+        return Action(record, json.dumps({"delete": target}).encode())
     source = document(record.value, record.value_schema)
     if not isinstance(source, dict):
         raise DataError(f"A document is an object, and this record's value is of type {type(record.value).__name__}")
@@ -119,7 +141,7 @@ def action(record: SinkRecord, index: str, *, by_key: bool, method: Method) -> A
     else:
         head, body = {"index": target}, source
     try:
-        return Action(record, f"{json.dumps(head)}\n{json.dumps(body, ensure_ascii=False, allow_nan=False)}")
+        return Action(record, f"{json.dumps(head)}\n{json.dumps(body, ensure_ascii=False, allow_nan=False)}".encode())
     except (TypeError, ValueError) as error:
         raise DataError(f"The record's value cannot be written as JSON: {error}") from None
 
@@ -130,11 +152,13 @@ class Outcome:
 
     again: Sequence[Action]
     refused: Sequence[tuple[Action, str]]
+    outdated: Sequence[Action]
+    """The index has a document of the same or a higher version."""
 
 
 def outcome(actions: Sequence[Action], answer: Mapping[str, Any]) -> Outcome:
-    """Read the answer to a bulk request, an item an action."""
-    again, refused = [], []
+    """Read the answer to a bulk request, an item an action. Raises ConnectError if an index takes no documents."""
+    again, refused, outdated = [], [], []
     if answer.get("errors"):
         for sent, item in zip(actions, answer["items"], strict=True):
             (kind, result) = next(iter(item.items()))
@@ -142,12 +166,18 @@ def outcome(actions: Sequence[Action], answer: Mapping[str, Any]) -> Outcome:
             if kind == "update" and status == 409:
                 again.append(sent)  # somebody else changed the document meanwhile
                 continue
-            if status < 300 or status == 409 or (kind == "delete" and status == 404):
-                continue  # 409: a newer version is there
-            if (status == 429 or status >= 500) and "blocked by: [TOO_MANY" not in _reason(result.get("error")):
+            if status < 300 or (kind == "delete" and status == 404):
+                continue
+            reason = _reason(error := result.get("error"))
+            if status == 409:
+                outdated.append(sent)
+            elif isinstance(error, dict) and error.get("type") in _OF_THE_INDEX:
+                way_out = "Create or open it, give the cluster room for its shards, or change index.name."
+                raise ConnectError(f"The index {result.get('_index')} takes no documents: {reason}. {way_out}")
+            elif (status == 429 or status >= 500) and "blocked by: [TOO_MANY" not in reason:
                 again.append(sent)
             else:
-                refused.append((sent, _reason(result.get("error"))))
+                refused.append((sent, reason))
     # Upserts have no versions: the later actions on a document must follow the repeated one again.
     repeated, failed, waiting = {id(sent) for sent in again}, {id(sent) for sent, _ in refused}, set()
     again = []
@@ -157,7 +187,7 @@ def outcome(actions: Sequence[Action], answer: Mapping[str, Any]) -> Outcome:
         if id(sent) in repeated or (target in waiting and id(sent) not in failed):
             waiting.add(target)
             again.append(sent)
-    return Outcome(again, refused)
+    return Outcome(again, refused, outdated)
 
 
 def _reason(error: Any) -> str:
