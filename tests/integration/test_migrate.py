@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import ottla
@@ -65,6 +66,15 @@ def migrate(old: str, new: str, *options: str) -> Any:
     command = [*OTTLA, "migrate", "--from", old, "--to", new, "--json", *options]
     done = subprocess.run(command, capture_output=True, text=True, timeout=180, check=False)
     return done.stderr if done.returncode else json.loads(done.stdout)
+
+
+def test_a_record_that_fits_its_topic_only_when_compressed(tmp_path: Path) -> None:
+    with ottla.embedded() as one, ottla.embedded() as two:
+        with Producer(one.bootstrap_servers, compression_type="gzip") as producer:
+            producer.send_and_wait("large", bytes(2_000_000))
+        assert "--to-config" in migrate(one.bootstrap_servers, two.bootstrap_servers)
+        (file := tmp_path / "target.properties").write_text("compression.type=gzip")
+        assert migrate(one.bootstrap_servers, two.bootstrap_servers, "--to-config", str(file))["records"] == 1
 
 
 def test_records_settings_and_groups_move_and_a_second_run_resumes() -> None:

@@ -17,7 +17,7 @@ from ottla.client.connection import ConnectionLost
 from ottla.client.core.fetch_session import LOST, FetchSession, From
 from ottla.client.core.subscription import OffsetReset, Subscription
 from ottla.client.network import RETRY_BACKOFF_MS, Network
-from ottla.client.thread import Tasks
+from ottla.client.thread import Tasks, log
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.fetch import FetchResponse
@@ -200,6 +200,10 @@ class Fetcher:
         self.trouble = KafkaError(code, f"{partition}: {code.name}")
         if self._subscription.on_fetch_error(partition, code, self._options.reset):
             self._on_stale_metadata()
+        elif code is ErrorCode.OFFSET_OUT_OF_RANGE:
+            log.warning(
+                "%s no longer has the next offset: records may be lost, and auto.offset.reset decides", partition
+            )
 
     async def _validate(self, leader: int, partitions: list[TopicPartition]) -> None:
         """Ask a new leader whether its log has what was read of the old one's."""

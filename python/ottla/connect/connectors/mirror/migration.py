@@ -13,7 +13,7 @@ from ottla.client.core.configuration import PRODUCER
 from ottla.client.offsets import EARLIEST, LATEST
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.mirror.clusters import Clusters, offsets_of
-from ottla.errors import KafkaError
+from ottla.errors import ErrorCode, KafkaError
 
 TRANSACTION_RECORDS: Final = 20_000
 ROUND_S: Final = 5.0
@@ -53,7 +53,13 @@ class Migration:
             self._on_progress(self.copied, left, consumer.trouble)
             if not left and anyio.current_time() >= deadline:
                 break
-            await self._copy()
+            try:
+                await self._copy()
+            except KafkaError as error:
+                if error.code is not ErrorCode.MESSAGE_TOO_LARGE:
+                    raise
+                way_out = "If the source has it compressed, put compression.type=gzip into the file of --to-config."
+                raise ConnectError(f"{error} {way_out}") from error
         for group, checkpoints in (await clusters.checkpoints()).items():
             self.groups[group] = await clusters.sync_group(group, checkpoints)
 
