@@ -53,9 +53,19 @@ class RegistryClient:
             self._schemas[schema_id] = self._ask("GET", f"/schemas/ids/{schema_id}{form}")
         return self._schemas[schema_id]
 
-    def version(self, subject: str, version: int, form: str = "") -> dict[str, Any]:
-        """A schema that another one refers to."""
-        return self._ask("GET", f"/subjects/{quote(subject, safe='')}/versions/{version}{form}")
+    def with_references(self, schema_id: int, form: str = "") -> dict[str, str]:
+        """The texts of a schema and of those that it refers to, by name. Each follows those that it needs."""
+        texts: dict[str, str] = {}
+
+        def add(name: str, found: dict[str, Any]) -> None:
+            for other in found.get("references") or ():
+                if other["name"] not in texts:
+                    path = f"/subjects/{quote(other['subject'], safe='')}/versions/{other['version']}{form}"
+                    add(other["name"], self._ask("GET", path))
+            texts[name] = found["schema"]
+
+        add("", self.schema(schema_id, form))
+        return texts
 
     def _ask(self, method: str, path: str, body: Mapping[str, Any] | None = None) -> dict[str, Any]:
         headers = {"Content-Type": CONTENT_TYPE, "Accept": CONTENT_TYPE}
@@ -71,6 +81,10 @@ class RegistryClient:
                     return found
             except urllib.error.HTTPError as refused:
                 text = refused.read().decode(errors="replace")[:500]
+                if refused.code in (401, 403):
+                    text += "; check basic.auth.user.info"
+                if refused.code == 409:
+                    text += "; to allow this change, set the subject's compatibility with PUT /config/SUBJECT"
                 if refused.code < 500:
                     raise DataError(f"the schema registry refuses {method} {path}: {text}") from None
                 trouble = refused

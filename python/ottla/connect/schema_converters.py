@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from typing import Any, ClassVar
+from dataclasses import dataclass
+from typing import Annotated, Any, ClassVar
 
-from ottla.connect.api import DataError
+from ottla.connect.api import DataError, Setting
 from ottla.connect.convert.json_values import decoder, encoder, read_json, write_json
+from ottla.connect.convert.names import with_allowed_names
 from ottla.connect.registry_client import RegistryClient, RegistryConfig, split_id, with_id
 from ottla.connect.schema import PerSchema, Schema
 
@@ -18,7 +20,7 @@ Read = Callable[[bytes], tuple[Schema | None, Any]]
 class SchemaConverter:
     """What the three share. A subclass makes a schema's text and what writes values of it, and what reads them."""
 
-    config_type = RegistryConfig
+    config_type: ClassVar[type[RegistryConfig]] = RegistryConfig
     schema_type: ClassVar[str]
 
     def __init__(self, config: RegistryConfig, *, is_key: bool = False) -> None:
@@ -60,30 +62,48 @@ class AvroConverter(SchemaConverter):
     def _writer(self, schema: Schema) -> Write:
         from ottla.connect.convert.avro import avro_writer
 
+        schema, rename = with_allowed_names(schema)
         avro, write = avro_writer(schema)
-        return json.dumps(avro), write
+        return json.dumps(avro), lambda value: write(rename(value))
 
     def _reader(self, schema_id: int) -> Read:
         from ottla.connect.convert.avro import avro_reader
 
-        return avro_reader(json.loads(self._registry.schema(schema_id)["schema"]))
+        *referenced, own = map(json.loads, self._registry.with_references(schema_id).values())
+        return avro_reader(own, referenced)
+
+
+@dataclass(frozen=True, kw_only=True)
+class JsonSchemaConfig(RegistryConfig):
+    object_additional_properties: Annotated[
+        bool, Setting("Objects allow other fields. With false, a new optional field is a compatible change.")
+    ] = True
 
 
 class JsonSchemaConverter(SchemaConverter):
     """JSON, whose schemas are in the registry."""
 
+    config_type = JsonSchemaConfig
     schema_type = "JSON"
+
+    def __init__(self, config: JsonSchemaConfig, *, is_key: bool = False) -> None:
+        super().__init__(config, is_key=is_key)
+        self._is_open = config.object_additional_properties
 
     def _writer(self, schema: Schema) -> Write:
         from ottla.connect.convert.json_schema import to_json_schema
 
         encode = encoder(schema)
-        return json.dumps(to_json_schema(schema)), lambda value: write_json(encode(value))
+        return json.dumps(to_json_schema(schema, is_open=self._is_open)), lambda value: write_json(encode(value))
 
     def _reader(self, schema_id: int) -> Read:
         from ottla.connect.convert.json_schema import from_json_schema
 
-        schema = from_json_schema(json.loads(self._registry.schema(schema_id)["schema"]))
+        found = json.loads(self._registry.schema(schema_id)["schema"])
+        try:
+            schema = from_json_schema(found)
+        except DataError:  # Connect's schemas have no choices and no references
+            schema = None
         decode = decoder(schema)
         return lambda data: (schema, decode(read_json(data)))
 
@@ -96,21 +116,11 @@ class ProtobufConverter(SchemaConverter):
     def _writer(self, schema: Schema) -> Write:
         from ottla.connect.convert.protobuf import protobuf_writer
 
-        return protobuf_writer(schema)
+        schema, rename = with_allowed_names(schema)
+        text, write = protobuf_writer(schema)
+        return text, lambda value: write(rename(value))
 
     def _reader(self, schema_id: int) -> Read:
         from ottla.connect.convert.protobuf import protobuf_reader
 
-        files: dict[str, str] = {}
-
-        def add(name: str, found: dict[str, Any]) -> None:
-            for reference in found.get("references") or ():
-                if reference["name"] not in files:
-                    add(
-                        reference["name"],
-                        self._registry.version(reference["subject"], reference["version"], "?format=serialized"),
-                    )
-            files[name] = found["schema"]
-
-        add("", self._registry.schema(schema_id, "?format=serialized"))
-        return protobuf_reader(files)
+        return protobuf_reader(self._registry.with_references(schema_id, "?format=serialized"))

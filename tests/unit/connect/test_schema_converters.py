@@ -4,6 +4,7 @@ one.
 
 from __future__ import annotations
 
+import json
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Any
@@ -11,7 +12,8 @@ from typing import Any
 import pytest
 
 from ottla.connect.api import DataError
-from ottla.connect.registry_client import RegistryClient, RegistryConfig
+from ottla.connect.convert.json import JsonConfig, JsonConverter
+from ottla.connect.registry_client import RegistryClient, with_id
 from ottla.connect.schema import (
     BOOLEAN,
     BYTES,
@@ -27,8 +29,15 @@ from ottla.connect.schema import (
     optional,
     struct,
 )
-from ottla.connect.schema_converters import AvroConverter, JsonSchemaConverter, ProtobufConverter, SchemaConverter
+from ottla.connect.schema_converters import (
+    AvroConverter,
+    JsonSchemaConfig,
+    JsonSchemaConverter,
+    ProtobufConverter,
+    SchemaConverter,
+)
 
+CONFIG = JsonSchemaConfig(schema_registry_url=("http://nowhere",), object_additional_properties=False)
 ADDRESS = struct({"city": STRING, "zip": optional(STRING)}, name="shop.Address")
 PERSON = struct(
     {
@@ -77,7 +86,7 @@ def registry(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
 
 @pytest.mark.parametrize("converter_type", [AvroConverter, JsonSchemaConverter, ProtobufConverter])
 def test_values_come_back_as_they_were(converter_type: type[SchemaConverter], registry: list[dict[str, Any]]) -> None:
-    converter = converter_type(RegistryConfig(schema_registry_url=("http://nowhere",)))
+    converter = converter_type(CONFIG)
     data = converter.to_bytes("people", PERSON, ANN)
     assert data is not None
     assert data[:5] == b"\0\0\0\0\0"
@@ -93,7 +102,7 @@ def test_values_come_back_as_they_were(converter_type: type[SchemaConverter], re
 
 def test_avro_keeps_logical_types_and_names() -> None:
     schema = struct({"price": DECIMAL(2), "day": optional(DATE)}, name="shop.Order")
-    converter = AvroConverter(RegistryConfig(schema_registry_url=("http://nowhere",)))
+    converter = AvroConverter(CONFIG)
     value = {"price": Decimal("12.50"), "day": date(2024, 5, 1)}
     found, read = converter.from_bytes("orders", converter.to_bytes("orders", schema, value))
     assert read == value
@@ -103,8 +112,50 @@ def test_avro_keeps_logical_types_and_names() -> None:
 
 def test_what_does_not_fit_is_a_data_error() -> None:
     for converter_type in (AvroConverter, JsonSchemaConverter, ProtobufConverter):
-        converter = converter_type(RegistryConfig(schema_registry_url=("http://nowhere",)))
+        converter = converter_type(CONFIG)
         with pytest.raises(DataError):
             converter.to_bytes("people", PERSON, ANN | {"id": "one"})
         with pytest.raises(DataError, match="do not begin with the id"):
             converter.from_bytes("people", b"{}")
+
+
+@pytest.mark.parametrize("converter_type", [AvroConverter, ProtobufConverter])
+def test_names_that_the_format_does_not_allow(converter_type: Any, registry: list[dict[str, Any]]) -> None:
+    line, converter = struct({"unit price": INT64}, name="db-1.shop.2024"), converter_type(CONFIG)
+    schema = struct({"one": line, "none": optional(line), "all": array(line), "by": map_of(STRING, line)}, name="a-b.C")
+    value = {"one": {"unit price": 1}, "none": None, "all": [{"unit price": 2}], "by": {"a b": {"unit price": 3}}}
+    found, read = converter.from_bytes("t", converter.to_bytes("t", schema, value))
+    assert read == {
+        "one": {"unit_price": 1},
+        "none": None,
+        "all": [{"unit_price": 2}],
+        "by": {"a b": {"unit_price": 3}},
+    }
+    assert found.name == "a_b.C"
+    with pytest.raises(DataError, match="ReplaceField"):
+        converter.to_bytes("t", struct({"a b": INT64, "a_b": INT64}), {"a b": 1, "a_b": 2})
+
+
+def test_avro_of_other_producers(registry: list[dict[str, Any]]) -> None:
+    def record(name: str, **fields: Any) -> str:
+        return json.dumps({"type": "record", "name": name, "fields": [{"name": k} | v for k, v in fields.items()]})
+
+    at, day = {"type": "long", "logicalType": "timestamp-micros"}, {"type": "int", "logicalType": "date"}
+    reference = {"name": "shop.Moment", "subject": "moment", "version": 0}
+    registry.append({"schema": record("shop.Moment", at={"type": at}, day={"type": day, "default": 1})})
+    registry.append({"schema": record("shop.Order", made={"type": "Moment"}), "references": [reference]})
+    registry.append({"schema": record("Node", value={"type": ["int", "string"]}, next={"type": ["null", "Node"]})})
+    registry.append({"schema": '["string", "shop.Moment"]', "references": [reference]})
+    converter = AvroConverter(CONFIG)
+    assert converter.from_bytes("t", with_id(3, b"\x02\x0a\x00")) == (None, {"at": 5, "day": date(1970, 1, 1)})
+    order = converter.from_bytes("t", with_id(1, b"\x0a\x04"))
+    assert JsonConverter(JsonConfig(schemas_enable=False)).to_bytes("t", *order) == b'{"made":{"at":5,"day":2}}'
+    assert converter.from_bytes("t", with_id(2, b"\x02\x02a\x00")) == (None, {"value": "a", "next": None})
+
+
+def test_json_schemas_with_references_and_closed_objects(registry: list[dict[str, Any]]) -> None:
+    registry.append({"schema": json.dumps({"type": "object", "properties": {"a": {"$ref": "#/$defs/A"}}})})
+    converter = JsonSchemaConverter(CONFIG)
+    assert converter.from_bytes("t", with_id(0, b'{"a": [1]}')) == (None, {"a": [1]})
+    converter.to_bytes("t", PERSON, ANN)
+    assert json.loads(registry[1]["schema"])["properties"]["home"]["additionalProperties"] is False

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 import fastavro
 
 from ottla.connect.api import DataError
 from ottla.connect.convert.json_values import encoder
+from ottla.connect.convert.logical import plain_form
 from ottla.connect.schema import (
     DATE_NAME,
     DECIMAL_NAME,
@@ -58,7 +60,7 @@ class _Writer:
     """Makes one Avro schema. A record is spelled out once, and named after that."""
 
     def __init__(self) -> None:
-        self._written: dict[str, Schema] = {}
+        self._written: dict[str, tuple[Field, ...]] = {}
         self._unnamed = 0
 
     def write(self, schema: Schema | None) -> Any:
@@ -104,9 +106,9 @@ class _Writer:
             full = f"{NAMESPACE}.ConnectDefault" + (str(self._unnamed) if self._unnamed > 1 else "")
         else:
             full = schema.name
-        if self._written.get(full) == schema:
+        if self._written.get(full) == schema.fields:
             return full
-        self._written[full] = schema
+        self._written[full] = schema.fields
         namespace, _, name = full.rpartition(".")
         fields = [self._field(f) for f in schema.fields]
         place = {"namespace": namespace} if namespace else {}
@@ -178,7 +180,7 @@ class _Reader:
         for field in avro["fields"]:
             schema = self.read(field["type"], inner)
             if field.get("default") is not None:
-                schema = Schema(**{**_parts(schema), "default": field["default"]})
+                schema = replace(schema, default=_default(schema, field["default"]))
             fields.append(Field(field["name"], schema))
         name = avro.get("connect.name") or (None if full.startswith(f"{NAMESPACE}.ConnectDefault") else full)
         made = Schema(SchemaType.STRUCT, name=name, version=avro.get("connect.version"), fields=tuple(fields))
@@ -193,13 +195,23 @@ class _Reader:
         return optional(schema) if "null" in avro else schema
 
 
-def _parts(schema: Schema) -> dict[str, Any]:
-    return {name: getattr(schema, name) for name in schema.__dataclass_fields__}
+def _default(schema: Schema, written: Any) -> Any:
+    """Avro's schemas have bytes as Latin-1, and a logical type as its carrier."""
+    plain = written.encode("latin-1") if schema.type is SchemaType.BYTES else written
+    return logical[2](plain) if (logical := plain_form(schema)) else plain
 
 
-def from_avro(avro: Any) -> Schema:
-    """Connect's schema for an Avro schema. Raises DataError."""
-    return _Reader().read(avro)
+def _without_other_logical_types(avro: Any) -> Any:
+    """Fastavro would return a UUID or a datetime where Connect's schema says text or int64."""
+    if isinstance(avro, list):
+        return list(map(_without_other_logical_types, avro))
+    if not isinstance(avro, dict):
+        return avro
+    return {
+        key: _without_other_logical_types(part) if key in ("type", "fields", "items", "values") else part
+        for key, part in avro.items()
+        if key != "logicalType" or part in _NAMES
+    }
 
 
 def avro_writer(schema: Schema) -> tuple[Any, Callable[[Any], bytes]]:
@@ -218,13 +230,21 @@ def avro_writer(schema: Schema) -> tuple[Any, Callable[[Any], bytes]]:
     return avro, write
 
 
-def avro_reader(avro: Any) -> Callable[[bytes], tuple[Schema, Any]]:
-    """What reads values that were written with an Avro schema."""
-    schema, parsed = from_avro(avro), fastavro.parse_schema(avro)
+def avro_reader(avro: Any, referenced: Sequence[Any] = ()) -> Callable[[bytes], tuple[Schema | None, Any]]:
+    """What reads values of an Avro schema. One with a choice of types, or that holds itself, gives no schema."""
+    named, reader = dict[str, Any](), _Reader()
+    # The bytes are the same within a record, and fastavro keeps the referenced schemas only with one.
+    wrapped = {"type": "record", "name": "OttlaValue", "fields": [{"name": "value", "type": avro}]}
+    *_, parsed = [fastavro.parse_schema(_without_other_logical_types(part), named) for part in (*referenced, wrapped)]
+    try:
+        schema = [reader.read(part) for part in (*referenced, avro)][-1]
+    except DataError:
+        schema = None
 
-    def read(data: bytes) -> tuple[Schema, Any]:
+    def read(data: bytes) -> tuple[Schema | None, Any]:
         try:
-            return schema, fastavro.schemaless_reader(io.BytesIO(data), parsed, None)
+            found: Any = fastavro.schemaless_reader(io.BytesIO(data), parsed, None)
+            return schema, found["value"]
         except (ValueError, TypeError, EOFError, IndexError, OverflowError, StopIteration) as error:
             raise DataError(f"the bytes are not what their schema says: {error or type(error).__name__}") from None
 

@@ -30,20 +30,21 @@ _BACK: Final = {
 _FROM_NAMES: Final = {name: kind for kind, name in _NAMES.items()} | {kind.value: kind for kind in SchemaType}
 
 
-def to_json_schema(schema: Schema | None, index: int | None = None) -> dict[str, Any]:
-    """Raises DataError."""
+def to_json_schema(schema: Schema | None, index: int | None = None, *, is_open: bool) -> dict[str, Any]:
+    """`is_open`: objects may have other fields than theirs. Raises DataError."""
     if schema is None:
         raise DataError("JSON Schema needs a schema for each value: this one has none")
     made: dict[str, Any]
     if schema.type is SchemaType.ARRAY:
-        made = {"type": "array", "items": to_json_schema(schema.element)}
+        made = {"type": "array", "items": to_json_schema(schema.element, is_open=is_open)}
     elif schema.type is SchemaType.MAP:
         if schema.key is None or schema.key.type is not SchemaType.STRING:
             raise DataError("a map whose keys are no texts cannot be written with JSON Schema")
-        made = {"type": "object", "connect.type": "map", "additionalProperties": to_json_schema(schema.element)}
+        element = to_json_schema(schema.element, is_open=is_open)
+        made = {"type": "object", "connect.type": "map", "additionalProperties": element}
     elif schema.type is SchemaType.STRUCT:
-        properties = {f.name: to_json_schema(f.schema, i) for i, f in enumerate(schema.fields)}
-        made = {"type": "object", "properties": properties}
+        properties = {f.name: to_json_schema(f.schema, i, is_open=is_open) for i, f in enumerate(schema.fields)}
+        made = {"type": "object", "properties": properties} | ({} if is_open else {"additionalProperties": False})
         if required := [f.name for f in schema.fields if not f.schema.optional]:
             made["required"] = required
     else:

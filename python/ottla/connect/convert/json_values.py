@@ -276,7 +276,7 @@ def read_json(data: bytes) -> Any:
 
 
 def _is_too_deep(value: Any) -> bool:
-    level = [[value]]
+    level: list[Any] = [[value]]
     for _ in range(DEPTH_MAX + 1):
         parts = (part.values() if isinstance(part, dict) else part for part in level)
         if not (level := [inner for part in parts for inner in part if isinstance(inner, (dict, list))]):

@@ -1,0 +1,47 @@
+"""PURE. Schemas with the names that Avro and Protobuf allow: a table `order-lines` may have a column `unit price`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+from ottla.connect.api import DataError
+from ottla.connect.schema import Field, Schema, SchemaType
+
+Rename = Callable[[Any], Any]
+
+
+def _allowed(name: str) -> str:
+    return re.sub(r"[^A-Za-z0-9_]|^(?=\d|$)", "_", name)
+
+
+def _same(value: Any) -> Any:
+    return value
+
+
+def with_allowed_names(schema: Schema) -> tuple[Schema, Rename]:
+    """The schema with `_` for other characters and before a leading digit, and the same change for its values.
+
+    Raises: DataError if two fields get one name.
+    """
+    if schema.element is not None:
+        element, inner = with_allowed_names(schema.element)
+
+        def rename_elements(value: Any) -> Any:
+            if schema.type is SchemaType.MAP:
+                return value and {key: inner(part) for key, part in value.items()}
+            return value and [inner(part) for part in value]
+
+        return replace(schema, element=element), _same if inner is _same else rename_elements
+    if schema.type is not SchemaType.STRUCT:
+        return schema, _same
+    parts = {_allowed(field.name): (field.name, *with_allowed_names(field.schema)) for field in schema.fields}
+    if lost := schema.field_schemas.keys() - {old for old, _, _ in parts.values()}:
+        raise DataError(f"two fields would be called {_allowed(min(lost))}: rename one with the transform ReplaceField")
+    name = schema.name and ".".join(map(_allowed, schema.name.split(".")))
+    made = replace(schema, name=name, fields=tuple(Field(new, part) for new, (_, part, _) in parts.items()))
+    if all(new == old and inner is _same for new, (old, _, inner) in parts.items()):
+        return made, _same
+    return made, lambda value: value and {new: inner(value.get(old)) for new, (old, _, inner) in parts.items()}
