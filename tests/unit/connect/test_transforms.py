@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import json
 from collections import defaultdict
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,7 @@ from ottla.connect.convert.headers import Simple
 from ottla.connect.convert.json import JsonConfig, JsonConverter
 from ottla.connect.convert.primitive import NoConfig, StringConfig, StringConverter
 from ottla.connect.pipeline import StageError, Transforms, configured
-from ottla.connect.schema import INT64, SchemaType
+from ottla.connect.schema import DECIMAL, INT64, SchemaType
 
 CASES = Path(__file__).parents[2] / "golden" / "connect" / "transforms.jsonl.gz"
 CLASSES = "org.apache.kafka.connect.transforms."
@@ -110,6 +111,23 @@ def test_sql_makes_the_value_of_a_row_and_drops_what_has_none() -> None:
         "total": (SchemaType.INT64, True),
     }
     assert chain.apply(order(5, 0)) is None
+
+
+def test_sql_compares_decimals_as_numbers_and_may_change_a_columns_type() -> None:
+    sql = "SELECT price, 'n' || id AS id, nullif(n, 0) AS n FROM record WHERE price > 10"
+    chain = Transforms({"transforms": "t", "transforms.t.type": "ottla.SqlTransform", "transforms.t.sql": sql})
+    schema = struct({"price": DECIMAL(2), "id": INT64, "n": INT64})
+    cheap, dear = (
+        chain.apply(SourceRecord(topic="t", value={"price": Decimal(price), "id": 1, "n": 0}, value_schema=schema))
+        for price in ("5.00", "10.10")
+    )
+    assert cheap is None
+    assert dear is not None
+    assert JSON.from_bytes("t", JSON.to_bytes("t", dear.value_schema, dear.value))[1] == {
+        "price": Decimal("10.10"),
+        "id": "n1",
+        "n": None,
+    }
 
 
 def double(record: SourceRecord) -> SourceRecord | None:

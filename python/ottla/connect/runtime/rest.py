@@ -284,6 +284,7 @@ class Pages:
             raise RestError(500, "the body has no connector.class")
         try:
             plugin = plugins.find(wanted, "source", "sink")
+            await _in_thread(plugin.load)
             same = wanted in (class_name, class_name.rpartition(".")[2], _short(class_name))
         except UnknownPlugin as error:
             raise bad_request(str(error)) from None

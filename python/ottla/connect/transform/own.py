@@ -6,6 +6,7 @@ import json
 import sqlite3
 from collections.abc import Callable
 from dataclasses import dataclass
+from decimal import Decimal
 from importlib import import_module
 from typing import Annotated, Any, Final
 
@@ -83,6 +84,7 @@ class SqlTransform(Transform[SqlTransformConfig]):
     """The row of a SELECT becomes the value; without a row the record is dropped. The language is SQLite's.
 
     Lists, maps and structs are JSON there (`address ->> 'city'`), and come back as such where a column keeps its name.
+    So do decimals, which are doubles there.
     """
 
     config_type = SqlTransformConfig
@@ -91,7 +93,7 @@ class SqlTransform(Transform[SqlTransformConfig]):
         super().__init__(config)
         self._database = sqlite3.connect(":memory:", check_same_thread=False)
         self._columns: dict[str, Schema] = {}
-        """The types that new columns had last, for when they are null."""
+        """The types that computed columns had last, for when they are null."""
         self._schemas: dict[tuple[int, tuple[tuple[str, Schema], ...]], Schema] = {}
 
     def apply(self, record: R) -> R | None:
@@ -115,19 +117,20 @@ class SqlTransform(Transform[SqlTransformConfig]):
             raise DataError("SqlTransform: the statement makes several rows of one record")
         found = dict(zip([column[0] for column in cursor.description], rows[0], strict=True))
         made = {name: _from_sql(v, value.get(name)) for name, v in found.items()}
-        return record.derive(value=made, value_schema=self._schema(record.value_schema, made))
+        return record.derive(value=made, value_schema=self._schema(record.value_schema, value, made))
 
-    def _schema(self, old: Schema | None, made: dict[str, Any]) -> Schema | None:
+    def _schema(self, old: Schema | None, given: dict[str, Any], made: dict[str, Any]) -> Schema | None:
         if old is None or old.type is not SchemaType.STRUCT:
             return None
         fields = []
         for name, value in made.items():
-            if name in old.field_schemas:
-                fields.append((name, old.field_schemas[name]))
-                continue
-            if value is not None:
+            kept = old.field_schemas.get(name)
+            if value is not None and kept is not None and type(value) is type(given.get(name)):
+                self._columns.pop(name, None)
+            elif value is not None:
                 self._columns[name] = _TYPES.get(type(value), optional(STRING))
-            fields.append((name, self._columns.get(name, optional(STRING))))
+            schema = self._columns.get(name) or kept or optional(STRING)
+            fields.append((name, schema if value is not None or schema.optional else optional(schema)))
         key = id(old), tuple(fields)
         if key not in self._schemas:
             self._schemas[key] = Schema(SchemaType.STRUCT, name=old.name, fields=tuple(Field(*f) for f in fields))
@@ -137,6 +140,8 @@ class SqlTransform(Transform[SqlTransformConfig]):
 def _to_sql(value: Any) -> Any:
     if value is None or isinstance(value, int | float | str | bytes):
         return value
+    if isinstance(value, Decimal):  # as text it would be greater than every number
+        return float(value)
     return json.dumps(value, default=str) if isinstance(value, dict | list) else str(value)
 
 
