@@ -72,6 +72,11 @@ def test_secrets_stay_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "swordfish" not in f"{answer} {masked(config)} {scrubbed('it was swordfish.', ['swordfish'])}"
 
 
+def test_missing_certificates_are_named(tmp_path: Path) -> None:
+    answer = validate(find("HttpSink"), SINK | {"ssl.ca": str(tmp_path / "missing.pem")}, {})
+    assert [name for name, _ in errors_of(answer)] == ["ssl.ca"]
+
+
 def test_the_override_policy_holds() -> None:
     config = SINK | {"consumer.override.sasl.mechanism": "PLAIN", "consumer.override.group.id": "other"}
     answer = validate(find("HttpSink"), config, {"connector.client.config.override.policy": "Principal"})

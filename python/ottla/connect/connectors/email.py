@@ -26,6 +26,7 @@ from ottla.connect.api import (
     SinkTask,
     TopicPartition,
 )
+from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.connectors.templates import filled
 from ottla.connect.transform.headers import not_empty
 
@@ -42,7 +43,7 @@ class EmailConfig:
     security: Annotated[str, Setting("How to encrypt.", choices=("none", "starttls", "tls"))] = "none"
     user: Annotated[str | None, Setting("The name to log in with.")] = None
     password: Annotated[Secret | None, Setting("The password that goes with it.")] = None
-    ssl_ca: Annotated[str | None, Setting("The certificates that are trusted, a PEM file.")] = None
+    ssl_ca: Annotated[str | None, TRUSTED] = None
     sender: Annotated[str, Setting("Who the mails are from.", name="from")]
     to: Annotated[tuple[str, ...], Setting("Who gets them.", check=not_empty)]
     subject: Annotated[str, Setting("`{topic}`, `{key}`, `{value}` and `{value.FIELD}` are filled in.")] = "{topic}"

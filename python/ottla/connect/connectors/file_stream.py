@@ -150,7 +150,8 @@ class FileStreamSinkTask(SinkTask[FileStreamSinkConfig]):
             self._file.write("\n".join([*lines, ""]).encode(errors="replace"))  # half a surrogate pair is ?, as in Java
             self._file.flush()  # a reader that follows the file sees the lines at once
         except OSError as error:
-            raise ConnectError(f"file {self.config.file} cannot be written: {error.strerror}") from error
+            text = f"file {self.config.file} cannot be written: {error.strerror}; free space there, or set another file"
+            raise ConnectError(text) from error
 
     def stop(self) -> None:
         if self.config.file is not None and hasattr(self, "_file"):

@@ -22,6 +22,7 @@ from ottla.connect.api import (
     SinkRecord,
     SinkTask,
 )
+from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.convert.json_values import write_json
 
 
@@ -38,7 +39,7 @@ class HttpConfig:
     token: Annotated[Secret | None, Setting("Sent as `Authorization: Bearer TOKEN`.")] = None
     user: Annotated[str | None, Setting("The name for basic authentication.")] = None
     password: Annotated[Secret | None, Setting("The password for basic authentication.")] = None
-    ssl_ca: Annotated[str | None, Setting("The certificates that are trusted, a PEM file.")] = None
+    ssl_ca: Annotated[str | None, TRUSTED] = None
     timeout_ms: Annotated[int, Setting("How long an answer may take.", minimum=1)] = 30_000
 
     def __post_init__(self) -> None:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 from ottla.connect.api import Secret, Setting
+from ottla.connect.connectors.certificates import check_certificates
 from ottla.connect.connectors.changes.config import ChangesConfig, names
 
 
@@ -16,9 +17,9 @@ class CassandraConfig(ChangesConfig):
     cassandra_port: Annotated[int, Setting("Its port.", minimum=1, maximum=65535)] = 9042
     cassandra_username: Annotated[str | None, Setting("A role with SELECT on the tables and system_views.")] = None
     cassandra_password: Annotated[Secret | None, Setting("The role's password.")] = None
-    cassandra_ssl_ca: Annotated[str | None, Setting("Connect with TLS, and trust the certificates of this file.")] = (
-        None
-    )
+    cassandra_ssl_ca: Annotated[
+        str | None, Setting("Connect with TLS, and trust the certificates of this file.", check=check_certificates)
+    ] = None
     table_include_list: Annotated[str | None, names("The tables with cdc=true to read, as KEYSPACE.TABLE")] = None
     table_exclude_list: Annotated[str | None, names("The tables to leave out")] = None
     snapshot_consistency: Annotated[

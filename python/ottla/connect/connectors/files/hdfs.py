@@ -15,6 +15,7 @@ from urllib.parse import quote, urlsplit
 import httpx
 
 from ottla.connect.api import ConnectError, Connector, RetriableError, Secret, Setting
+from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.connectors.files.task import FilesTask
 
@@ -39,7 +40,7 @@ class HdfsConfig(FilesConfig):
     hdfs_user: Annotated[str | None, Setting("The user in HDFS; else the one that runs the worker.")] = None
     hdfs_delegation_token: Annotated[Secret | None, Setting("For a cluster with Kerberos.")] = None
     topics_dir: Annotated[str, Setting("The directory that holds everything.")] = "topics"
-    ssl_ca: Annotated[str | None, Setting("The certificates that are trusted, a PEM file.")] = None
+    ssl_ca: Annotated[str | None, TRUSTED] = None
 
 
 class WebHdfs:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from typing import Annotated, Final
 
 from ottla.connect.api import Secret, Setting
+from ottla.connect.connectors.certificates import check_certificates
 from ottla.connect.connectors.changes.config import TablesConfig, is_listed, names
 from ottla.connect.connectors.changes.envelope import TableId
 from ottla.connect.connectors.changes.types import Modes
@@ -32,7 +33,8 @@ class MySqlConfig(TablesConfig):
         ),
     ] = "preferred"
     database_ssl_ca: Annotated[
-        str | None, Setting("The certificates that are trusted, a PEM file.", group="Connection")
+        str | None,
+        Setting("The certificates that are trusted, a PEM file.", group="Connection", check=check_certificates),
     ] = None
     database_server_id: Annotated[
         int | None,

@@ -22,6 +22,7 @@ from ottla.connect.api import (
     SinkRecord,
     SinkTask,
 )
+from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.connectors.opensearch.bulk import Action, Method, action, outcome
 
 _REQUEST_MAX: Final = 8 << 20
@@ -34,7 +35,7 @@ class OpenSearchConfig:
     connection_url: Annotated[tuple[str, ...], Setting("Addresses of the cluster, http://host:9200, tried in turn.")]
     connection_username: Annotated[str | None, Setting("Who signs in.")] = None
     connection_password: Annotated[Secret | None, Setting("The password.")] = None
-    ssl_ca: Annotated[str | None, Setting("The certificates that are trusted, a PEM file.")] = None
+    ssl_ca: Annotated[str | None, TRUSTED] = None
     index_name: Annotated[
         str, Setting("Where documents go. ${topic} stands for the topic's name in small letters.")
     ] = "${topic}"
@@ -161,6 +162,8 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
                 f"{url}/_bulk", content=content, headers={"content-type": "application/x-ndjson"}
             )
         except httpx.HTTPError as error:
+            if "CERTIFICATE_VERIFY_FAILED" in str(error):
+                raise ConfigError("ssl.ca", f"The certificate of {url} is not trusted: set ssl.ca") from error
             self._url += 1
             raise RetriableError(f"{url} (connection.url) does not answer: {error or type(error).__name__}") from error
         if response.status_code in (401, 403):
