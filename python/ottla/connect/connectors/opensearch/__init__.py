@@ -22,6 +22,7 @@ from ottla.connect.api import (
     SinkRecord,
     SinkTask,
 )
+from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.connectors.opensearch.bulk import Action, Method, action, outcome
 
 _REQUEST_MAX: Final = 8 << 20
@@ -34,7 +35,7 @@ class OpenSearchConfig:
     connection_url: Annotated[tuple[str, ...], Setting("Addresses of the cluster, http://host:9200, tried in turn.")]
     connection_username: Annotated[str | None, Setting("Who signs in.")] = None
     connection_password: Annotated[Secret | None, Setting("The password.")] = None
-    ssl_ca: Annotated[str | None, Setting("The certificates that are trusted, a PEM file.")] = None
+    ssl_ca: Annotated[str | None, TRUSTED] = None
     index_name: Annotated[
         str, Setting("Where documents go. ${topic} stands for the topic's name in small letters.")
     ] = "${topic}"
@@ -133,6 +134,14 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
                     raise
                 continue
             result = outcome(batch, answer)
+            if result.outdated:
+                log.warning(
+                    "%d records are no newer than their documents and change nothing, the last one %s@%d. That is "
+                    "right after a restart. If the topic was made anew or got more partitions, set a new index.name.",
+                    len(result.outdated),
+                    result.outdated[-1].record.origin,
+                    result.outdated[-1].record.offset,
+                )
             for sent, reason in result.refused:
                 if "cluster_block" in reason or "blocked by" in reason:
                     raise ConnectError(f"The index takes no documents: {reason}. Free disk space, or lift the block.")
@@ -147,12 +156,14 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
     async def _post(self, batch: Sequence[Action]) -> Any:
         urls = self.config.connection_url
         url = urls[self._url % len(urls)].rstrip("/")
-        content = "\n".join([*(sent.lines for sent in batch), ""])
+        content = b"\n".join([*(sent.lines for sent in batch), b""])
         try:
             response = await self._client.post(
-                f"{url}/_bulk", content=content.encode(), headers={"content-type": "application/x-ndjson"}
+                f"{url}/_bulk", content=content, headers={"content-type": "application/x-ndjson"}
             )
         except httpx.HTTPError as error:
+            if "CERTIFICATE_VERIFY_FAILED" in str(error):
+                raise ConfigError("ssl.ca", f"The certificate of {url} is not trusted: set ssl.ca") from error
             self._url += 1
             raise RetriableError(f"{url} (connection.url) does not answer: {error or type(error).__name__}") from error
         if response.status_code in (401, 403):
