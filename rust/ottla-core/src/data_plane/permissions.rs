@@ -2,7 +2,7 @@
 //!
 //! Python decides by its ACLs; what it has decided is kept here until an ACL changes. A Produce or Fetch request that
 //! names something on which nothing is decided is held back, and Python is asked by a request of the connection's own,
-//! `QUESTION`, which `permit` answers. Memory is bounded by what the connections of a principal have named.
+//! `QUESTION`, which `permit` answers. Memory is bounded for each principal.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,8 +24,10 @@ pub const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 /// What stands in the place of an API key where Python is asked for permissions. There is no answer on the wire.
 pub const QUESTION: i16 = -2;
 
-/// Decisions that are kept of one principal. It is asked anew for what no longer finds room.
-const DECISIONS_MAX: usize = 250_000;
+/// Memory for the decisions of one principal, who chooses the names. Beyond it, all are asked anew.
+const DECISIONS_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Roughly what a decision takes beside its name.
+const DECISION_BYTES: usize = 64;
 
 /// What is asked for, numbered as Python knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,7 +65,11 @@ impl Action {
 /// So many actions are granted or not; the others ask for something else.
 const GRANTED: usize = 4;
 
-type Decisions = [HashMap<Arc<str>, bool>; GRANTED];
+#[derive(Debug, Default)]
+struct Decisions {
+    by_action: [HashMap<Arc<str>, bool>; GRANTED],
+    size_bytes: usize,
+}
 
 /// What Python has decided.
 #[derive(Debug, Default)]
@@ -73,17 +79,25 @@ pub struct Permissions {
 
 impl Permissions {
     fn find(&self, principal: PrincipalId, action: Action, name: &str) -> Option<bool> {
-        self.decided.get(&principal)?[action as usize].get(name).copied()
+        let decisions = self.decided.get(&principal)?;
+        decisions.by_action[action as usize].get(name).copied()
     }
 
     fn keep(&mut self, principal: PrincipalId, decided: Vec<(Action, String, bool)>) {
         let decisions = self.decided.entry(principal).or_default();
-        let kept: usize = decisions.iter().map(HashMap::len).sum();
-        if kept + decided.len() > DECISIONS_MAX {
-            *decisions = Decisions::default();
-        }
         for (action, name, is_allowed) in decided.into_iter().filter(|(action, ..)| (*action as usize) < GRANTED) {
-            decisions[action as usize].insert(Arc::from(name), is_allowed);
+            decisions.size_bytes += DECISION_BYTES + name.len();
+            decisions.by_action[action as usize].insert(Arc::from(name), is_allowed);
+        }
+    }
+
+    fn trim(&mut self, principal: PrincipalId) {
+        if self
+            .decided
+            .get(&principal)
+            .is_some_and(|kept| kept.size_bytes > DECISIONS_BYTES_MAX)
+        {
+            self.decided.remove(&principal);
         }
     }
 }
@@ -126,6 +140,9 @@ impl DataPlane {
         };
         if let Some(session) = self.sessions.get_mut(&session_id) {
             session.admission = admission;
+            if admission.is_let_in() {
+                session.principal = admission.principal();
+            }
             session.frames().limit(max_bytes);
         }
     }
@@ -148,7 +165,7 @@ impl DataPlane {
         let Some(request) = session.take_held() else {
             return;
         };
-        let principal = session.admission.principal();
+        let principal = session.principal;
         if decided.iter().any(|(action, ..)| *action == Action::Count) && !self.is_charged(session_id) {
             self.charge_to(session_id, 0, 0);
         }
@@ -160,12 +177,16 @@ impl DataPlane {
         } else {
             self.on_fetch(session_id, request, now);
         }
+        // Only now: a request that lost a part of its decisions would be asked about for ever.
+        if let Some(principal) = principal {
+            self.permissions.trim(principal);
+        }
         self.touch(session_id);
     }
 
     /// Whose permissions count for a session; None: everything is allowed.
     pub(super) fn principal(&self, session_id: SessionId) -> Option<PrincipalId> {
-        self.sessions.get(&session_id)?.admission.principal()
+        self.sessions.get(&session_id)?.principal
     }
 
     /// Whether something was not refused. A request begins only when all that it names is decided.

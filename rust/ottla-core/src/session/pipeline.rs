@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 
-use super::admission::Admission;
+use super::admission::{Admission, PrincipalId};
 use super::frame::FrameReader;
 use super::header::{FETCH, PRODUCE, RequestHeader, WAITING_FOR_OTHERS};
 use super::output::{Chunk, Output};
@@ -135,6 +135,9 @@ pub struct Session {
     pub(crate) muted_until_ms: Option<i64>,
     /// How far the peer is let in.
     pub(crate) admission: Admission,
+    /// Whose permissions count; None: everything is allowed. It outlasts the admission, because a held request is still
+    /// served after the peer's SASL session has expired.
+    pub(crate) principal: Option<PrincipalId>,
     /// The answer that is given without asking anybody.
     standing: Option<Box<Standing>>,
     /// The last request was Produce or Fetch.
@@ -162,6 +165,7 @@ impl Session {
             charged: Charged::default(),
             muted_until_ms: None,
             admission: Admission::default(),
+            principal: None,
             standing: None,
             is_served_here: false,
             waits_for_others: false,

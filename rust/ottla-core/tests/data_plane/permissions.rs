@@ -1,4 +1,4 @@
-//! Fetches that wait while the permission table is cleared.
+//! Requests that wait while the permission table is cleared, or while their SASL session expires.
 
 use ottla_core::data_plane::SessionId;
 use ottla_core::data_plane::permissions::{Action, TOPIC_AUTHORIZATION_FAILED};
@@ -51,4 +51,34 @@ fn a_waiting_fetch_gets_no_records_by_a_permission_that_was_cleared() {
         let partition = &world.fetched(client).expect("answered").partitions[0];
         assert_eq!((partition.error_code, partition.batches.is_empty()), (0, is_cleared));
     }
+}
+
+#[test]
+fn a_request_that_waits_for_permission_keeps_its_principal_when_the_session_expires() {
+    let (mut world, _) = chilled();
+    let client = world.connect();
+    world.plane.admit(client, Admission::Granted(1));
+    world.send(client, &produce(1, "a", &one_record(b"forged")));
+    world.plane.admit(client, Admission::Nothing);
+    let decided = vec![(Action::Write, "a".into(), false)];
+    world.plane.permit(client, decided, world.now());
+    world.settle();
+    assert_eq!(world.produced(client).expect("answered").1, TOPIC_AUTHORIZATION_FAILED);
+}
+
+#[test]
+fn the_decisions_of_a_principal_take_bounded_memory() {
+    let (mut world, _) = chilled();
+    let client = world.connect();
+    world.plane.admit(client, Admission::Granted(1));
+    let request = produce(1, "a", &one_record(b"x"));
+    world.send(client, &request);
+    let mut decided = vec![(Action::Write, "a".to_owned(), true)];
+    decided.extend((0..1100).map(|number| (Action::WriteTransactions, format!("{number:32000}"), false)));
+    world.plane.permit(client, decided, world.now());
+    world.settle();
+    assert_eq!(world.produced(client).expect("answered").1, 0);
+    world.send(client, &request);
+    world.settle();
+    assert!(world.produced(client).is_none(), "it is asked anew");
 }
