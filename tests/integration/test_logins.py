@@ -26,7 +26,11 @@ from ottla.protocol.messages.alter_user_scram_credentials import (
     ScramCredentialUpsertion,
 )
 from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.messages.create_delegation_token import CreateDelegationTokenRequest
+from ottla.protocol.messages.create_delegation_token import CreatableRenewers, CreateDelegationTokenRequest
+from ottla.protocol.messages.describe_delegation_token import (
+    DescribeDelegationTokenOwner,
+    DescribeDelegationTokenRequest,
+)
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
 from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
@@ -157,11 +161,21 @@ def test_a_token_of_the_provider_lets_in_until_it_expires(broker: EmbeddedBroker
 
 
 @pytest.mark.parametrize("claims", [{"iss": "https://other"}, {"aud": "other"}, {"exp": 1}, {"sub": ""}])
-def test_other_tokens_are_refused(broker: EmbeddedBroker, claims: dict[str, Any]) -> None:
+def test_other_tokens_are_refused(
+    broker: EmbeddedBroker, claims: dict[str, Any], caplog: pytest.LogCaptureFixture
+) -> None:
     with connect(broker) as connection:
         shake_hands(connection, "OAUTHBEARER")
         assert json.loads(send(connection, token(**claims)).auth_bytes) == {"status": "invalid_token"}
+        assert caplog.messages.count("authentication_failed") == 1, "some clients leave at this point"
         assert send(connection, b"\x01").error_code is ErrorCode.SASL_AUTHENTICATION_FAILED
+        assert caplog.messages.count("authentication_failed") == 1
+
+
+def test_a_token_that_never_expires_gets_a_lifetime_that_clients_can_count(broker: EmbeddedBroker) -> None:
+    with connect(broker) as connection:
+        shake_hands(connection, "OAUTHBEARER")
+        assert 0 < send(connection, token(exp=2**63 - 1)).session_lifetime_ms * 1_000_000 < 2**63
 
 
 def test_a_token_that_nobody_signed_is_refused(broker: EmbeddedBroker) -> None:
@@ -232,6 +246,18 @@ def test_a_delegation_token_lets_in_as_its_owner(broker: EmbeddedBroker) -> None
         assert answer.session_lifetime_ms > 0
         another = connection.call(ApiKey.CREATE_DELEGATION_TOKEN, 3, CreateDelegationTokenRequest(max_lifetime_ms=-1))
         assert another.error_code is ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED, "by a token there is no other"
+
+
+def test_a_renewer_finds_its_tokens_by_its_own_name_as_in_kafka(broker: EmbeddedBroker) -> None:
+    bob = {"principal_type": "User", "principal_name": "bob"}
+    with connect(broker) as owner, connect(broker) as renewer:
+        for connection, login in ((owner, b"\0alice\0secret"), (renewer, b"\0bob\0x")):
+            shake_hands(connection, "PLAIN")
+            send(connection, login)
+        request = CreateDelegationTokenRequest(renewers=(CreatableRenewers(**bob),))
+        made = owner.call(ApiKey.CREATE_DELEGATION_TOKEN, 3, request)
+        wanted = DescribeDelegationTokenRequest(owners=(DescribeDelegationTokenOwner(**bob),))
+        assert [t.token_id for t in renewer.call(ApiKey.DESCRIBE_DELEGATION_TOKEN, 3, wanted).tokens] == [made.token_id]
 
 
 def test_a_secure_broker_speaks_tls_to_its_administrator_alone(tmp_path: Path) -> None:

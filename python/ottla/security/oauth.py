@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from ottla.common.frozen import frozen
@@ -18,7 +19,8 @@ _FIRST: Final = re.compile(rb"n,(?:a=(?P<authzid>[^,]*))?,\x01(?P<pairs>(?:[A-Za
 _BEARER: Final = re.compile(rb"[Bb]earer +([A-Za-z0-9\-._~+/]+=*)")
 _REFUSAL: Final = json.dumps({"status": "invalid_token"}).encode()
 _ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
-"""Signatures by a key that only the provider has; never `none`, nor one that whoever checks it could make."""
+"""Signatures by a key that only the provider has; never `none`, nor one that the broker itself could make."""
+_HEADER_BYTES_MAX: Final = 16 << 10
 
 
 @frozen
@@ -45,27 +47,33 @@ class Bearer:
 
 
 def read_keys(data: Mapping[str, Any]) -> Any:
-    """The keys of an identity provider, out of its JWKS. Raises: ValueError."""
+    """The keys of an identity provider, out of its JWKS, without unusable ones (RFC 7517, 5). Raises: ValueError."""
     from joserfc.errors import JoseError
     from joserfc.jwk import KeySet
 
-    try:
-        return KeySet.import_key_set(data)  # type: ignore[arg-type]
-    except (JoseError, KeyError, TypeError) as error:
-        raise ValueError(f"these are no keys: {error}") from error
+    keys = []
+    for key in data.get("keys", ()):
+        with suppress(JoseError, KeyError, TypeError, ValueError):
+            keys += KeySet.import_key_set({"keys": [key]}).keys
+    if not keys:
+        raise ValueError("the answer holds no usable key")
+    return KeySet(keys)
 
 
 def check_token(token: str, keys: Any, rules: TokenRules, *, now_s: int) -> Bearer:
     """Raises: AuthenticationFailed."""
-    from joserfc import jwt
+    from joserfc import jws, jwt
 
+    # Providers add header fields of their own, which RFC 7515 says to ignore, and whole certificate chains.
+    registry = jws.JWSRegistry(algorithms=list(_ALGORITHMS), strict_check_header=False)
+    registry.max_header_length = _HEADER_BYTES_MAX
     wanted: dict[str, Any] = {"exp": {"essential": True}, rules.subject_claim: {"essential": True}}
     if rules.issuer:
         wanted["iss"] = {"essential": True, "value": rules.issuer}
     if rules.audiences:
         wanted["aud"] = {"essential": True, "values": list(rules.audiences)}
     try:
-        claims = jwt.decode(token, keys, algorithms=list(_ALGORITHMS)).claims
+        claims = jwt.decode(token, keys, registry=registry).claims
         jwt.JWTClaimsRegistry(now=now_s, leeway=rules.clock_skew_s, **wanted).validate(claims)
         name = claims[rules.subject_claim]
         if not isinstance(name, str) or not name:
@@ -86,7 +94,8 @@ class OauthServer:
     def __init__(self, check: Callable[[str], Bearer]) -> None:
         """Args: check: Says whose a token is. Raises: AuthenticationFailed."""
         self._check = check
-        self._failure: AuthenticationFailed | None = None
+        self.failure: AuthenticationFailed | None = None
+        """Why the token was refused. The exchange goes on for one more message, which not every client sends."""
         self.name = ""
         """Whom the client is, once `is_complete`."""
         self.expires_wall_ms = 0
@@ -94,8 +103,8 @@ class OauthServer:
 
     def respond(self, message: bytes) -> bytes:
         """Take the client's message. Raises: AuthenticationFailed: once the client has heard of it."""
-        if self._failure is not None:
-            raise self._failure
+        if self.failure is not None:
+            raise self.failure
         found = _FIRST.fullmatch(message)
         if found is None:
             raise AuthenticationFailed("the OAUTHBEARER message is malformed")
@@ -108,7 +117,7 @@ class OauthServer:
             if found["authzid"] and found["authzid"] != token.name.encode():
                 raise AuthenticationFailed(f"{token.name!r} asks to act as somebody else")
         except AuthenticationFailed as failure:
-            self._failure = failure
+            self.failure = failure
             return _REFUSAL
         self.name, self.expires_wall_ms, self.is_complete = token.name, token.expires_wall_ms, True
         return b""

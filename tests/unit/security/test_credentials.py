@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 import trustme
 from cryptography.hazmat.primitives import serialization
-from joserfc import jwt
-from joserfc.jwk import ECKey
+from joserfc import jws, jwt
+from joserfc.jwk import ECKey, OctKey
 
 from ottla.security.key_store import InvalidKeyStore, read_store
-from ottla.security.oauth import TokenRules, check_token
+from ottla.security.oauth import TokenRules, check_token, read_keys
 from ottla.security.plain import PlainServer
 from ottla.security.scram import AuthenticationFailed, ScramCredential, ScramServer, unknown_credential
 from ottla.transport import sasl
@@ -51,6 +51,19 @@ def test_audience_and_scope_of_a_token(claims: dict[str, Any], rules: dict[str, 
     token = jwt.encode({"alg": "ES256"}, {"sub": "ann", "exp": 100} | claims, key)
     with pytest.raises(AuthenticationFailed, match=error) if error else contextlib.nullcontext():
         assert check_token(token, key, TokenRules(**rules), now_s=50).name == "ann"
+
+
+def test_a_provider_may_have_header_fields_and_keys_that_the_broker_does_not_know() -> None:
+    key, shared = ECKey.generate_key("P-256", {"kid": "a"}), OctKey.generate_key(256, {"kid": "b"})
+    strange = {"kty": "EC", "kid": "c", "crv": "BP-256", "x": "AA", "y": "AA"}
+    keys = read_keys({"keys": [strange, key.as_dict(private=False), shared.as_dict()]})
+    header, claims = {"alg": "ES256", "kid": "a", "pi.atm": "1", "x5c": ["A" * 2000]}, {"sub": "ann", "exp": 100}
+    token = jwt.encode(header, claims, key, registry=jws.JWSRegistry(strict_check_header=False))
+    assert check_token(token, keys, TokenRules(), now_s=50).name == "ann"
+    with pytest.raises(AuthenticationFailed, match="HS256"):
+        check_token(jwt.encode({"alg": "HS256", "kid": "b"}, claims, shared), keys, TokenRules(), now_s=50)
+    with pytest.raises(ValueError, match="no usable key"):
+        read_keys({"keys": [strange]})
 
 
 def test_an_unknown_scram_user_looks_like_a_real_one() -> None:

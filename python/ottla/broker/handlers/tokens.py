@@ -101,10 +101,11 @@ async def handle_describe_delegation_token(
     asker = context.connection.principal
     found = []
     for token in context.broker.metadata.image.held_by(DelegationTokenRecord):
-        if owners is not None and token.owner not in owners:
+        parties = (token.owner, token.requester, *token.renewers)
+        if owners is not None and owners.isdisjoint(parties):
             continue
         if (
-            asker not in (token.owner, token.requester, *token.renewers)
+            asker not in parties
             and not _allows(context, Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, token.token_id)
             and not _allows(context, Operation.DESCRIBE_TOKENS, ResourceType.USER, token.owner)
         ):

@@ -64,6 +64,8 @@ EXCHANGE_MAX_S: Final = 30.0
 _REASON_CHARS_MAX: Final = 400
 """A reason may quote the client, which must not be able to fill the log."""
 _KERBEROS_THREADS: Final = 2
+_LIFETIME_MAX_MS: Final = 100 * 365 * 24 * 3600 * 1000
+"""Java's clients count a session's lifetime in nanoseconds, in 64 bits."""
 
 
 class _Answered(AuthenticationFailed):
@@ -264,7 +266,8 @@ class Gate:
         self._server: SaslServer | None = None
         self._has_headers = True
         self._asked_versions = False
-        # Whoever has to prove it again does so when he next has something to say.
+        self._has_failed = False
+        # A client that must log in again does so before its next request, however late that is.
         self._began_ms = None if previous is not None else now_ms()
 
     @property
@@ -303,7 +306,10 @@ class Gate:
             return Refuse("authentication failed")
 
     async def _fail(self, connection: Applicant, reason: str) -> None:
-        """Log why, and have the client wait for it."""
+        """Log why, and have the client wait; once for a connection."""
+        if self._has_failed:
+            return
+        self._has_failed = True
         self._authentication.metrics.failed_authentications += 1
         log.warning(
             "authentication_failed",
@@ -366,6 +372,8 @@ class Gate:
             answer = await trio.to_thread.run_sync(self._server.respond, token, limiter=self._authentication.threads)
         else:
             answer = self._server.respond(token)
+        if isinstance(self._server, OauthServer) and self._server.failure is not None:
+            await self._fail(connection, str(self._server.failure))
         if not self._server.is_complete:
             return answer, 0
         identity = self._authentication.identity(self._server)
@@ -374,7 +382,7 @@ class Gate:
         config = self._authentication.config()
         lifetimes_ms = [self._security.value(config, "connections.max.reauth.ms", self.mechanism)]
         if identity.expires_wall_ms is not None:
-            lifetimes_ms.append(max(identity.expires_wall_ms - wall_ms(), 1))
+            lifetimes_ms.append(min(max(identity.expires_wall_ms - wall_ms(), 1), _LIFETIME_MAX_MS))
         lifetime_ms = min((ms for ms in lifetimes_ms if ms > 0), default=0)
         identity.new_gate = partial(
             Gate, self._authentication, self._security, previous=identity, mechanism=self.mechanism
