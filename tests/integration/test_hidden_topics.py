@@ -1,4 +1,4 @@
-"""A client learns nothing of topics that it may not describe."""
+"""A client learns nothing of topics that it may not describe, and does nothing to those that it may not use."""
 
 from __future__ import annotations
 
@@ -8,10 +8,12 @@ from dataclasses import replace
 import pytest
 import trio
 
-from ottla.client import Admin
+from ottla.client import Admin, sync
 from ottla.client.access import Acl
 from ottla.client.topics import NewTopic
 from ottla.common.protection import AUTHORIZER, STANDARD_AUTHORIZER
+from ottla.errors import ErrorCode
+from ottla.protocol.messages.add_partitions_to_txn import AddPartitionsToTxnRequest, AddPartitionsToTxnTopic
 from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from ottla.protocol.messages.describe_topic_partitions import DescribeTopicPartitionsRequest
 from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
@@ -19,13 +21,14 @@ from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.versions import ApiKey
 from ottla.security.acl import Operation, ResourceType
 from ottla.testing.broker import EmbeddedBroker
+from tests.integration.sharer import Sharer, configure
 from tests.kit.waiting import wait_until
-from tests.kit.wire import Connection
+from tests.kit.wire import Connection, Wire
 
 
 @pytest.fixture(scope="module")
-def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Connection]:
-    """May use the topics `a` and `c`, and not `b`."""
+def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmbeddedBroker]:
+    """Its clients may use the topics `a` and `c`, and not `b`."""
 
     async def prepare(servers: str) -> None:
         async with Admin(servers) as admin:
@@ -39,11 +42,17 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Connection]:
         AUTHORIZER: STANDARD_AUTHORIZER,
         "allow.everyone.if.no.acl.found": "true",
         "offsets.topic.num.partitions": "1",
+        "share.coordinator.state.topic.num.partitions": "1",
     }
     with EmbeddedBroker(tmp_path_factory.mktemp("hidden") / "data", settings=settings) as broker:
         trio.run(prepare, f"127.0.0.1:{broker.port}")
-        with Connection(("127.0.0.1", broker.port)) as connection:
-            yield connection
+        yield broker
+
+
+@pytest.fixture
+def client(broker: EmbeddedBroker) -> Iterator[Connection]:
+    with Connection(("127.0.0.1", broker.port)) as connection:
+        yield connection
 
 
 def test_the_cursor_of_a_page_skips_hidden_topics(client: Connection) -> None:
@@ -69,3 +78,31 @@ def test_a_regular_expression_does_not_match_hidden_topics(client: Connection) -
 
     wait_until(is_assigned)
     assert assigned == {"a", "c"}
+
+
+def test_a_client_cannot_add_an_internal_topic_to_its_transaction(client: Connection) -> None:
+    """As Apache Kafka 4.3.1 answers, also to a super user."""
+    topics = tuple(AddPartitionsToTxnTopic(name=name, partitions=(0,)) for name in ("__transaction_state", "a"))
+    request = AddPartitionsToTxnRequest(v3_and_below_transactional_id="t", v3_and_below_topics=topics)
+    results = client.call(ApiKey.ADD_PARTITIONS_TO_TXN, 3, request).results_by_topic_v3_and_below
+    assert [topic.results_by_partition[0].partition_error_code for topic in results] == [
+        ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+        ErrorCode.OPERATION_NOT_ATTEMPTED,
+    ]
+
+
+def test_a_share_session_acquires_nothing_of_a_topic_that_it_may_no_longer_read(broker: EmbeddedBroker) -> None:
+    def acl(operation: Operation) -> Acl:
+        return Acl(resource=ResourceType.TOPIC, name="queue", principal="User:ANONYMOUS", operation=operation)
+
+    with Wire(broker.port) as wire, sync.Admin(broker.bootstrap_servers) as admin:
+        wire.create("queue")
+        configure(wire, "workers", share_auto_offset_reset="earliest")
+        with Sharer(broker, "workers", "queue") as member:
+            assert member.fetch(max_wait_ms=0) == []
+            admin.access.create_acls([acl(Operation.WRITE)])
+            wire.produce("queue", b"job")
+            member.begin_fetch()
+            assert member.end_fetch().error_code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
+            admin.access.create_acls([acl(Operation.READ)])
+            assert member.fetch() == [(0, 0, 1)]

@@ -52,6 +52,7 @@ class Member:
 
     async def fetch(self, *, min_bytes: int = 1) -> dict[Any, Fetched]:
         wanted = Wanted(
+            may_read=lambda _: True,
             max_wait_ms=60_000,
             min_bytes=min_bytes,
             max_bytes=1 << 20,

@@ -46,6 +46,8 @@ class Wanted:
     max_records: int
     batch_size: int
     is_limit_strict: bool
+    may_read: Callable[[uuid.UUID | None], bool]
+    """By topic id. A session outlives ACLs, and records that a member acquires in vain use up their deliveries."""
 
 
 @dataclass(slots=True)
@@ -188,7 +190,7 @@ class ShareFetches:
         led: list[LedSharePartition] = []
         try:
             while True:
-                are_all_loaded = await self._load(key, session, settings, led, found)
+                are_all_loaded = await self._load(key, session, settings, wanted, led, found)
                 if self.sessions.get(key) is not session:
                     return found  # it has ended, or begun anew: what there is belongs to others
                 is_patient = trio.current_time() < deadline and not found
@@ -216,6 +218,7 @@ class ShareFetches:
         key: SessionKey,
         session: ShareSession,
         settings: ShareGroupSettings,
+        wanted: Wanted,
         led: list[LedSharePartition],
         found: dict[TopicPartition, Fetched],
     ) -> bool:
@@ -226,6 +229,9 @@ class ShareFetches:
         """
         loaded, are_all = [], True
         for at in session.rotated():
+            if not wanted.may_read(at[0]):
+                found[at] = Fetched(error=KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED))
+                continue
             share_key = ShareKey(key.group_id, _known(at[0]), at[1])
             is_new = self._partitions.get(share_key) is None
             try:

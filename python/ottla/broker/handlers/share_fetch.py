@@ -29,7 +29,7 @@ async def handle_share_fetch(context: RequestContext, request: ShareFetchRequest
     fetches = context.broker.share_fetches
     try:
         key = _session_key(context, request)
-        wanted = _wanted(request)
+        wanted = _wanted(context, request)
         acknowledged = _acknowledgements(request.topics)
         session = fetches.sessions.fetch(
             key,
@@ -105,7 +105,7 @@ def _session_key(context: RequestContext, request: Any) -> SessionKey:
     return SessionKey(request.group_id, request.member_id)
 
 
-def _wanted(request: ShareFetchRequest) -> Wanted:
+def _wanted(context: RequestContext, request: ShareFetchRequest) -> Wanted:
     """Raises: KafkaError (INVALID_REQUEST)."""
     if request.is_renew_ack and (request.max_bytes or request.max_records or request.min_bytes or request.max_wait_ms):
         raise KafkaError(
@@ -122,6 +122,7 @@ def _wanted(request: ShareFetchRequest) -> Wanted:
         max_records=request.max_records,
         batch_size=max(1, request.batch_size),
         is_limit_strict=request.share_acquire_mode == RECORD_LIMIT,
+        may_read=context.may_read,
     )
 
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from ottla.broker.network.context import RequestContext
 from ottla.common.expressions import InvalidExpression, compiled
-from ottla.common.topics import CONSUMER_OFFSETS
+from ottla.common.topics import CONSUMER_OFFSETS, is_internal
 from ottla.coordinator.transaction.transaction import NEVER_LISTED, STATE_LABELS, TopicPartition, Transaction
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
@@ -88,10 +88,11 @@ async def _add(
     """
     partitions = [(topic.name, index) for topic in asked.topics for index in topic.partitions]
     image = context.broker.metadata.image
-    unknown = {at for at in partitions if image.partition(*at) is None}
-    if unknown:
-        missing, rest = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.OPERATION_NOT_ATTEMPTED
-        return _by_topic((at, missing if at in unknown else rest) for at in partitions)
+    refused = {at: ErrorCode.UNKNOWN_TOPIC_OR_PARTITION for at in partitions if image.partition(*at) is None}
+    if context.version < _BATCHED_FROM_VERSION:  # a client must not have markers written into a coordinator's log
+        refused |= {at: ErrorCode.TOPIC_AUTHORIZATION_FAILED for at in partitions if is_internal(at[0])}
+    if refused:
+        return _by_topic((at, refused.get(at, ErrorCode.OPERATION_NOT_ATTEMPTED)) for at in partitions)
     producer = (asked.transactional_id, asked.producer_id, asked.producer_epoch)
     try:
         if not asked.transactional_id:

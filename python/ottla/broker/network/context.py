@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
@@ -107,12 +108,18 @@ class RequestContext:
 
     def may_describe(self, topic: str) -> bool:
         """Whether the client may learn of a topic that it has not named."""
+        return self._may(Operation.DESCRIBE, topic)
+
+    def may_read(self, topic_id: uuid.UUID | None) -> bool:
+        """Whether the client may take records of a topic of its share session. True for an unknown topic."""
+        topic = None if topic_id is None else self.broker.metadata.image.topics.get(topic_id)
+        return topic is None or self._may(Operation.READ, topic.name)
+
+    def _may(self, operation: Operation, topic: str) -> bool:
         authorizer, client = self.broker.access.authorizer, self.connection
         if authorizer is None:
             return True
-        return authorizer.decide(
-            client.principal, client.peer[0], Operation.DESCRIBE, ResourceType.TOPIC, topic
-        ).is_allowed
+        return authorizer.decide(client.principal, client.peer[0], operation, ResourceType.TOPIC, topic).is_allowed
 
     def endpoint_of(self, broker_id: int) -> tuple[str, int] | None:
         """The address at which this client reaches a broker; None: it is not there, or not for clients like this."""
