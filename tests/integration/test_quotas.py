@@ -132,3 +132,4 @@ def test_a_changed_acl_counts_at_once_and_can_names_it(broker: EmbeddedBroker) -
     answer = ottla(broker, "can alice write topic:t")
     assert answer.startswith("no")
     assert "User:alice" in answer
+    assert ottla(broker, "can admin write topic:t") == "yes: the principal is one of super.users\n"

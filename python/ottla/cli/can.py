@@ -8,9 +8,27 @@ from ottla.cli.acls import Host, OperationName, Resource, User, operation_of, pr
 from ottla.cli.clients import open_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_done, run
+from ottla.client import Admin
+from ottla.client.configs import ResourceType
+from ottla.common.config import AUTHORIZER_KEYS
+from ottla.common.protection import allows_without_acl, super_users
+from ottla.errors import ErrorCode, KafkaError
 from ottla.security.acl import WILDCARD, AclFilter, Authorizer, Decision, PatternType
 
 app = typer.Typer(add_completion=False, help="Say whether a user may do something, and by which ACL.")
+
+
+async def _authorizer_settings(admin: Admin) -> dict[str, str | None]:
+    """Those that one broker has set; None where it withholds the value."""
+    await admin.network.refresh(())
+    broker_id = min(admin.network.view.brokers)
+    try:
+        entries = await admin.configs.describe(ResourceType.BROKER, str(broker_id), keys=AUTHORIZER_KEYS)
+    except KafkaError as error:
+        if error.code is not ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
+            raise
+        return dict.fromkeys(AUTHORIZER_KEYS)
+    return {entry.name: entry.value for entry in entries}
 
 
 @app.command()
@@ -24,21 +42,28 @@ def can(
 ) -> None:
     """Say whether a user may do something, and which ACL decides. The exit status is 1 if not.
 
-    Super users, whom only the broker's configuration names, may do everything.
+    The answer takes super.users and allow.everyone.if.no.acl.found into account. If the broker withholds them,
+    as Apache Kafka does, the answer says so.
 
     Example: ottla can alice read topic:clicks
     """
     kind, _, name = resource_of(resource)
     wanted = operation_of(operation)
 
-    async def main() -> Decision:
+    async def main() -> tuple[Decision, list[str]]:
         async with open_admin(bootstrap_server) as admin:
             meant = AclFilter(resource_type=kind, resource_name=name, pattern_type=PatternType.MATCH)
-            acls = await admin.acls.describe(meant)
-            return Authorizer(acls).decide(principal_of(user), host, wanted, kind, name)
+            acls, settings = await admin.acls.describe(meant), await _authorizer_settings(admin)
+        known = {key: value for key, value in settings.items() if value is not None}
+        authorizer = Authorizer(
+            acls, super_users=super_users(known), allow_everyone_if_no_acl_found=allows_without_acl(known)
+        )
+        return authorizer.decide(principal_of(user), host, wanted, kind, name), sorted(settings.keys() - known.keys())
 
-    decision = run(main)
-    answer = "yes" if decision.is_allowed else "no"
-    print_done(f"{answer}: {decision}", as_json=as_json, allowed=decision.is_allowed, reason=str(decision))
+    decision, withheld = run(main)
+    answer, reason = "yes" if decision.is_allowed else "no", str(decision)
+    if withheld and not decision.is_allowed:
+        reason += f" (not considered, because the broker withholds it: {', '.join(withheld)})"
+    print_done(f"{answer}: {reason}", as_json=as_json, allowed=decision.is_allowed, reason=reason)
     if not decision.is_allowed:
         raise typer.Exit(1)

@@ -34,6 +34,16 @@ def is_authorizer(name: str) -> bool:
     return bool(name.strip())
 
 
+def super_users(settings: Mapping[str, str]) -> frozenset[str]:
+    """The principals of `super.users`, which are separated by semicolons."""
+    return frozenset(filter(None, (user.strip() for user in settings.get("super.users", "").split(";"))))
+
+
+def allows_without_acl(settings: Mapping[str, str]) -> bool:
+    """Whether a resource that no ACL names is open to all principals."""
+    return settings.get("allow.everyone.if.no.acl.found", "").strip().lower() == "true"
+
+
 def check_protection(settings: Mapping[str, str]) -> None:
     """Raises: InvalidConfig for a setting that asks for what is not there, which it names."""
     has_authorizer = is_authorizer(settings.get(AUTHORIZER, ""))

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from ottla.common.config import (
+    AUTHORIZER_KEYS,
     BROKER_KEYS,
     CLIENT_METRICS_KEYS,
     DESCRIBED_TOPIC_KEYS,
@@ -220,7 +221,9 @@ class ConfigDescriber:
                 if name in layer
             ]
             rate = SETTABLE_BROKER_KEYS.get(name)
-            if rate is None:
+            if name in AUTHORIZER_KEYS:  # Kafka withholds them; `ottla can` needs them
+                yield _Entry(name=name, value=self.static.static.get(name), settings=settings, read_only=True)
+            elif rate is None:
                 # Nobody knows whether a foreign key holds a secret: as in Kafka it is shown as if it did.
                 yield _Entry(name=name, value=None, settings=settings, read_only=True, secret=True)
             else:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.security.forwarding import Requester
 from ottla.common.config import BrokerConfig
-from ottla.common.protection import AUTHORIZER, is_authorizer
+from ottla.common.protection import AUTHORIZER, allows_without_acl, is_authorizer, super_users
 from ottla.metadata.held_records import AccessControlEntryRecord
 from ottla.metadata.image import MetadataImage
 from ottla.protocol.versions import ApiKey
@@ -108,11 +108,6 @@ def read_question(question: bytes) -> list[tuple[int, str]]:
     return found
 
 
-def super_users(config: BrokerConfig) -> frozenset[str]:
-    """The principals of `super.users`, which are separated by semicolons."""
-    return frozenset(filter(None, (user.strip() for user in config.static.get("super.users", "").split(";"))))
-
-
 @dataclass(slots=True)
 class _Known:
     """A pair of principal and address."""
@@ -125,8 +120,8 @@ class AclView:
     """Decides by the ACLs of one metadata image, and writes the audit log. Until `update`, only super users pass."""
 
     def __init__(self, config: BrokerConfig) -> None:
-        self._super_users = super_users(config)
-        self._opens = config.static.get("allow.everyone.if.no.acl.found", "").strip().lower() == "true"
+        self._super_users = super_users(config.static)
+        self._opens = allows_without_acl(config.static)
         self._acls: Mapping[Any, Any] | None = None
         self._image = MetadataImage()
         self._creates_topics = False

@@ -11,6 +11,7 @@ from ottla.common.config.definition import (
     UpdateMode,
 )
 from ottla.common.config.effective import (
+    AUTHORIZER_KEYS,
     BrokerConfig,
     LogConfig,
     Setting,
@@ -21,6 +22,7 @@ from ottla.common.config.group import CLIENT_METRICS_KEYS, GROUP_KEYS, parse_con
 from ottla.common.config.topic import DESCRIBED_TOPIC_KEYS, TOPIC_KEYS, validate_topic_configs
 
 __all__ = [
+    "AUTHORIZER_KEYS",
     "BROKER_KEYS",
     "CLIENT_METRICS_KEYS",
     "DESCRIBED_TOPIC_KEYS",
