@@ -450,15 +450,7 @@ def requests(kind: str, topic_ids: dict[str, Any]) -> Iterator[tuple[str, ApiKey
     yield "quorum", ApiKey.DESCRIBE_QUORUM, 2, describe_quorum.DescribeQuorumRequest(topics=(metadata_log,))
     yield "features", ApiKey.UPDATE_FEATURES, 1, update_features.UpdateFeaturesRequest(validate_only=True)
     yield "unregister", ApiKey.UNREGISTER_BROKER, 0, unregister_broker.UnregisterBrokerRequest(broker_id=99)
-    # Tokens
-    yield (
-        "create token",
-        ApiKey.CREATE_DELEGATION_TOKEN,
-        3,
-        create_delegation_token.CreateDelegationTokenRequest(
-            owner_principal_type="User", owner_principal_name="other", max_lifetime_ms=-1
-        ),
-    )
+    # Tokens. Described first: Kafka shows a new token only a moment after it has answered.
     yield (
         "tokens",
         ApiKey.DESCRIBE_DELEGATION_TOKEN,
@@ -469,6 +461,14 @@ def requests(kind: str, topic_ids: dict[str, Any]) -> Iterator[tuple[str, ApiKey
                     describe_delegation_token.DescribeDelegationTokenOwner(principal_type="User", principal_name=kind),
                 )
             )
+        ),
+    )
+    yield (
+        "create token",
+        ApiKey.CREATE_DELEGATION_TOKEN,
+        3,
+        create_delegation_token.CreateDelegationTokenRequest(
+            owner_principal_type="User", owner_principal_name="other", max_lifetime_ms=-1
         ),
     )
     yield "renew token", ApiKey.RENEW_DELEGATION_TOKEN, 2, renew_delegation_token.RenewDelegationTokenRequest(hmac=b"x")
