@@ -269,3 +269,17 @@ def test_dev_starts_four_parts_and_cleans_up_at_ctrl_c(tmp_path: Path) -> None:
             dev.kill()
     assert not any(part.is_running() for part in parts)
     assert not list(tmp_path.glob("ottla-dev-*"))
+
+
+def test_dev_without_extras_starts_the_broker_and_says_what_to_install() -> None:
+    command = [*OTTLA[:2], f"import sys; sys.modules['hypercorn'] = None; {OTTLA[2]}", "dev", "--port", "0"]
+    with subprocess.Popen([*command, "--no-samples"], stdout=subprocess.PIPE, text=True) as dev:
+        assert dev.stdout is not None
+        try:
+            broker, *others = (dev.stdout.readline() for _ in range(4))
+            assert broker.startswith("broker           127.0.0.1:")
+            assert [line[17:] for line in others] == ["is not installed: pip install 'ottla[dev]'\n"] * 3
+            dev.terminate()
+            assert dev.wait(120) == 0
+        finally:
+            dev.kill()

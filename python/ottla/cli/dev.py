@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from importlib.util import find_spec
 from itertools import cycle
 from pathlib import Path
 from typing import Annotated, Final
@@ -29,6 +30,12 @@ START_WITHIN_S: Final = 120
 _CHILD: Final = "import ctypes; ctypes.CDLL(None).prctl(1, 15); from ottla.cli.entry import main; main()"
 """prctl(PR_SET_PDEATHSIG, SIGTERM): a part ends even if `ottla dev` is killed."""
 _OF_TERMINAL: Final = (signal.SIGINT, signal.SIGHUP)
+_NEEDS: Final = {
+    "console": ("httpx", "hypercorn", "jinja2", "starlette"),
+    "schema registry": ("avro", "hypercorn", "jsonschema", "proto_schema_parser", "starlette"),
+    "connect worker": ("fastavro", "httpx", "hypercorn", "starlette"),
+}
+"""The modules that a part needs from its extra."""
 
 
 def _reserve(wanted: Sequence[int]) -> list[socket.socket]:
@@ -52,8 +59,12 @@ class _Parts:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._started: dict[str, subprocess.Popen[bytes]] = {}
+        self.missing = {name for name, modules in _NEEDS.items() if not all(map(find_spec, modules))}
+        """The parts that are not installed. The others run without them."""
 
     def start(self, name: str, *command: str) -> None:
+        if name in self.missing:
+            return
         before = signal.pthread_sigmask(signal.SIG_BLOCK, _OF_TERMINAL)  # the child inherits the mask
         try:
             with (self._directory / f"{name}.log").open("w") as log:
@@ -67,6 +78,9 @@ class _Parts:
 
     def announce(self, name: str, address: str) -> None:
         """Print the address once the part listens. Raises: OSError."""
+        if name in self.missing:
+            print(f"{name:<16} is not installed: pip install 'ottla[dev]'", flush=True)
+            return
         deadline_s = time.monotonic() + START_WITHIN_S
         while "listening on" not in self._output(name):
             self.check()
@@ -141,7 +155,7 @@ def dev(
 ) -> None:
     """Start a broker, a schema registry, a Connect worker and the console, until Ctrl-C.
 
-    A port that is in use is replaced by a free one.
+    A port that is in use is replaced by a free one. All parts but the broker need the extra named dev.
 
     Example: ottla dev, then open the console's address
     """
@@ -163,9 +177,9 @@ def dev(
             # The first page needs only these two, so they get the processors first.
             data = str(data_dir or directory / "data")
             parts.start("broker", "serve", "--host", "127.0.0.1", "--port", ports[0], "--data-dir", data)
-            parts.start(
-                "console", "console", "-b", servers, "--port", ports[1], "--connect", worker, "--registry", registry
-            )
+            options = {"connect worker": f"--connect={worker}", "schema registry": f"--registry={registry}"}
+            services = [option for name, option in options.items() if name not in parts.missing]
+            parts.start("console", "console", "-b", servers, "--port", ports[1], *services)
             parts.announce("broker", servers)
             parts.announce("console", console)
             if not no_samples:
