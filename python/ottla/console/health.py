@@ -183,7 +183,7 @@ def of_group(picture: Picture, group: GroupState, now_ms: int) -> list[Finding]:
     found += [finding for finding in of_partitions(picture, degraded, now_ms) if finding.severity == "bad"]
     if not lagging and all(finding.severity == "note" for finding in found):
         behind = f"It is {counted(group.lag, 'record')} and {duration(group.lag_ms)} behind."
-        why = behind if group.lag else "No record waits for it."
+        why = behind if group.lag else "No record waits for it." if group.known_lag == 0 else "It has no offsets."
         found.append(Finding("good", f"Group {group.group_id} is healthy", why, group=group.group_id))
     return worst_first(found)
 

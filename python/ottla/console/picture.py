@@ -105,9 +105,14 @@ class GroupState:
         return sum(lag.lag or 0 for lag in self.lags)
 
     @property
+    def known_lag(self) -> int | None:
+        """None while the group has no offsets: it may be far behind."""
+        return self.lag if any(lag.lag is not None for lag in self.lags) else None
+
+    @property
     def lag_ms(self) -> int | None:
         waits = [self.waits_ms[lag.partition] for lag in self.lags if lag.lag and lag.partition in self.waits_ms]
-        return max(waits, default=None if self.lag or self.description is None else 0)
+        return max(waits, default=0 if self.known_lag == 0 else None)
 
     @property
     def severity(self) -> str:

@@ -90,7 +90,7 @@ def screen(picture: Picture, *, height: int) -> Group:
             g.kind,
             g.state,
             duration(g.lag_ms),
-            number(g.lag if g.description else None),
+            number(g.known_lag),
             _spark(g.lag_history),
         )
         for g in groups
@@ -117,7 +117,7 @@ def as_dict(picture: Picture) -> dict[str, Any]:
             for t in _topics(picture)
         ],
         "groups": [
-            {"name": g.group_id, "type": g.kind, "state": g.state, "lag": g.description and g.lag, "lag_ms": g.lag_ms}
+            {"name": g.group_id, "type": g.kind, "state": g.state, "lag": g.known_lag, "lag_ms": g.lag_ms}
             for g in _groups(picture)
         ],
         "findings": [asdict(finding) for finding in picture.findings],

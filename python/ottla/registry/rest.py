@@ -15,7 +15,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
-from ottla.common.asgi import KeepEncodedPaths
+from ottla.common.asgi import KeepEncodedPaths, RefuseWebSites
 from ottla.registry import changes
 from ottla.registry.changes import Change, SchemaRequest
 from ottla.registry.errors import RegistryError, invalid_schema
@@ -317,4 +317,4 @@ def application(topic: SchemasTopic) -> ASGIApp:
         HTTPException: _on_http_error,
         RecursionError: _on_deep_nesting,
     }
-    return KeepEncodedPaths(Starlette(routes=_routes(Pages(topic)), exception_handlers=handlers))
+    return RefuseWebSites(KeepEncodedPaths(Starlette(routes=_routes(Pages(topic)), exception_handlers=handlers)))

@@ -128,3 +128,17 @@ def test_a_million_partitions_make_a_page_of_a_hundred_links() -> None:
     last = trio.run(get, "/topics/huge?page=99999")
     assert (last.count("?partition="), "?partition=999999" in last, "of 10,000" in last) == (100, True, True)
     assert "1,000,000" in trio.run(get, "/topics")
+
+
+@pytest.mark.parametrize("committed", [None, 1000])
+def test_a_group_without_offsets_has_an_unknown_lag_instead_of_zero(committed: int | None) -> None:
+    lag = None if committed is None else 0
+    description = GroupDescription(
+        group_id="g", kind="classic", state="Empty", protocol_type="", assignor="", coordinator_id=1, members=()
+    )
+    row = PartitionLag(
+        partition=ORDERS, committed=committed, log_start_offset=0, log_end_offset=1000, lag=lag, members=()
+    )
+    group = GroupState("g")
+    group.on_described(description, [row], None, START_MS)
+    assert (group.lag_ms, group.known_lag) == (lag, lag)

@@ -20,7 +20,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
-from ottla.common.asgi import KeepEncodedPaths
+from ottla.common.asgi import KeepEncodedPaths, RefuseWebSites
 from ottla.connect import plugins
 from ottla.connect.convert.text import float_text
 from ottla.connect.errors import RestError, bad_request
@@ -461,4 +461,4 @@ def application(worker: Worker, operations: Operations, cluster_id: str) -> ASGI
             Exception: _on_failure,
         },
     )
-    return KeepEncodedPaths(made)
+    return RefuseWebSites(KeepEncodedPaths(made))

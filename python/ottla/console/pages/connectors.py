@@ -144,7 +144,8 @@ async def replay(site: Site, request: Request) -> Response:
 async def plugins(site: Site, request: Request) -> Response:
     if is_poll(request):
         return site.page(request, "layout.html")
-    return site.page(request, "plugins.html", plugins=await site.rest(site.options.connect, "/connector-plugins"))
+    found = await site.rest(site.options.connect, "/connector-plugins")
+    return site.page(request, "plugins.html", plugins=[p | {"name": p["class"].split(".")[-1]} for p in found])
 
 
 async def form(site: Site, request: Request) -> Response:
