@@ -261,6 +261,10 @@ def test_dev_starts_four_parts_and_cleans_up_at_ctrl_c(tmp_path: Path) -> None:
                 wait_until(lambda: "user-" in get(console, "/topics/clicks/messages").text)
                 wait_until(lambda: "No connectors yet" in get(console, "/connectors").text)
                 wait_until(lambda: "No subjects yet" in get(console, "/schemas").text)
+            for url in (f"{addresses['connect worker']}/connectors", f"{addresses['schema registry']}/subjects/s"):
+                for site, is_refused in (("http://rebound.example", True), ("null", True), ("http://localhost", False)):
+                    answer = httpx.post(url, json={}, headers={"origin": site}, timeout=60)
+                    assert (answer.status_code == 403) is is_refused
             parts = psutil.Process(dev.pid).children()
             assert [os.getpgid(part.pid) for part in parts] == [dev.pid] * 4
             os.killpg(dev.pid, signal.SIGINT)
@@ -269,3 +273,17 @@ def test_dev_starts_four_parts_and_cleans_up_at_ctrl_c(tmp_path: Path) -> None:
             dev.kill()
     assert not any(part.is_running() for part in parts)
     assert not list(tmp_path.glob("ottla-dev-*"))
+
+
+def test_dev_without_extras_starts_the_broker_and_says_what_to_install() -> None:
+    command = [*OTTLA[:2], f"import sys; sys.modules['hypercorn'] = None; {OTTLA[2]}", "dev", "--port", "0"]
+    with subprocess.Popen([*command, "--no-samples"], stdout=subprocess.PIPE, text=True) as dev:
+        assert dev.stdout is not None
+        try:
+            broker, *others = (dev.stdout.readline() for _ in range(4))
+            assert broker.startswith("broker           127.0.0.1:")
+            assert [line[17:] for line in others] == ["is not installed: pip install 'ottla[dev]'\n"] * 3
+            dev.terminate()
+            assert dev.wait(120) == 0
+        finally:
+            dev.kill()
