@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 import ottla
-from ottla.client import TopicPartition
+from ottla.client import ResourceType, TopicPartition
 from ottla.client.sync import Consumer, Producer
 from ottla.errors import ErrorCode, KafkaError
 from ottla.testing.embedded import EmbeddedBroker
@@ -85,3 +85,41 @@ def test_what_is_no_fault_is_named(broker: EmbeddedBroker) -> None:
         broker.faults.drop("Produce", topics="t")
     with ottla.embedded() as plain, pytest.raises(ValueError, match="faults=True"):
         _ = plain.faults
+
+
+def test_a_partition_without_a_topic_and_a_topic_that_comes_later(broker: EmbeddedBroker) -> None:
+    topic = broker.create_topic(partitions=2)
+    broker.faults.fail("Produce", "INVALID_RECORD", partition=1)
+    broker.faults.fail("Produce", "INVALID_RECORD", topic="later")
+    with Producer(broker.bootstrap_servers) as producer:
+        producer.send_and_wait(topic, b"a", partition=0)
+        for name, partition in ((topic, 1), ("later", 0)):
+            with pytest.raises(KafkaError, match="INVALID_RECORD"):
+                producer.send_and_wait(name, b"b", partition=partition)
+    with pytest.raises(ValueError, match="did you mean 'NOT_ENOUGH_REPLICAS'"):
+        broker.faults.fail("Produce", "NOT_ENOUGH_REPLICA")
+
+
+def test_apis_with_errors_only_in_their_rows_fail_as_told(broker: EmbeddedBroker) -> None:
+    topic, admin = broker.create_topic(), broker.admin
+    with Producer(broker.bootstrap_servers, transactional_id="t") as producer:
+
+        def write() -> None:
+            with producer.transaction():
+                producer.send(topic, b"a")
+
+        calls = {
+            "AddPartitionsToTxn": write,
+            "CreateTopics": broker.create_topic,
+            "CreatePartitions": lambda: admin.topics.set_partition_count(topic, 2),
+            "DeleteRecords": lambda: admin.topics.delete_records({TopicPartition(topic, 0): 0}),
+            "DeleteGroups": lambda: admin.groups.delete("g"),
+            "IncrementalAlterConfigs": lambda: admin.configs.alter(ResourceType.TOPIC, topic, {"retention.ms": "1"}),
+            "DeleteTopics": lambda: admin.topics.delete(topic),
+        }
+        for api, call in calls.items():
+            broker.faults.fail(api, "POLICY_VIOLATION")
+            with pytest.raises(KafkaError) as caught:
+                call()
+            assert caught.value.code is ErrorCode.POLICY_VIOLATION, api
+    assert len(admin.topics.describe(topic)[0].partitions) == 1

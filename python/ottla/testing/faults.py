@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import difflib
 import math
 import socket
 import struct
@@ -20,11 +21,11 @@ import trio
 
 from ottla.broker.network.connection import Refuse
 from ottla.broker.network.dispatch import failure
-from ottla.errors import ErrorCode
+from ottla.errors import ErrorCode, NotFoundError
 from ottla.protocol.codec import decode_request
 from ottla.protocol.errors import MalformedMessage
 from ottla.protocol.header import RequestFrame, decode_request_frame, decode_response_frame, encode_response_frame
-from ottla.protocol.messages import create_topics, offset_commit, produce, txn_offset_commit
+from ottla.protocol.schema import StructShape, message_shape
 from ottla.protocol.versions import ApiKey
 
 RECEIVE_BYTES: Final = 256 * 1024
@@ -55,11 +56,11 @@ class Fault:
     def fits(self, request: RequestFrame) -> bool:
         if self.left <= 0 or request.api is not self.api or self.client_id not in (None, request.client_id):
             return False
-        if self.topic is None:
+        if self.topic is None and self.partition is None:
             return True
         message = decode_request(request.api, request.version, request.body)
         return any(
-            topic in (self.topic, self.topic_id) and self.partition in (None, partition)
+            (self.topic is None or topic in (self.topic, self.topic_id)) and self.partition in (None, partition)
             for topic, partition in _partitions(message)
         )
 
@@ -80,6 +81,9 @@ class Faults:
         Args:
             where: `client_id=`, `topic=` and `partition=`: only requests of this client, or for this partition.
         """
+        if isinstance(error, str) and error not in ErrorCode.__members__:
+            near = difflib.get_close_matches(error.upper(), ErrorCode.__members__, n=1, cutoff=0)[0]
+            raise ValueError(f"Kafka has no error {error!r}: did you mean {near!r}?")
         code = ErrorCode[error] if isinstance(error, str) else error
         return self._add(api, times, where, error=code)
 
@@ -103,13 +107,17 @@ class Faults:
     def _add(self, api: str | ApiKey, times: int, where: dict[str, Any], **what: Any) -> Fault:
         if unknown := where.keys() - {"client_id", "topic", "partition"}:
             raise TypeError(f"a fault has no {', '.join(sorted(unknown))}: client_id, topic and partition say where")
-        topic = where.get("topic")
+        if times < 1:
+            raise ValueError(f"times={times}: it is 1 or more")
+        topic, topic_id = where.get("topic"), None
+        with contextlib.suppress(NotFoundError):  # the client under test may create it
+            topic_id = None if topic is None else self._topic_id(topic)
         fault = Fault(
             api=_api(api),
             left=times,
             client_id=where.get("client_id"),
             topic=topic,
-            topic_id=None if topic is None else self._topic_id(topic),
+            topic_id=topic_id,
             partition=where.get("partition"),
             **what,
         )
@@ -194,16 +202,19 @@ class Front:
         """Pass a request on, or do what a fault says. False: the connection is lost."""
         request = decode_request_frame(frame)
         fault = self._faults.take(request)
+        is_answered = (
+            request.api is not ApiKey.PRODUCE or decode_request(request.api, request.version, request.body).acks
+        )
         if fault is not None:
             await trio.sleep(fault.delay_s)
-            if fault.drops == "request":
-                return False
+            if fault.drops == "request" or (fault.error is not None and not is_answered):
+                return False  # under acks=0, a broker reports an error by closing the connection
             if fault.error is not None and request.api not in READING:
                 answer = _refusal(request, fault.error)
                 await send.send(_Expected(request, fault, answer))
                 return True
         await broker.send_all(struct.pack(">i", len(frame)) + frame)
-        if request.api is not ApiKey.PRODUCE or decode_request(request.api, request.version, request.body).acks:
+        if is_answered:
             is_plain = fault is None or (fault.error is None and not fault.drops)
             await send.send(_Expected(request, None if is_plain else fault))
         return True
@@ -253,44 +264,32 @@ def _partitions(message: Any) -> Iterator[tuple[object, int | None]]:
 
 
 def _refusal(request: RequestFrame, code: ErrorCode) -> bytes:
-    """The answer to a request that was not carried out. Raises: ValueError (this API has no such answer)."""
-    message = decode_request(request.api, request.version, request.body)
-    answer: Any
-    if request.api is ApiKey.PRODUCE:
-        answer = produce.ProduceResponse(
-            responses=tuple(
-                produce.TopicProduceResponse(
-                    name=topic.name,
-                    topic_id=topic.topic_id,
-                    partition_responses=tuple(
-                        produce.PartitionProduceResponse(index=row.index, error_code=code, base_offset=-1)
-                        for row in topic.partition_data
-                    ),
-                )
-                for topic in message.topic_data
-            )
-        )
-    elif request.api in (ApiKey.OFFSET_COMMIT, ApiKey.TXN_OFFSET_COMMIT):
-        shape: Any = offset_commit if request.api is ApiKey.OFFSET_COMMIT else txn_offset_commit
-        prefix = "OffsetCommit" if request.api is ApiKey.OFFSET_COMMIT else "TxnOffsetCommit"
-        make_topic, make_row = getattr(shape, f"{prefix}ResponseTopic"), getattr(shape, f"{prefix}ResponsePartition")
-        topics = []
-        for topic in message.topics:
-            rows = tuple(make_row(partition_index=row.partition_index, error_code=code) for row in topic.partitions)
-            topics.append(dataclasses.replace(make_topic(name=topic.name, partitions=rows), **_id_of(topic)))
-        answer = getattr(shape, f"{prefix}Response")(topics=tuple(topics))
-    elif request.api is ApiKey.CREATE_TOPICS:
-        results = (create_topics.CreatableTopicResult(name=topic.name, error_code=code) for topic in message.topics)
-        answer = create_topics.CreateTopicsResponse(topics=tuple(results))
-    else:
-        answer = failure(request.api, request.version, code, "a fault of the test")
-    if isinstance(answer, Refuse):
-        raise ValueError(answer.reason)
+    """The answer to a request that was not carried out."""
+    answer = failure(request.api, request.version, code, "a fault of the test")
+    if isinstance(answer, Refuse):  # this response has errors only in its rows
+        message = decode_request(request.api, request.version, request.body)
+        answer = _mirrored(message_shape(request.api, request.version, "response"), message, code)
     return encode_response_frame(request.api, request.version, answer, correlation_id=request.correlation_id)
 
 
-def _id_of(topic: Any) -> dict[str, Any]:
-    return {"topic_id": topic.topic_id} if hasattr(topic, "topic_id") else {}
+def _mirrored(shape: StructShape, asked: Any, code: ErrorCode) -> Any:
+    """A response, or a row of one, that names what was asked for and has the error in each of its innermost rows."""
+    is_row = dataclasses.is_dataclass(asked)
+    given = {f.name: getattr(asked, f.name) for f in dataclasses.fields(asked)} if is_row else {}
+    values: dict[str, Any] = {} if is_row else {shape.fields[0].name: asked}  # a bare name or index
+    for field in shape.fields:
+        if field.kind == "error_code":
+            values[field.name] = code
+        elif field.struct is not None and field.is_array and _has_errors(field.struct):
+            rows = next((value for value in given.values() if isinstance(value, tuple) and value), ())
+            values[field.name] = tuple(_mirrored(field.struct, row, code) for row in rows)
+        elif field.struct is None and field.name in given:
+            values[field.name] = given[field.name]
+    return shape.target(**values)
+
+
+def _has_errors(shape: StructShape) -> bool:
+    return any(f.kind == "error_code" or (f.struct is not None and _has_errors(f.struct)) for f in shape.fields)
 
 
 def _with_error(request: RequestFrame, answer: bytes, fault: Fault) -> bytes:
