@@ -27,6 +27,9 @@ class MessageCodec:
     def decode(self, body: bytes) -> Any:
         """Read a message; bytes after it are ignored. Raises: `ottla.protocol.errors.MalformedMessage`."""
 
+    def decode_buffer(self, body: memoryview) -> Any:
+        """As `decode`, without a copy. No thread may write to the buffer during the call."""
+
     def decode_at(self, buffer: bytes, position: int) -> tuple[Any, int]:
         """Read a message that begins at `position`; returns its size in bytes, too. Raises: MalformedMessage."""
 

@@ -62,9 +62,6 @@ class PendingBatch:
     def size_bytes(self) -> int:
         """Not compressed."""
 
-    def build(self, *, producer_id: int, producer_epoch: int, base_sequence: int, transactional: bool) -> bytes:
-        """The batch as a produce request carries it. Compresses without the GIL. Raises: ValueError (the level)."""
-
 @final
 class RecordAccumulator:
     """A producer's records that wait, as batches of their partitions. Safe to use from any thread."""
@@ -119,6 +116,34 @@ class RecordAccumulator:
 
     def drain(self, flush: bool) -> list[PendingBatch]:
         """Take out what is ready, at most one batch a partition until that is settled. `flush`: lingering is over."""
+
+    def identify(self, producer_id: int, producer_epoch: int) -> None:
+        """Number records from 0 on as this producer (KIP-98). With -1, batches get no numbers."""
+
+    def build(self, pending: PendingBatch, transactional: bool) -> bytes:
+        """The batch as a produce request carries it. It gets its numbers the first time, and keeps them.
+
+        Compresses without the GIL. Raises: ValueError (the level).
+        """
+
+    def unnumber(self, pending: PendingBatch, *, is_refused: bool) -> bool:
+        """Take a batch's numbers away; False: it had none. The next batch gets those of one that `is_refused`."""
+
+    def lend(self, node_id: int, socket: int, prefix: bytes) -> None:
+        """Let `append` write small batches that are due to a descriptor, one at a time. Keep it open until `reclaim`.
+
+        Args:
+            prefix: The header of a Produce request (versions 9 to 12), and its fields before the topics.
+        """
+
+    def acknowledge_lent(self, socket: int, frame: bytes) -> float | None:
+        """Acknowledge the batch that `append` wrote, if `frame` is its whole response and reports no error.
+
+        Returns the seconds since the write; the loan goes on with the next correlation id. None: nothing has changed.
+        """
+
+    def reclaim(self, socket: int) -> tuple[PendingBatch, float, bytes] | None:
+        """End a loan. Returns the batch under way, the seconds since its write, and the bytes still to be written."""
 
     def expire(self) -> list[PendingBatch]:
         """Take out what waited longer than the delivery timeout. It may only `fail`."""

@@ -35,7 +35,7 @@ ERRORS = {
     "Fetch": ["NOT_LEADER_OR_FOLLOWER", "FENCED_LEADER_EPOCH"],
     "ListOffsets": ["OFFSET_NOT_AVAILABLE"],
     "Metadata": [],
-    "AddPartitionsToTxn": [],
+    "AddPartitionsToTxn": ["CONCURRENT_TRANSACTIONS", *OF_COORDINATORS],
     "FindCoordinator": ["COORDINATOR_NOT_AVAILABLE"],
     **dict.fromkeys(["InitProducerId", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn", "OffsetFetch"], OF_COORDINATORS),
     **dict.fromkeys(["ConsumerGroupHeartbeat", "Heartbeat", "JoinGroup", "SyncGroup"], OF_COORDINATORS),
@@ -84,7 +84,7 @@ class Pipeline:
             workers.cancel_scope.cancel()
 
     async def _feed(self) -> None:
-        async with Producer(self._servers, request_timeout_ms=10_000) as producer:
+        async with Producer(self._servers, request_timeout_ms=10_000, linger_ms=5 * (self._seed % 2)) as producer:
             while not self._is_calm:
                 with suppress(KafkaError):  # no metadata in time; a record that was taken and lost shows in the end
                     await producer.send("in", b"%d" % self.sent, key=b"%d" % (self.sent % KEYS))

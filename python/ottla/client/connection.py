@@ -8,7 +8,7 @@ import os
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 import anyio
 
@@ -28,6 +28,8 @@ _VERSIONS_MIN = {ApiKey.PRODUCE: 3, ApiKey.OFFSET_FETCH: 8}
 """Earlier versions have another layout than this client fills in. OffsetFetch 8 came with Kafka 3.0."""
 SESSION_SHARE = 0.85
 """Of a session's lifetime; then the client proves again who it is, as Java's do."""
+LOAN_S = 1.0
+"""A connection looks so often whether its borrower has written a request that is not answered."""
 SOFTWARE_NAME, SOFTWARE_VERSION = "ottla", "0.1.0"
 
 
@@ -51,10 +53,21 @@ OnAnswer = Callable[[Any], None]
 """Gets the response, or a ConnectionLost."""
 
 
-class _Pending(NamedTuple):
+class Borrower(Protocol):
+    """Writes one request at a time to the socket of an idle connection, from any thread."""
+
     api: ApiKey
-    timeout_ms: float
-    on_answer: OnAnswer
+    version: int
+    timeout_ms: int
+
+    def begin(self, socket: int, header: bytes) -> None:
+        """The descriptor may be written to until `end`. The first request has this header."""
+
+    def receive(self, socket: int, data: bytes) -> OnAnswer | None:
+        """Take bytes that are one whole response without an error, and return what to call next. None: they are not."""
+
+    def end(self, socket: int) -> tuple[OnAnswer, float, bytes] | None:
+        """If it has written: who gets the response, the seconds since, and the bytes that are still to be written."""
 
 
 async def answer_of(submit: Callable[[OnAnswer], None]) -> Any:
@@ -75,7 +88,8 @@ class Connection(asyncio.BufferedProtocol):
         self.address: tuple[str, int] = address
         self._name = "{}:{}".format(*address)
         self._loop = asyncio.get_running_loop()
-        self._pending: deque[_Pending] = deque()
+        self._pending: deque[tuple[ApiKey, float, OnAnswer]] = deque()
+        """API, time limit in milliseconds and receiver of each request."""
         self._deadline_s = math.inf
         """Of the oldest request. Its time counts from the response before it."""
         self._timer: asyncio.TimerHandle | None = None
@@ -89,6 +103,8 @@ class Connection(asyncio.BufferedProtocol):
         self._authenticating = asyncio.Lock()
         self._authenticate_again_s = math.inf
         """On the event loop's clock: the broker ends a session that is not renewed (KIP-368)."""
+        self._borrower: Borrower | None = None
+        self._loan_timer: asyncio.TimerHandle | None = None
 
     def version(self, api: ApiKey, *, at_most: int | None = None) -> int:
         """The highest version that both sides speak. Raises KafkaError UNSUPPORTED_VERSION."""
@@ -112,11 +128,43 @@ class Connection(asyncio.BufferedProtocol):
         """Send a request. A response that is late ends the connection. Raises ConnectionLost."""
         if self.is_closed:
             raise ConnectionLost(self._reason)
+        self.reclaim()
         frame = self._wire.request(api, version, message)[1]
-        self._pending.append(_Pending(api, timeout_ms, on_answer))
+        self._pending.append((api, timeout_ms, on_answer))
         if len(self._pending) == 1:
             self._watch_oldest()
         self._transport.write(frame)
+
+    def lend(self, borrower: Borrower) -> None:
+        """Let `borrower` write the next request, if the connection is idle and without TLS.
+
+        Any other use of the connection ends the loan, and so do bytes that the borrower does not take.
+        """
+        if self._pending or self._borrower or self.is_closed or self._socket < 0:
+            return
+        if self._security is not None and self._loop.time() + 2 * LOAN_S > self._authenticate_again_s:
+            return
+        self._borrower = borrower
+        borrower.begin(self._socket, self._wire.header(borrower.api, borrower.version))
+        if self._loan_timer is None:
+            self._loan_timer = self._loop.call_later(min(LOAN_S, borrower.timeout_ms / 1000), self._renew_loan)
+
+    def reclaim(self) -> None:
+        """End the loan, if there is one. The borrower's request becomes one like any other."""
+        borrower, self._borrower = self._borrower, None
+        if borrower is not None and (written := borrower.end(self._socket)) is not None:
+            on_answer, waited_s, rest = written
+            self._wire.on_written(borrower.api, borrower.version)
+            self._pending.append((borrower.api, borrower.timeout_ms, on_answer))
+            self._watch_oldest(waited_s)
+            if rest:
+                self._transport.write(rest)
+
+    def _renew_loan(self) -> None:
+        borrower, self._loan_timer = self._borrower, None
+        if borrower is not None:
+            self.reclaim()
+            self.lend(borrower)
 
     async def send_unanswered(self, api: ApiKey, version: int, message: Any, timeout_ms: float) -> None:
         """Send a request that has no response, and wait until the socket has taken it. Raises ConnectionLost."""
@@ -168,7 +216,7 @@ class Connection(asyncio.BufferedProtocol):
     @property
     def waiting_s(self) -> float:
         """How long the oldest request has waited for its response."""
-        return self._loop.time() - self._deadline_s + self._pending[0].timeout_ms / 1000 if self._pending else 0.0
+        return self._loop.time() - self._deadline_s + self._pending[0][1] / 1000 if self._pending else 0.0
 
     def close(self, reason: str = "") -> None:
         if reason:
@@ -181,15 +229,17 @@ class Connection(asyncio.BufferedProtocol):
             return
         log.debug("%s", reason)
         self.is_closed, self._reason = True, reason
-        if self._timer is not None:
-            self._timer.cancel()
+        self.reclaim()
+        for timer in (self._timer, self._loan_timer):
+            if timer is not None:
+                timer.cancel()
         (self._transport.close if flush else self._transport.abort)()
         while self._pending:
-            self._pending.popleft().on_answer(ConnectionLost(reason))
+            self._pending.popleft()[2](ConnectionLost(reason))
 
-    def _watch_oldest(self) -> None:
+    def _watch_oldest(self, waited_s: float = 0.0) -> None:
         """One timer serves many requests: it is replaced only by an earlier one."""
-        self._deadline_s = self._loop.time() + self._pending[0].timeout_ms / 1000
+        self._deadline_s = self._loop.time() - waited_s + self._pending[0][1] / 1000
         if self._timer is None or self._deadline_s < self._timer.when():
             if self._timer is not None:
                 self._timer.cancel()
@@ -207,11 +257,18 @@ class Connection(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        self._socket = -1 if transport.get_extra_info("sslcontext") else transport.get_extra_info("socket").fileno()
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._wire.room()
 
     def buffer_updated(self, nbytes: int) -> None:
+        if self._borrower is not None:
+            if (then := self._borrower.receive(self._socket, self._wire.peek(nbytes))) is not None:
+                self._wire.skip()
+                then(None)
+                return
+            self.reclaim()
         try:
             responses = self._wire.on_received(nbytes)
         except (WireError, MalformedMessage) as error:
@@ -221,7 +278,7 @@ class Connection(asyncio.BufferedProtocol):
             if self.is_closed:
                 return
             self._answered += 1
-            on_answer = self._pending.popleft().on_answer
+            on_answer = self._pending.popleft()[2]
             if self._pending:
                 self._watch_oldest()
             on_answer(response)

@@ -239,21 +239,24 @@ class Network:
         timeout_ms: int | None = None,
     ) -> None:
         """`send` without a task, on the client thread. Raises KafkaError; `on_answer` is not called then."""
-        began_s = time.monotonic()
-
-        def count(answer: Any) -> None:
-            if has_failed := isinstance(answer, ConnectionLost):
-                self._on_lost(node_id, answer)
-            else:
-                self.trouble = None
-            took_s = time.monotonic() - began_s
-            calls = self._calls.setdefault(api, [0, 0, 0.0, 0.0])
-            calls[:] = calls[0] + 1, calls[1] + has_failed, calls[2] + took_s, max(calls[3], took_s)
-            on_answer(answer)
-
         if timeout_ms is None:
             timeout_ms = self._lookup_timeout_ms() if api in LOOKUPS else self.request_timeout_ms
+        count = partial(self.on_answer, node_id, api, time.monotonic(), on_answer)
         connection.submit(api, connection.version(api, at_most=version_max), message, timeout_ms, count)
+
+    def on_answer(self, node_id: int, api: ApiKey, began_s: float, then: OnAnswer, answer: Any) -> None:
+        """Count a request that began at `time.monotonic()` seconds, and pass its answer on."""
+        calls = self._calls.get(api) or self._calls.setdefault(api, [0, 0, 0.0, 0.0])
+        took_s = time.monotonic() - began_s
+        calls[0] += 1
+        calls[2] += took_s
+        calls[3] = max(calls[3], took_s)
+        if isinstance(answer, ConnectionLost):
+            calls[1] += 1
+            self._on_lost(node_id, answer)
+        else:
+            self.trouble = None
+        then(answer)
 
     @on_client_thread
     async def send(

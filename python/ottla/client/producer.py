@@ -112,11 +112,13 @@ class Producer(Client, Generic[K, V]):
             "metadata_max_age_ms": metadata_max_age_ms,
         }
         self._buffer_memory_bytes = buffer_memory_bytes
+        if delivery_timeout_ms <= linger_ms:
+            raise ValueError(f"delivery_timeout_ms={delivery_timeout_ms} would end while records linger (linger_ms)")
         if buffer_memory_bytes < 1:
             raise ValueError("buffer_memory_bytes=0: no record would ever fit")
         self._acks = -1 if acks == "all" else acks
         self._idempotent = acks == "all" if enable_idempotence is None else enable_idempotence
-        self._delivery_timeout_ms = delivery_timeout_ms
+        self._delivery_timeout_ms, self._lingers = delivery_timeout_ms, linger_ms > 0
         self._max_request_size = max_request_size
         self._waits = DeliveryWaits()
         weak = weakref.proxy(self)  # the garbage collector sees no cycle through a native object
@@ -146,6 +148,7 @@ class Producer(Client, Generic[K, V]):
             self._accumulator,
             acks=self._acks,
             idempotent=self._idempotent,
+            lingers=self._lingers,
             delivery_timeout_ms=self._delivery_timeout_ms,
             transactional_id=self._transactional_id,
             **self._tuning,

@@ -8,15 +8,16 @@ id, which begins at 0 everywhere, leaves no gap.
 from __future__ import annotations
 
 import asyncio
+import struct
+import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import NamedTuple
 
 from ottla._native import PendingBatch, RecordAccumulator
-from ottla.client.connection import Connection, ConnectionLost
+from ottla.client.connection import Connection, ConnectionLost, OnAnswer
 from ottla.client.network import RETRY_BACKOFF_MS, Network
 from ottla.client.signal import Signal
-from ottla.client.thread import Tasks, client_thread, log, on_client_thread
+from ottla.client.thread import Tasks, check_may_wait, client_thread, log, on_client_thread
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
@@ -31,6 +32,8 @@ from ottla.protocol.versions import ApiKey
 
 PRODUCE_VERSION_MAX = 11
 """From 12 on a broker adds partitions to transactions by itself (KIP-890); from 13 on topics go by id."""
+LENT_VERSION_MIN = 9
+"""The accumulator writes only the flexible layout."""
 REQUEST_BYTES_MAX = 16 * 1024 * 1024
 """A request takes no more batches from here on: brokers refuse more than 100 MiB."""
 
@@ -40,12 +43,34 @@ _LOST_STATE = frozenset(
 """The partition does not know the producer as it knows itself, such as after `DeleteRecords`."""
 
 
-class Numbering(NamedTuple):
-    """Whose a batch is, and the number of its first record."""
+class _Loan:
+    """The connection to a leader, lent to the accumulator: `send` writes a record that may not linger by itself."""
 
-    producer_id: int = -1
-    producer_epoch: int = -1
-    base_sequence: int = -1
+    api = ApiKey.PRODUCE
+
+    def __init__(self, sender: Sender, connection: Connection, node_id: int) -> None:
+        self._sender, self.connection, self._node_id = sender, connection, node_id
+        self.version: int = connection.version(self.api, at_most=PRODUCE_VERSION_MAX)
+        self.timeout_ms: int = sender._network.request_timeout_ms
+        self._fields = struct.pack(">bhi", 0, sender._acks, self.timeout_ms)  # 0: no transactional id
+
+    def begin(self, socket: int, header: bytes) -> None:
+        self._sender._accumulator.lend(self._node_id, socket, header + self._fields)
+
+    def receive(self, socket: int, data: bytes) -> OnAnswer | None:
+        sender = self._sender
+        if (waited_s := sender._accumulator.acknowledge_lent(socket, data)) is None:
+            return None
+        return partial(sender._network.on_answer, self._node_id, self.api, time.monotonic() - waited_s, sender._go_on)
+
+    def end(self, socket: int) -> tuple[OnAnswer, float, bytes] | None:
+        sender = self._sender
+        if (written := sender._accumulator.reclaim(socket)) is None:
+            return None
+        batch, waited_s, rest = written
+        sender._under_way.add(batch)
+        on_response, began_s = partial(sender._on_response, [batch]), time.monotonic() - waited_s
+        return partial(sender._network.on_answer, self._node_id, self.api, began_s, on_response), waited_s, rest
 
 
 class Sender:
@@ -57,6 +82,7 @@ class Sender:
         *,
         acks: int,
         idempotent: bool,
+        lingers: bool,
         delivery_timeout_ms: int,
         transactional_id: str | None,
         retries: int,
@@ -72,16 +98,17 @@ class Sender:
         self.producer_id: int = -1
         self.producer_epoch: int = -1
         self._identifying = asyncio.Lock()
-        self._sequences: dict[TopicPartition, int] = {}
-        self._numberings: dict[TopicPartition, Numbering] = {}
+        self._lingers = lingers
+        self._loans: dict[int, _Loan] = {}
+        """By node id. Only a producer without lingering and without transactions has any."""
         self._under_way: set[PendingBatch] = set()
         self._topics: set[str] = set()
         self._refreshing = False
-        self._flushing = 0
+        self._flushing: set[object] = set()
         self._thread = client_thread()
         self._timer: asyncio.TimerHandle | None = None
         self._is_closed = False
-        self._metadata_due_s = self._thread.loop.time() + self._metadata_max_age_s
+        self._metadata_due_s = time.monotonic() + self._metadata_max_age_s
         self._last_error: Exception | None = None
         """Why a batch was last sent again."""
         self.may_retry: bool = True
@@ -95,7 +122,15 @@ class Sender:
 
     def wake(self) -> None:
         """Look at the accumulator soon. From any thread."""
-        self._thread.call_soon(self._pump)
+        self._thread.call_soon(self._look)
+
+    def _look(self) -> None:
+        self._reclaim()  # a socket may have taken only a part of a request
+        self._pump()
+
+    def _reclaim(self) -> None:
+        for loan in self._loans.values():
+            loan.connection.reclaim()
 
     def _pump(self) -> None:
         """Send the batches that are ready, and set the timer for the next."""
@@ -106,7 +141,7 @@ class Sender:
             text = f"{_name(batch)}: not written within {self._delivery_timeout_ms} ms (delivery.timeout.ms)"
             reason = self._network.trouble or self._last_error
             self._give_up(batch, KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{text}; {reason}" if reason else text))
-        if drained := accumulator.drain(self._flushing > 0):
+        if drained := accumulator.drain(bool(self._flushing)):
             self._under_way.update(drained)
             for batches in _requests(drained):
                 connection = self._network.ready(batches[0].leader_id, ApiKey.PRODUCE)
@@ -115,30 +150,33 @@ class Sender:
                     self._submit(connection, batches)
                 else:
                     self._tasks.start_soon(self._prepare_and_submit, batches)
-            if loop.time() >= self._metadata_due_s:
-                self._metadata_due_s = loop.time() + self._metadata_max_age_s
-                self._refresh_soon(self._topics)
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if (due_ms := accumulator.next_ready_in_ms(self._flushing > 0)) is not None:
+        if (due_ms := accumulator.next_ready_in_ms(bool(self._flushing))) is not None:
             self._timer = loop.call_later(due_ms / 1000, self._pump)
             self._refresh_soon(accumulator.without_leader())
 
-    @on_client_thread
     async def flush(self) -> None:
-        """Wait until all that was taken before is acknowledged or given up, without lingering."""
-        mark = self._accumulator.mark()
-        self._flushing += 1
+        """Wait until all that was taken before is acknowledged or given up, without lingering. From any thread."""
+        check_may_wait()
+        mark, token = self._accumulator.mark(), object()
         try:
-            self._pump()
-            while not self._accumulator.is_settled(mark):
-                await self.settled.wait()
+            self._flushing.add(token)
+            if self._accumulator.next_ready_in_ms(True) is not None:
+                self.wake()
+            while True:
+                with self._thread.lock:
+                    if self._accumulator.is_settled(mark):
+                        return
+                    settled = self.settled.next()
+                await settled.wait()
         finally:
-            self._flushing -= 1
+            self._flushing.discard(token)
 
     def close(self, error: KafkaError) -> None:
         """Give up all batches, also those under way, and send no more."""
+        self._reclaim()
         self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
@@ -187,6 +225,11 @@ class Sender:
             self._accumulator.set_leaders(topic, [-1 if leader is None else leader for leader in leaders])
         self.wake()
 
+    def _keep_metadata_fresh(self) -> None:
+        if (now_s := time.monotonic()) >= self._metadata_due_s:
+            self._metadata_due_s = now_s + self._metadata_max_age_s
+            self._refresh_soon(self._topics)
+
     def _refresh_soon(self, topics: Iterable[str]) -> None:
         asked = set(topics)
         if asked and not self._refreshing:
@@ -225,17 +268,26 @@ class Sender:
         else:
             for batch in batches:
                 self._acknowledge(batch, PartitionProduceResponse(base_offset=-1))
-            self.wake()
+            self._go_on()
 
     def _submit(self, connection: Connection, batches: list[PendingBatch]) -> None:
         on_response = partial(self._on_response, batches)
         try:
             request, node_id = self._request(batches), batches[0].leader_id
+            if not self._lingers and self._transactional_id is None:
+                self._remember(connection, node_id)
             self._network.submit(
                 connection, node_id, ApiKey.PRODUCE, request, on_response, version_max=PRODUCE_VERSION_MAX
             )
         except Exception as error:
             on_response(error)
+
+    def _remember(self, connection: Connection, node_id: int) -> None:
+        known = self._loans.get(node_id)
+        if known is None or known.connection is not connection:
+            self._loans.pop(node_id, None)
+            if (loan := _Loan(self, connection, node_id)).version >= LENT_VERSION_MIN:
+                self._loans[node_id] = loan
 
     def _on_response(self, batches: list[PendingBatch], response: ProduceResponse | Exception) -> None:
         if self._is_closed:
@@ -244,21 +296,25 @@ class Sender:
             for batch in batches:
                 self._retry_or_give_up(batch, response)
             return
+        loan = self._loans.get(batches[0].leader_id)
+        if loan is not None and (self.producer_id >= 0 or not self._idempotent):
+            loan.connection.lend(loan)  # before an acknowledgement wakes a caller with its next record
         answers = {(t.name, p.index): p for t in response.responses for p in t.partition_responses}
         for batch in batches:
             self._on_answer(batch, answers.get((batch.topic, batch.partition)))
-        self._pump()
+        self._go_on()
+
+    def _go_on(self, _: object = None) -> None:
+        """Batches were settled."""
+        self.settled.notify()
+        self._keep_metadata_fresh()
+        if self._timer is not None or self._accumulator.buffered_bytes:
+            self._pump()
 
     def _request(self, batches: list[PendingBatch]) -> ProduceRequest:
         topics: dict[str, list[PartitionProduceData]] = {}
         for batch in batches:
-            numbering = self._number(batch)
-            records = batch.build(
-                producer_id=numbering.producer_id,
-                producer_epoch=numbering.producer_epoch,
-                base_sequence=numbering.base_sequence,
-                transactional=self._transactional_id is not None,
-            )
+            records = self._accumulator.build(batch, self._transactional_id is not None)
             topics.setdefault(batch.topic, []).append(PartitionProduceData(index=batch.partition, records=records))
         return ProduceRequest(
             transactional_id=self._transactional_id,
@@ -266,17 +322,6 @@ class Sender:
             timeout_ms=self._network.request_timeout_ms,
             topic_data=tuple(TopicProduceData(name=t, partition_data=tuple(d)) for t, d in topics.items()),
         )
-
-    def _number(self, batch: PendingBatch) -> Numbering:
-        if not self._idempotent:
-            return Numbering()
-        partition = TopicPartition(batch.topic, batch.partition)
-        numbering = self._numberings.get(partition)
-        if numbering is None:
-            numbering = Numbering(self.producer_id, self.producer_epoch, self._sequences.get(partition, 0))
-            self._numberings[partition] = numbering
-            self._sequences[partition] = (numbering.base_sequence + batch.record_count) & 0x7FFFFFFF
-        return numbering
 
     async def _identify(self) -> None:
         async with self._identifying:
@@ -290,8 +335,9 @@ class Sender:
 
     def become(self, producer_id: int, producer_epoch: int) -> None:
         """Number records from 0 on as this producer; -1: ask for a new id."""
+        self._reclaim()  # `send` must not write a batch without numbers
         self.producer_id, self.producer_epoch = producer_id, producer_epoch
-        self._sequences.clear()
+        self._accumulator.identify(producer_id, producer_epoch)
 
     # answers
 
@@ -309,17 +355,14 @@ class Sender:
             self._on_too_large(batch, text)
         elif code in _LOST_STATE and batch.attempts == 1 and self._transactional_id is None:
             # Refused at the first attempt, so nothing of it is there: it may come again under another id.
-            self._forget_number(batch)
+            self._accumulator.unnumber(batch, is_refused=False)
             self.become(-1, -1)
             self._retry_or_give_up(batch, KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, text))
         else:
             self._retry_or_give_up(batch, KafkaError(code, text))
 
     def _on_too_large(self, batch: PendingBatch, text: str) -> None:
-        partition = TopicPartition(batch.topic, batch.partition)
-        numbering = self._numberings.pop(partition, None)
-        if numbering is not None and numbering.producer_id == self.producer_id:
-            self._sequences[partition] = numbering.base_sequence
+        self._accumulator.unnumber(batch, is_refused=True)
         self._under_way.discard(batch)
         if batch.record_count > 1:
             self._accumulator.split(batch)
@@ -342,7 +385,7 @@ class Sender:
         self._give_up(batch, error)
 
     def _give_up(self, batch: PendingBatch, error: Exception) -> None:
-        if self._forget_number(batch) and self._transactional_id is None:
+        if self._accumulator.unnumber(batch, is_refused=False) and self._transactional_id is None:
             self.become(-1, -1)
         self._fail(batch, error)
 
@@ -355,13 +398,8 @@ class Sender:
         self.wake()
 
     def _acknowledge(self, batch: PendingBatch, answer: PartitionProduceResponse) -> None:
-        self._forget_number(batch)
         self._under_way.discard(batch)
         self._accumulator.acknowledge(batch, answer.base_offset, answer.log_append_time_ms)
-        self.settled.notify()
-
-    def _forget_number(self, batch: PendingBatch) -> bool:
-        return self._numberings.pop(TopicPartition(batch.topic, batch.partition), None) is not None
 
 
 def _name(batch: PendingBatch) -> str:

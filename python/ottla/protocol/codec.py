@@ -28,6 +28,7 @@ __all__ = [
     "is_flexible",
     "request_decoder",
     "response_class",
+    "response_decoder",
     "response_encoder",
     "version_codec",
 ]
@@ -76,6 +77,11 @@ def decode_request(api: ApiKey, version: int, body: bytes) -> Any:
 def encode_request(api: ApiKey, version: int, message: Any) -> bytes:
     """Encode a request body (header excluded), as `MessageCodec.encode` does. What the version lacks stays out."""
     return _codec(api, version, "request").encode(message, b"")
+
+
+def response_decoder(api: ApiKey, version: int) -> Callable[[memoryview], Any]:
+    """Return what decodes this version's bodies in place, as `decode_response` does. Raises: UnsupportedVersion."""
+    return _codec(api, version, "response").decode_buffer
 
 
 def decode_response(api: ApiKey, version: int, body: bytes) -> Any:

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 
 use ottla_core::message::{Atom, Build, Field, Inspect, Kind, MessageError, Shape, read, write};
 use ottla_core::wire::{Reader, Writer};
+use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::{PyOverflowError, PyValueError};
 use pyo3::ffi;
 use pyo3::prelude::*;
@@ -328,6 +329,16 @@ impl MessageCodec {
 
     fn decode<'py>(&self, py: Python<'py>, body: &[u8]) -> PyResult<Bound<'py, PyAny>> {
         self.read(py, &mut Reader::new(body).limit_items(self.items_max))
+    }
+
+    #[allow(clippy::needless_pass_by_value)] // taken over from Python
+    fn decode_buffer<'py>(&self, py: Python<'py>, body: PyBuffer<u8>) -> PyResult<Bound<'py, PyAny>> {
+        if !body.is_c_contiguous() || body.len_bytes() == 0 {
+            return self.decode(py, &body.to_vec(py)?);
+        }
+        // Safety: the buffer stays exported for this call, and the caller does not write to it meanwhile.
+        let bytes = unsafe { std::slice::from_raw_parts(body.buf_ptr().cast::<u8>(), body.len_bytes()) };
+        self.decode(py, bytes)
     }
 
     fn decode_at<'py>(&self, py: Python<'py>, buffer: &[u8], position: usize) -> PyResult<(Bound<'py, PyAny>, usize)> {

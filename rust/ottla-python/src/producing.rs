@@ -10,13 +10,14 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use ottla_core::compression::{Codec, Compression};
 use ottla_core::record::accumulator::{Accumulator, AccumulatorOptions, ProducerBatch, Refusal};
 use ottla_core::record::builder::{BatchOptions, NewRecord};
+use ottla_core::record::sequences::Sequences;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::pybacked::PyBackedBytes;
-use pyo3::types::{PyByteArray, PyBytes, PyDict, PyIterator, PyMemoryView, PyString, PyTuple};
+use pyo3::types::{PyBytes, PyIterator, PyString, PyTuple};
 
 use crate::delivery::{Delivery, Outcome, State, lock};
-use crate::records::header_key_bytes;
+use crate::loans::{Loan, write_at_once};
+use crate::record_fields::{blob, is_buffer, read_headers};
 
 /// So long a producer goes on without letting other tasks run, in microseconds.
 const CHECKPOINT_AFTER_US: u64 = 1_000;
@@ -26,7 +27,6 @@ type Batch = ProducerBatch<Arc<Outcome>>;
 #[pyclass(frozen, module = "ottla._native")]
 pub struct PendingBatch {
     batch: Mutex<Option<Batch>>,
-    compression: Compression,
     #[pyo3(get)]
     topic: Py<PyString>,
     #[pyo3(get)]
@@ -43,38 +43,6 @@ pub struct PendingBatch {
     in_flight: bool,
 }
 
-#[pymethods]
-impl PendingBatch {
-    #[pyo3(signature = (*, producer_id, producer_epoch, base_sequence, transactional))]
-    fn build<'py>(
-        &self,
-        py: Python<'py>,
-        producer_id: i64,
-        producer_epoch: i16,
-        base_sequence: i32,
-        transactional: bool,
-    ) -> PyResult<Bound<'py, PyBytes>> {
-        let options = BatchOptions {
-            compression: self.compression,
-            producer_id,
-            producer_epoch,
-            base_sequence,
-            transactional,
-            ..BatchOptions::default()
-        };
-        let mut batch = self.take()?;
-        // A checksum takes less time than a busy application needs to give the GIL back.
-        let sealed = if matches!(self.compression.codec, Codec::None) {
-            Ok(())
-        } else {
-            py.detach(|| batch.seal(&options).map(|_| ()))
-        };
-        let bytes = sealed.and_then(|()| batch.seal(&options).map(|bytes| PyBytes::new(py, bytes)));
-        *lock(&self.batch) = Some(batch);
-        bytes.map_err(|error| PyValueError::new_err(error.to_string()))
-    }
-}
-
 impl PendingBatch {
     fn take(&self) -> PyResult<Batch> {
         let batch = lock(&self.batch).take();
@@ -85,6 +53,8 @@ impl PendingBatch {
 #[pyclass(frozen, module = "ottla._native")]
 pub struct RecordAccumulator {
     inner: Mutex<Accumulator<Arc<Outcome>>>,
+    sequences: Mutex<Sequences>,
+    loans: Mutex<Vec<Loan<Arc<Outcome>>>>,
     compression: Compression,
     started: Instant,
     /// The last checkpoint, on the monotonic clock and on the wall clock. A record reads only the wall clock, which it
@@ -113,6 +83,8 @@ struct Fields<'a, 'py> {
     partition: Option<i32>,
     headers: Option<&'a Bound<'py, PyAny>>,
     timestamp_ms: Option<i64>,
+    /// No more records follow in this call, so a batch that is due may be written at once.
+    is_last: bool,
 }
 
 impl RecordAccumulator {
@@ -129,7 +101,8 @@ impl RecordAccumulator {
         if self.is_interrupted.load(Ordering::Relaxed) {
             return Ok(Err("failure"));
         }
-        let (now_us, at_wall_us) = (self.checkpoint_us.load(Ordering::Relaxed), wall_us());
+        let now_ms = (self.checkpoint_us.load(Ordering::Relaxed) / 1_000) as i64;
+        let at_wall_us = wall_us();
         if at_wall_us.abs_diff(self.checkpoint_wall_us.load(Ordering::Relaxed)) >= CHECKPOINT_AFTER_US {
             return Ok(Err("checkpoint"));
         }
@@ -146,15 +119,26 @@ impl RecordAccumulator {
         let name = fields.topic.to_str()?;
         let (taken, is_earlier) = {
             let mut inner = lock(&self.inner);
-            let appended = inner.append(
-                name,
-                fields.partition,
-                &record,
-                (now_us / 1_000) as i64,
-                |_, partition| Outcome::new(fields.topic.clone().unbind(), partition, Arc::clone(&self.wait)),
-            );
+            let appended = inner.append(name, fields.partition, &record, now_ms, |_, partition| {
+                Outcome::new(fields.topic.clone().unbind(), partition, Arc::clone(&self.wait))
+            });
             match appended {
-                Ok(appended) => (Ok((Arc::clone(appended.handle), appended.index)), appended.is_earlier),
+                Ok(appended) => {
+                    let (outcome, index, is_earlier) =
+                        (Arc::clone(appended.handle), appended.index, appended.is_earlier);
+                    let is_written = is_earlier && fields.is_last && {
+                        let (loans, sequences) = (&mut lock(&self.loans), &mut lock(&self.sequences));
+                        write_at_once(
+                            loans,
+                            &mut inner,
+                            sequences,
+                            self.compression,
+                            outcome.partition,
+                            now_ms,
+                        )
+                    };
+                    (Ok((outcome, index)), is_earlier && !is_written)
+                }
                 Err(refusal) => (Err(refusal), false),
             }
         };
@@ -170,9 +154,8 @@ impl RecordAccumulator {
         })
     }
 
-    fn pending(&self, py: Python<'_>, batches: Vec<Batch>, in_flight: bool) -> Vec<PendingBatch> {
+    fn pending(py: Python<'_>, batches: Vec<Batch>, in_flight: bool) -> Vec<PendingBatch> {
         let pending = |batch: Batch| PendingBatch {
-            compression: self.compression,
             topic: batch.handle.topic.clone_ref(py),
             partition: batch.partition,
             leader_id: batch.leader_id,
@@ -223,6 +206,8 @@ impl RecordAccumulator {
         };
         Ok(Self {
             inner: Mutex::new(Accumulator::new(options, seed)),
+            sequences: Mutex::default(),
+            loans: Mutex::default(),
             compression: Compression { codec, level },
             started: Instant::now(),
             checkpoint_us: AtomicU64::new(0),
@@ -256,6 +241,7 @@ impl RecordAccumulator {
             partition,
             headers,
             timestamp_ms,
+            is_last: true,
         };
         Ok(match self.take(&fields)? {
             Ok((outcome, index, timestamp_ms)) => Appended::Delivery(Delivery::new(outcome, index, 1, timestamp_ms)),
@@ -293,7 +279,7 @@ impl RecordAccumulator {
                     };
                     self.take(&fields)?
                 }
-                (Some(topic), _) if record.cast::<PyBytes>().is_ok() || record.is_none() => {
+                (Some(topic), _) if record.cast::<PyBytes>().is_ok() || record.is_none() || is_buffer(&record) => {
                     self.take(&plain(topic, &none, &record))?
                 }
                 _ => self.take_whole(topic, &record)?,
@@ -320,17 +306,91 @@ impl RecordAccumulator {
 
     fn drain(&self, py: Python<'_>, flush: bool) -> Vec<PendingBatch> {
         let batches = lock(&self.inner).drain(self.now_ms(), flush);
-        self.pending(py, batches, true)
+        Self::pending(py, batches, true)
+    }
+
+    fn identify(&self, producer_id: i64, producer_epoch: i16) {
+        lock(&self.sequences).restart(producer_id, producer_epoch);
+    }
+
+    fn build<'py>(
+        &self,
+        py: Python<'py>,
+        pending: &PendingBatch,
+        transactional: bool,
+    ) -> PyResult<Bound<'py, PyBytes>> {
+        let mut batch = pending.take()?;
+        let options = BatchOptions {
+            compression: self.compression,
+            transactional,
+            ..lock(&self.sequences).number(&mut batch)
+        };
+        // A checksum takes less time than a busy application needs to give the GIL back.
+        let sealed = if matches!(self.compression.codec, Codec::None) {
+            Ok(())
+        } else {
+            py.detach(|| batch.seal(&options).map(|_| ()))
+        };
+        let bytes = sealed.and_then(|()| batch.seal(&options).map(|bytes| PyBytes::new(py, bytes)));
+        *lock(&pending.batch) = Some(batch);
+        bytes.map_err(|error| PyValueError::new_err(error.to_string()))
+    }
+
+    #[pyo3(signature = (pending, *, is_refused))]
+    fn unnumber(&self, pending: &PendingBatch, is_refused: bool) -> bool {
+        let mut batch = lock(&pending.batch);
+        batch
+            .as_mut()
+            .is_some_and(|batch| lock(&self.sequences).unnumber(batch, is_refused))
+    }
+
+    fn lend(&self, node_id: i32, socket: i32, prefix: &[u8]) {
+        lock(&self.loans).push(Loan {
+            node_id,
+            socket,
+            prefix: prefix.to_vec(),
+            written: None,
+        });
+    }
+
+    fn acknowledge_lent(&self, py: Python<'_>, socket: i32, frame: &[u8]) -> PyResult<Option<f64>> {
+        let mut loans = lock(&self.loans);
+        let loan = loans.iter_mut().find(|loan| loan.socket == socket);
+        let Some((written, (base_offset, log_append_time_ms))) = loan.and_then(|loan| loan.on_response(frame)) else {
+            return Ok(None);
+        };
+        drop(loans);
+        lock(&self.inner).release(&written.batch);
+        let state = State::Acknowledged {
+            base_offset,
+            log_append_time_ms,
+        };
+        written.batch.handle.settle(py, state)?;
+        Ok(Some(written.at.elapsed().as_secs_f64()))
+    }
+
+    fn reclaim<'py>(&self, py: Python<'py>, socket: i32) -> Option<(PendingBatch, f64, Bound<'py, PyBytes>)> {
+        let written = {
+            let mut loans = lock(&self.loans);
+            let index = loans.iter().position(|loan| loan.socket == socket)?;
+            loans.swap_remove(index).written?
+        };
+        let batch = Self::pending(py, vec![written.batch], true).pop()?;
+        Some((
+            batch,
+            written.at.elapsed().as_secs_f64(),
+            PyBytes::new(py, &written.rest),
+        ))
     }
 
     fn expire(&self, py: Python<'_>) -> Vec<PendingBatch> {
         let batches = lock(&self.inner).expire(self.now_ms());
-        self.pending(py, batches, false)
+        Self::pending(py, batches, false)
     }
 
     fn clear(&self, py: Python<'_>) -> Vec<PendingBatch> {
         let batches = lock(&self.inner).clear();
-        self.pending(py, batches, false)
+        Self::pending(py, batches, false)
     }
 
     fn next_ready_in_ms(&self, flush: bool) -> Option<i64> {
@@ -454,6 +514,7 @@ impl RecordAccumulator {
             partition: field("partition")?.extract()?,
             headers: Some(&headers),
             timestamp_ms: field("timestamp_ms")?.extract()?,
+            is_last: false,
         };
         self.take(&fields)
     }
@@ -476,51 +537,6 @@ fn plain<'a, 'py>(
         partition: None,
         headers: None,
         timestamp_ms: None,
+        is_last: false,
     }
-}
-
-/// Bytes of any kind, or null.
-fn blob<'py>(object: &Bound<'py, PyAny>, what: &str) -> PyResult<Option<Bound<'py, PyBytes>>> {
-    if let Ok(bytes) = object.cast::<PyBytes>() {
-        return Ok(Some(bytes.clone()));
-    }
-    if object.is_none() {
-        return Ok(None);
-    }
-    if object.cast::<PyByteArray>().is_ok() || object.cast::<PyMemoryView>().is_ok() {
-        let copied = object.py().get_type::<PyBytes>().call1((object,))?;
-        return Ok(Some(copied.cast_into()?));
-    }
-    let hint = if object.cast::<PyString>().is_ok() {
-        ": encode it"
-    } else {
-        ""
-    };
-    let kind = object.get_type().name()?;
-    Err(PyTypeError::new_err(format!(
-        "a {what} is bytes or None, not {kind}{hint}"
-    )))
-}
-
-/// Pairs, or a dictionary.
-fn read_headers(headers: &Bound<'_, PyAny>) -> PyResult<Vec<(PyBackedBytes, Option<PyBackedBytes>)>> {
-    if headers.cast::<PyTuple>().is_ok_and(PyTupleMethods::is_empty) {
-        return Ok(Vec::new());
-    }
-    let items = match headers.cast::<PyDict>() {
-        Ok(headers) => headers.items().into_any(),
-        Err(_) => headers.clone(),
-    };
-    let mut read = Vec::new();
-    for item in items.try_iter()? {
-        let (name, value): (Bound<'_, PyAny>, Bound<'_, PyAny>) = item?
-            .extract()
-            .map_err(|_| PyTypeError::new_err("headers are pairs of a name and bytes or None"))?;
-        let name = name
-            .cast_into::<PyString>()
-            .map_err(|_| PyTypeError::new_err("the name of a header is a str"))?;
-        let value = blob(&value, "header")?.map(PyBackedBytes::from);
-        read.push((header_key_bytes(&name)?, value));
-    }
-    Ok(read)
 }

@@ -39,18 +39,20 @@ impl RecordSlice {
         let (mut offsets, mut timestamps) = (Vec::with_capacity(count), Vec::with_capacity(count));
         let (mut partitions, mut header_ends) = (Vec::with_capacity(count), Vec::with_capacity(count + 1));
         header_ends.push(0_i32);
-        for (batch, record) in self.rows() {
+        self.rows().for_each(|(batch, record)| {
             keys.push(record.key);
             values.push(record.value);
             offsets.push(batch.records.offset(&record));
             timestamps.push(batch.records.timestamp_ms(&record));
             partitions.push(batch.partition);
-            for (key, value) in record.headers.iter() {
-                header_keys.push(Some(String::from_utf8_lossy(key).as_bytes()));
-                header_values.push(value);
+            if !record.headers.is_empty() {
+                for (key, value) in record.headers.iter() {
+                    header_keys.push(Some(String::from_utf8_lossy(key).as_bytes()));
+                    header_values.push(value);
+                }
             }
             header_ends.push(header_keys.len() as i32);
-        }
+        });
         let header = structure(vec![
             ("key", header_keys.finish(DataType::Utf8)?),
             ("value", header_values.finish(DataType::Binary)?),
@@ -175,7 +177,8 @@ impl Binary {
         self.ends.len() - 1
     }
 
-    #[inline]
+    #[allow(clippy::inline_always)] // a call costs as much as a short record
+    #[inline(always)]
     fn push(&mut self, bytes: Option<&[u8]>) {
         if let Some(bytes) = bytes {
             self.data.extend_from_slice(bytes);

@@ -263,16 +263,36 @@ impl<H> Accumulator<H> {
                 if queue.leader_id < 0 || self.ready_ms(queue, flush).is_none_or(|ready_ms| ready_ms > now_ms) {
                     continue;
                 }
-                let queue = &mut self.topics[t].queues[p];
-                let mut batch = queue.batches.pop_front().expect("it is ready");
-                batch.attempts += 1;
-                batch.leader_id = queue.leader_id;
-                queue.usual_bytes = batch.size_bytes().min(self.options.batch_bytes_max);
-                queue.in_flight = true;
-                drained.push(batch);
+                drained.push(self.give_out(t, p));
             }
         }
         drained
+    }
+
+    /// As `drain`, but only of a partition of the last `append`'s topic, and if `accepts` its leader and size in bytes.
+    pub fn drain_appended(
+        &mut self,
+        partition: i32,
+        now_ms: i64,
+        accepts: impl FnOnce(i32, usize) -> bool,
+    ) -> Option<ProducerBatch<H>> {
+        let queue = &self.topics[self.last_topic].queues[partition as usize];
+        let is_ready = self.ready_ms(queue, false)? <= now_ms;
+        if !is_ready || !accepts(queue.leader_id, queue.batches[0].size_bytes()) {
+            return None;
+        }
+        self.rests_until_ms = i64::MAX; // the sender was not woken for this batch
+        Some(self.give_out(self.last_topic, partition as usize))
+    }
+
+    fn give_out(&mut self, topic: usize, partition: usize) -> ProducerBatch<H> {
+        let queue = &mut self.topics[topic].queues[partition];
+        let mut batch = queue.batches.pop_front().expect("it is ready");
+        batch.attempts += 1;
+        batch.leader_id = queue.leader_id;
+        queue.usual_bytes = batch.size_bytes().min(self.options.batch_bytes_max);
+        queue.in_flight = true;
+        batch
     }
 
     /// When `drain` or `expire` may have something next; None: nothing waits. `append` says when it becomes earlier.

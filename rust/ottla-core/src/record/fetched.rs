@@ -25,12 +25,20 @@ impl FetchedBatch {
         let payload = batch.decompressed(limit_bytes)?.into_owned();
         let mut starts = Vec::with_capacity(batch.record_count().clamp(0, payload.len() as i32) as usize);
         let mut records = Records::new(&payload, batch.record_count());
-        loop {
+        // `read` costs less than the iterator, whose result has room for every error.
+        for index in 0..batch.record_count() {
             let start = records.position();
-            let Some(record) = records.next() else { break };
-            if record?.offset(batch) >= fetch_offset {
+            let record = records.read().map_err(|what| RecordsError::Malformed { index, what })?;
+            if record.offset(batch) >= fetch_offset {
                 starts.push(start as u32);
             }
+        }
+        let count = batch.record_count();
+        if count < 0 {
+            return Err(RecordsError::NegativeCount { count });
+        }
+        if records.position() < payload.len() {
+            return Err(RecordsError::TrailingBytes { count });
         }
         Ok(Self {
             base_offset: batch.base_offset(),
@@ -56,17 +64,20 @@ impl FetchedBatch {
     ///
     /// # Panics
     /// If there are not so many.
+    #[inline]
     pub fn record(&self, index: usize) -> Record<'_> {
-        let record = Records::new(&self.payload[self.starts[index] as usize..], 1).next();
-        record.expect("it was read before").expect("it was checked before")
+        let record = Records::new(&self.payload[self.starts[index] as usize..], 1).read();
+        record.expect("it was checked before")
     }
 
     /// Offset of a record of this batch.
+    #[inline]
     pub fn offset(&self, record: &Record<'_>) -> i64 {
         self.base_offset.wrapping_add(i64::from(record.offset_delta))
     }
 
     /// Timestamp of a record of this batch, in Unix ms.
+    #[inline]
     pub fn timestamp_ms(&self, record: &Record<'_>) -> i64 {
         let created_ms = self.base_timestamp.wrapping_add(record.timestamp_delta);
         self.log_append_time.unwrap_or(created_ms)

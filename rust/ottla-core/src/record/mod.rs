@@ -13,5 +13,6 @@ mod producer_batch;
 pub mod records;
 mod rejection;
 pub mod scan;
+pub mod sequences;
 pub mod validate;
 mod varint;

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use super::batch::{BATCH_OVERHEAD, HeaderFields, NO_TIMESTAMP, TimestampType};
 use super::builder::{BatchOptions, NewRecord, write_record};
 use super::records::Records;
+use super::sequences::Numbering;
 use crate::compression::{self, Codec, CompressionError};
+use crate::wire::{Reader, Writer};
 
 /// Records of one partition that are sent together. `H` is what the owner ties to the batch, such as its outcome.
 pub struct ProducerBatch<H> {
@@ -25,6 +27,7 @@ pub struct ProducerBatch<H> {
     pub(super) not_before_ms: i64,
     /// Grows from batch to batch; halves keep that of the whole.
     pub(super) serial: u64,
+    pub(super) numbering: Option<Numbering>,
     /// Room for the header, and the records, not compressed.
     bytes: Vec<u8>,
     compressed: Option<Vec<u8>>,
@@ -46,6 +49,7 @@ impl<H> ProducerBatch<H> {
             created_ms,
             not_before_ms: created_ms,
             serial: 0,
+            numbering: None,
             bytes,
             compressed: None,
             base_timestamp: NO_TIMESTAMP,
@@ -107,6 +111,41 @@ impl<H> ProducerBatch<H> {
         }
         .write(batch);
         Ok(batch)
+    }
+
+    /// A whole Produce request (versions 9 to 12) for this batch alone, with its size in front.
+    ///
+    /// `prefix` is the request's header and its fields before the topics.
+    ///
+    /// # Errors
+    /// As `seal`.
+    pub fn request_frame(&mut self, prefix: &[u8], options: &BatchOptions) -> Result<Vec<u8>, CompressionError> {
+        let mut out = Writer::with_capacity(prefix.len() + self.topic.len() + self.size_bytes() + 32);
+        out.i32(0);
+        out.raw(prefix);
+        out.array_len(true, 1);
+        out.string(true, &self.topic);
+        out.array_len(true, 1);
+        out.i32(self.partition);
+        let records = self.seal(options)?;
+        out.array_len(true, records.len());
+        out.raw(records);
+        out.raw(&[0; 3]); // no tagged fields in the partition, the topic and the request
+        out.set_i32(0, out.len() as i32 - 4);
+        Ok(out.into_bytes())
+    }
+
+    /// Base offset and log append time, if `frame` is the whole response to `request_frame` and reports no error.
+    pub fn acknowledgement(&self, frame: &[u8], correlation_id: i32) -> Option<(i64, i64)> {
+        let mut input = Reader::new(frame);
+        let is_written = usize::try_from(input.i32().ok()?) == Ok(input.left())
+            && input.i32().ok()? == correlation_id
+            && input.take(2, "one topic, behind no tagged fields").ok()? == [0, 2]
+            && input.string(true, "name").ok()? == &*self.topic
+            && input.uvarint().ok()? == 2
+            && input.i32().ok()? == self.partition
+            && input.i16().ok()? == 0;
+        is_written.then_some((input.i64().ok()?, input.i64().ok()?))
     }
 
     /// Two batches with half of the records each, in order: for a broker that finds the whole too large.

@@ -118,6 +118,7 @@ fn read_blob<'a>(bytes: &'a [u8], at: &mut usize) -> Option<Option<&'a [u8]>> {
 }
 
 /// Skips headers; None: cut or malformed.
+#[inline]
 pub(super) fn skip_headers(bytes: &[u8], at: &mut usize, count: i32) -> Option<()> {
     for _ in 0..count {
         read_blob(bytes, at)??;
@@ -127,6 +128,8 @@ pub(super) fn skip_headers(bytes: &[u8], at: &mut usize, count: i32) -> Option<(
 }
 
 /// Reads the body of one record: everything after its length.
+#[allow(clippy::inline_always)] // a call costs as much as a short record
+#[inline(always)]
 pub(super) fn read_body(body: &[u8]) -> Result<Record<'_>, &'static str> {
     let mut at = 1; // attributes: none is in use
     let timestamp_delta = varint::read_i64(body, &mut at).ok_or("timestamp delta")?;
@@ -179,7 +182,9 @@ impl<'a> Records<'a> {
         self.at
     }
 
-    fn read(&mut self) -> Result<Record<'a>, &'static str> {
+    #[allow(clippy::inline_always)] // a call costs as much as a short record
+    #[inline(always)]
+    pub(super) fn read(&mut self) -> Result<Record<'a>, &'static str> {
         let length = varint::read_i32(self.payload, &mut self.at).ok_or("length")?;
         let length = usize::try_from(length).map_err(|_| "length")?;
         let body = self.payload[self.at..].get(..length).ok_or("length")?;

@@ -1,0 +1,81 @@
+//! Idle connections that the client thread lends to `send`, which then writes one small request itself.
+//!
+//! Every call here holds the GIL from start to end. So no signal handler can cut a write in two, and the client thread
+//! cannot close a socket while `send` writes to it. See docs/decisions/client-thread.md.
+
+use std::os::fd::{BorrowedFd, RawFd};
+use std::time::Instant;
+
+use ottla_core::compression::Compression;
+use ottla_core::record::accumulator::{Accumulator, ProducerBatch};
+use ottla_core::record::builder::BatchOptions;
+use ottla_core::record::sequences::Sequences;
+use rustix::net::{SendFlags, send};
+
+/// The client thread compresses and writes larger batches.
+const BATCH_BYTES_MAX: usize = 16 << 10;
+
+/// A connection that may carry one request at a time.
+pub struct Loan<H> {
+    pub node_id: i32,
+    pub socket: RawFd,
+    /// The request's header and its fields before the topics.
+    pub prefix: Vec<u8>,
+    pub written: Option<Written<H>>,
+}
+
+/// The request that a loan has carried.
+pub struct Written<H> {
+    pub batch: ProducerBatch<H>,
+    pub at: Instant,
+    /// What the socket did not take.
+    pub rest: Vec<u8>,
+}
+
+/// Writes the batch that was just appended to, if it is due and its leader's connection is lent and unused.
+///
+/// Returns false if the client thread has to be woken.
+pub fn write_at_once<H>(
+    loans: &mut [Loan<H>],
+    accumulator: &mut Accumulator<H>,
+    sequences: &mut Sequences,
+    compression: Compression,
+    partition: i32,
+    now_ms: i64,
+) -> bool {
+    let is_free = |loan: &Loan<H>, node_id| loan.node_id == node_id && loan.written.is_none();
+    let Some(mut batch) = accumulator.drain_appended(partition, now_ms, |leader_id, size_bytes| {
+        size_bytes <= BATCH_BYTES_MAX && loans.iter().any(|loan| is_free(loan, leader_id))
+    }) else {
+        return false;
+    };
+    let loan = loans.iter_mut().find(|loan| is_free(loan, batch.leader_id));
+    let loan = loan.expect("it was found above");
+    let options = BatchOptions {
+        compression,
+        ..sequences.number(&mut batch)
+    };
+    let frame = batch.request_frame(&loan.prefix, &options);
+    let mut rest = frame.expect("a loan follows a batch that was compressed at the same level");
+    // SAFETY: the lender ends the loan before it closes the socket, and needs the GIL for that.
+    let socket = unsafe { BorrowedFd::borrow_raw(loan.socket) };
+    // After an error the client thread writes the whole request, and meets the error itself.
+    rest.drain(..send(socket, &rest, SendFlags::DONTWAIT).unwrap_or(0));
+    let (is_whole, at) = (rest.is_empty(), Instant::now());
+    loan.written = Some(Written { batch, at, rest });
+    is_whole
+}
+
+impl<H> Loan<H> {
+    /// Takes the batch out if `frame` acknowledges it, with its base offset and log append time.
+    ///
+    /// The loan then goes on with the next correlation id.
+    pub fn on_response(&mut self, frame: &[u8]) -> Option<(Written<H>, (i64, i64))> {
+        let id: &mut [u8; 4] = self.prefix.get_mut(4..8)?.try_into().ok()?;
+        let correlation_id = i32::from_be_bytes(*id);
+        let written = self.written.as_ref().filter(|written| written.rest.is_empty())?;
+        let place = written.batch.acknowledgement(frame, correlation_id)?;
+        *id = (correlation_id.wrapping_add(1) & i32::MAX).to_be_bytes();
+        Some((self.written.take()?, place))
+    }
+}
