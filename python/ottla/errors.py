@@ -241,6 +241,11 @@ class FencedError(KafkaError):
 class NotFoundError(KafkaError):
     """There is no such topic, partition, group or transaction."""
 
+    def __init__(self, code: ErrorCode, message: str | None = None) -> None:
+        super().__init__(code, message)
+        if code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+            self.add_note("`ottla topic list` shows the topics and their partitions; `ottla topic create` makes one.")
+
 
 class InvalidRecordError(KafkaError):
     """The broker does not take this record, however often it is sent."""

@@ -56,7 +56,7 @@ def generate() -> str:
         function = inspect.unwrap(function)
         node = ast.parse(textwrap.dedent(inspect.getsource(function))).body[0]
         node.body = node.body[:1] if ast.get_docstring(node) else ast.parse("...").body
-        node.decorator_list = [one for one in node.decorator_list if ast.unparse(one) == "contextmanager"]
+        node.decorator_list = [one for one in node.decorator_list if ast.unparse(one) in ("contextmanager", "property")]
         if (module := function.__module__) not in by_module:
             by_module[module] = _imports(module)
         names = {one.id for one in ast.walk(node) if isinstance(one, ast.Name)} - classes.keys()
@@ -69,6 +69,7 @@ def generate() -> str:
         if name == "Admin":
             body += [f"{noun.lower()}: {noun}" for noun in classes if hasattr(sync._admin.Admin, noun.lower())]
         members = (vars(sync._Client) if issubclass(kind, sync._Client) else {}) | vars(kind)
+        members = {key: one.fget if isinstance(one, property) else one for key, one in members.items()}
         body += [signature(one) for key, one in members.items() if inspect.isfunction(one) and "annotate" not in key]
         parts += [
             f"class {name}{'(Generic[K, V])' if kind.__parameters__ else ''}:",

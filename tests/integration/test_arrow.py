@@ -148,3 +148,17 @@ def test_files_show_neither_open_transactions_nor_deleted_records(tmp_path: Path
         broker.stop()
         assert ottla.scan(tmp_path / "d/t").to_arrow()["value"].to_pylist() == [b"kept"]
         broker.start()
+
+
+def test_a_scan_names_a_wrong_bound_and_a_missing_directory(data_dir: Path) -> None:
+    with pytest.raises(TypeError, match="from_="):
+        ottla.scan(data_dir / "sales", from_=datetime.now(UTC).date())  # it was ignored, and all records came
+    with pytest.raises(FileNotFoundError, match="sails"):
+        next(ottla.scan(data_dir / "sails").batches())
+
+
+def test_binary_columns_become_base64_in_json(broker: EmbeddedBroker) -> None:
+    topic = broker.create_topic()
+    with Producer(broker.bootstrap_servers) as producer:
+        producer.send_arrow(pa.table({"picture": [b"\xff"]}), topic=topic)
+    broker.assert_records(topic, ['{"picture": "/w=="}'])

@@ -11,6 +11,7 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from types import MappingProxyType
 from typing import Any
 
 import pytest
@@ -183,18 +184,32 @@ def test_wrong_values_leave_clients_usable(broker: EmbeddedBroker) -> None:
             producer.send(topic, {})
         with pytest.raises(KafkaError, match="no name"):
             producer.send("no name", None)
-        assert producer.send_and_wait(topic, None).offset == 0
+        assert producer.send_and_wait(topic, None, headers=MappingProxyType({"any": b"mapping"})).offset == 0
     with Consumer(servers, auto_offset_reset="earliest") as consumer:
         consumer.assign([at := TopicPartition(topic, 0)])
-        with pytest.raises(TypeError, match="assign takes a list of TopicPartition"):
+        with pytest.raises(TypeError, match="takes TopicPartition"):
             consumer.assign([topic])
         with pytest.raises(TypeError, match="an offset is an int"):
             consumer.seek(at, 0.5)
+        with pytest.raises(ValueError, match="the last one"):
+            consumer.seek(at, 2**63)
+        assert consumer.end_offsets([(topic, 0)]) == {at: 1}
         with pytest.raises(ValueError, match="max_records=0"):
             consumer.poll(max_records=0)
         with pytest.raises(ValueError, match="no group_id"):
             consumer.commit()
         assert len(consumer.poll(60_000)) == 1
+
+
+def test_a_position_that_the_log_lacks_is_logged(broker: EmbeddedBroker, caplog: pytest.LogCaptureFixture) -> None:
+    topic = broker.create_topic()
+    with Producer(broker.bootstrap_servers) as producer:
+        producer.send_many([bytearray(b"a")], topic=topic)
+    with Consumer(broker.bootstrap_servers, auto_offset_reset="earliest") as consumer:
+        consumer.assign([at := TopicPartition(topic, 0)])
+        consumer.seek(at, 9)
+        assert consumer.poll(60_000)[0].value == b"a"
+    assert f"{at} has no offset 9" in caplog.text
 
 
 def test_a_delegation_token_logs_in_until_it_expires(broker: EmbeddedBroker) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import uuid
 from collections import defaultdict
@@ -12,7 +13,17 @@ import anyio.lowlevel
 import pytest
 
 import ottla
-from ottla.client import Admin, Consumer, ConsumerRecord, NewTopic, Producer, Retry, TopicPartition, sync
+from ottla.client import (
+    Admin,
+    Consumer,
+    ConsumerRecord,
+    NewTopic,
+    Producer,
+    ProducerRecord,
+    Retry,
+    TopicPartition,
+    sync,
+)
 
 pytestmark = pytest.mark.anyio
 KEYS = [b"ann", b"ben", b"cat", b"dan"]
@@ -189,3 +200,53 @@ def test_without_an_event_loop(servers: str) -> None:
         with pytest.raises(StopAsyncIteration):
             consumer.run(handle)
     assert seen == [b"%d" % i for i in range(10)]
+
+
+async def test_a_stuck_partition_with_a_backlog_holds_up_no_other(servers: str, topic: str, consumer: Consumer) -> None:
+    async with Producer(servers) as producer:
+        await producer.send_many(ProducerRecord(b"x", topic=topic, partition=i % 2) for i in range(6_000))
+        stuck: list[int] = []
+        with anyio.fail_after(60), anyio.CancelScope() as scope:
+
+            async def handle(record: ConsumerRecord) -> None:
+                if not stuck:
+                    stuck.append(record.partition)
+                    await anyio.sleep_forever()
+                if record.offset == 2_999:  # only a later fetch brings this one
+                    await producer.send(topic, b"last", partition=record.partition)
+                if record.value == b"last":
+                    scope.cancel()
+
+            await consumer.run(handle)
+    assert await committed(servers, topic) > 3_000
+
+
+def test_a_handler_that_lets_a_foreign_cancellation_out_loses_no_record(servers: str) -> None:
+    topic = f"r-{uuid.uuid4()}"
+
+    async def handle(record: ConsumerRecord) -> None:
+        if record.offset == 5:
+            future = asyncio.get_running_loop().create_future()
+            future.cancel()
+            await future
+
+    async def main() -> None:
+        async with Producer(servers) as producer:
+            await producer.send_many(ProducerRecord(b"x", topic=topic, partition=0) for _ in range(3_000))
+        async with Consumer(servers, group_id=topic, auto_offset_reset="earliest") as consumer:
+            await consumer.subscribe(topic)
+            with anyio.fail_after(60), pytest.raises(RuntimeError, match="CancelledError"):
+                await consumer.run(handle)
+        assert await committed(servers, topic) == 5
+
+    asyncio.run(main())
+
+
+def test_the_blocking_run_refuses_a_handler_that_it_would_not_await(servers: str) -> None:
+    async def handle(record: ConsumerRecord) -> None:
+        raise AssertionError(record)
+
+    with sync.Consumer(servers, group_id="g") as consumer:
+        assert (consumer.group_id, consumer.trouble) == ("g", None)
+        with pytest.raises(TypeError, match="never await"):
+            consumer.run(handle)

@@ -104,7 +104,9 @@ async def test_released_rejected_and_accepted(servers: str, queue: str) -> None:
             while len(found) < 3:
                 again = await consumer.poll()
                 found |= {int(record.value or b"") for record in again}
-                consumer.release()
+                consumer.reject(*(record for record in again if record.value == b"junk"))  # none, so not all
+                consumer.release(*again)
+                await consumer.commit()
         assert found == {1, 4, 7}
 
 

@@ -6,6 +6,7 @@ need pyarrow (`pip install ottla[arrow]`).
 
 from __future__ import annotations
 
+import base64
 import functools
 import json
 import re
@@ -95,7 +96,9 @@ def producer_records(data: Any, topic: str | None) -> Iterator[object]:
         of_value = names - {"key", "partition", "timestamp", "headers", "topic"}
         for row in batch.to_pylist():
             value = (
-                row["value"] if "value" in names else json.dumps({n: row[n] for n in row if n in of_value}, default=str)
+                row["value"]
+                if "value" in names
+                else json.dumps({n: row[n] for n in row if n in of_value}, default=_as_text)
             )
             timestamp = row.get("timestamp")
             yield ProducerRecord(
@@ -111,7 +114,12 @@ def producer_records(data: Any, topic: str | None) -> Iterator[object]:
 def _bytes(value: Any) -> bytes | None:
     if value is None or isinstance(value, bytes):
         return value
-    return (json.dumps(value, default=str) if isinstance(value, dict | list) else str(value)).encode()
+    return (json.dumps(value, default=_as_text) if isinstance(value, dict | list) else str(value)).encode()
+
+
+def _as_text(value: object) -> str:
+    """What JSON has no type for. Bytes become Base64, as in Kafka Connect."""
+    return base64.b64encode(value).decode() if isinstance(value, bytes) else str(value)
 
 
 def _ms(timestamp: datetime) -> int:

@@ -14,7 +14,7 @@ from ottla._native import ConsumerRecord, RecordSlice
 from ottla.client.base import Client
 from ottla.client.core.assignors import Assignor
 from ottla.client.core.configuration import CONSUMER, accepts_config
-from ottla.client.core.names import topic_names
+from ottla.client.core.names import checked_offset, topic_names, topic_partitions
 from ottla.client.core.records import K, OffsetAndMetadata, V
 from ottla.client.core.security_settings import SecuritySettings
 from ottla.client.core.subscription import OffsetReset, Subscription
@@ -166,14 +166,7 @@ class Consumer(Client, Generic[K, V]):
 
         Raises: NotFoundError if one does not appear within `request_timeout_ms`.
         """
-        chosen = []
-        for partition in partitions:
-            match partition:
-                case (str(topic), int(index)):
-                    chosen.append(TopicPartition(topic, index))
-                case _:
-                    raise TypeError(f"assign takes a list of TopicPartition(topic, index), and got {partition!r} in it")
-        await self._open_reader.assign(chosen)
+        await self._open_reader.assign(topic_partitions(partitions))
 
     @locked
     def assignment(self) -> list[TopicPartition]:
@@ -206,11 +199,7 @@ class Consumer(Client, Generic[K, V]):
     @locked
     def seek(self, partition: TopicPartition, offset: int) -> None:
         """Read on from `offset`. Raises KeyError if not assigned, ValueError if no record can have that offset."""
-        if not isinstance(offset, int):
-            raise TypeError(f"an offset is an int, not {type(offset).__name__}")
-        if offset < 0:
-            raise ValueError(f"offset {offset}: the first one of a partition is 0")
-        self._subscription.seek(partition, offset)
+        self._subscription.seek(partition, checked_offset(offset))
 
     async def seek_to_time(self, timestamp_ms: int, partitions: Collection[TopicPartition] | None = None) -> None:
         """Read on from the first records that are as young (Unix time), or from the end where none is."""
@@ -233,18 +222,19 @@ class Consumer(Client, Generic[K, V]):
     async def _list_offsets(
         self, timestamp_ms: int, partitions: Collection[TopicPartition] | None
     ) -> dict[TopicPartition, int]:
-        asked = dict.fromkeys(self._subscription.partitions if partitions is None else partitions, timestamp_ms)
+        chosen = topic_partitions(self._subscription.partitions if partitions is None else partitions)
+        asked = dict.fromkeys(chosen, timestamp_ms)
         found = await self._open_reader.offsets.list_offsets(asked, read_committed=self._options.fetch.read_committed)
         return {at: listed.offset for at, listed in found.items()}
 
     @locked
     def pause(self, *partitions: TopicPartition) -> None:
         """Hand out nothing of these partitions, or of all that are assigned now, until `resume`."""
-        self._subscription.set_paused(partitions or self._subscription.partitions, True)
+        self._subscription.set_paused(topic_partitions(partitions) or self._subscription.partitions, True)
 
     @locked
     def resume(self, *partitions: TopicPartition) -> None:
-        self._subscription.set_paused(partitions or self._subscription.partitions, False)
+        self._subscription.set_paused(topic_partitions(partitions) or self._subscription.partitions, False)
 
     # reading
 
@@ -458,12 +448,15 @@ class Consumer(Client, Generic[K, V]):
         _ = self.group_id  # raises without one
         if offsets is None:
             return self.positions()
-        return {at: OffsetAndMetadata(offset) if isinstance(offset, int) else offset for at, offset in offsets.items()}
+        return {
+            at: offset if isinstance(offset, OffsetAndMetadata) else OffsetAndMetadata(checked_offset(offset))
+            for at, offset in zip(topic_partitions(offsets), offsets.values(), strict=True)
+        }
 
     @on_client_thread
     async def committed(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
         """The group's committed offsets; partitions without one are absent."""
-        return await self._open_reader.offsets.committed(self.group_id, list(partitions))
+        return await self._open_reader.offsets.committed(self.group_id, topic_partitions(partitions))
 
     @locked
     def identity(self) -> tuple[int, str, str | None]:

@@ -17,7 +17,7 @@ from ottla.client.connection import ConnectionLost
 from ottla.client.core.fetch_session import LOST, FetchSession, From
 from ottla.client.core.subscription import OffsetReset, Subscription
 from ottla.client.network import RETRY_BACKOFF_MS, Network
-from ottla.client.thread import Tasks
+from ottla.client.thread import Tasks, log
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 from ottla.protocol.messages.fetch import FetchResponse
@@ -31,6 +31,8 @@ from ottla.protocol.versions import ApiKey
 
 FETCH_VERSION_MAX = 12
 """Topics by name; from 13 on they go by id."""
+HELD_WAIT_MS = 20
+"""So long a fetch waits at a broker whose other partitions are held back: they may need it again at any time."""
 NEAREST_MS = 300_000
 """So long a replica is read from that the leader has named, before the leader is asked again."""
 
@@ -78,11 +80,12 @@ class Fetcher:
             beside_buffered: Whether such brokers are asked at all.
         """
         view = self._network.view
-        buffered = {
-            self._nearest[at][0] if at in self._nearest else view.leader(at)
-            for at, state in self._subscription.partitions.items()
-            if state.buffered is not None and not state.paused
-        }
+        buffered: set[int | None] = set()
+        held: set[int | None] = set()
+        for at, state in self._subscription.partitions.items():
+            if state.buffered is not None and not state.paused:
+                source = self._nearest[at][0] if at in self._nearest else view.leader(at)
+                (held if state.is_held else buffered).add(source)
         by_node: dict[int, list[TopicPartition]] = {}
         unsure: dict[int, list[TopicPartition]] = {}
         for partition in self._subscription.fetchable():
@@ -103,7 +106,8 @@ class Fetcher:
         for node_id, partitions in by_node.items():
             if node_id not in self._fetching and (beside_buffered or node_id not in buffered):
                 self._fetching.add(node_id)
-                self._tasks.start_soon(self._fetch, node_id, partitions, node_id not in buffered)
+                wait_ms = 0 if node_id in buffered else HELD_WAIT_MS if node_id in held else self._options.max_wait_ms
+                self._tasks.start_soon(self._fetch, node_id, partitions, min(wait_ms, self._options.max_wait_ms))
 
     def _node(self, partition: TopicPartition, leader: int) -> int:
         """Whom to read from."""
@@ -113,7 +117,7 @@ class Fetcher:
         self._nearest.pop(partition, None)
         return leader
 
-    async def _fetch(self, node_id: int, partitions: list[TopicPartition], may_wait: bool) -> None:
+    async def _fetch(self, node_id: int, partitions: list[TopicPartition], wait_ms: int) -> None:
         options = self._options
         session = self._sessions.setdefault(node_id, FetchSession())
         wanted = {
@@ -125,7 +129,7 @@ class Fetcher:
             session.on_lost()  # assigned anew: the session would not repeat its high watermark
         request = session.request(
             wanted,
-            max_wait_ms=options.max_wait_ms if may_wait else 0,
+            max_wait_ms=wait_ms,
             min_bytes=options.min_bytes,
             max_bytes=options.max_bytes,
             partition_bytes_max=options.partition_bytes_max,
@@ -200,6 +204,9 @@ class Fetcher:
         self.trouble = KafkaError(code, f"{partition}: {code.name}")
         if self._subscription.on_fetch_error(partition, code, self._options.reset):
             self._on_stale_metadata()
+        elif code is ErrorCode.OFFSET_OUT_OF_RANGE:
+            text = "%s has no offset %d, so records may be missed or repeated: reading on by auto_offset_reset=%s"
+            log.warning(text, partition, self._subscription.state(partition).fetch_offset, self._options.reset.value)
 
     async def _validate(self, leader: int, partitions: list[TopicPartition]) -> None:
         """Ask a new leader whether its log has what was read of the old one's."""

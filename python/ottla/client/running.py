@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Literal, get_args
 
@@ -20,8 +20,9 @@ from ottla._native import ConsumerRecord
 from ottla.client.core.progress import Progress
 from ottla.client.core.records import OffsetAndMetadata
 from ottla.client.decoding import send_dead_letter
+from ottla.client.network import ClosedClient
 from ottla.client.signal import Signal
-from ottla.client.thread import log
+from ottla.client.thread import client_thread, log
 from ottla.client.tracing import handling
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import KafkaError
@@ -34,8 +35,7 @@ Handler = Callable[[ConsumerRecord[Any, Any]], Awaitable[object]]
 Order = Literal["key", "partition"]
 
 WAITING_MAX: Final = 1_000
-"""Records that are taken and not done with; at that number `run` takes no more."""
-POLL_MS: Final = 100
+"""Records that are taken and not done with. The partitions share that number, so a slow one holds up no other."""
 COMMIT_TIMEOUT_S: Final = 5.0
 
 
@@ -56,6 +56,10 @@ class _Partition:
         self.partition = partition
         self.progress = Progress()
         self.committed: int | None = None
+        self.waiting = 0
+        """Records that are taken and not done with."""
+        self.wake_at = -1
+        """When so few wait, `poll` may take more."""
         self.lanes: dict[bytes | None, deque[ConsumerRecord]] = {}
         self.work: deque[bytes | None] = deque()
         """Lanes that have records and no task yet."""
@@ -64,6 +68,7 @@ class _Partition:
     def add(self, record: ConsumerRecord, order: Order) -> None:
         lane = record.raw_key if order == "key" else None
         self.progress.begin(record.offset)
+        self.waiting += 1
         if lane in self.lanes:
             self.lanes[lane].append(record)
         else:
@@ -91,36 +96,46 @@ class Runner:
         self._slots = anyio.Semaphore(concurrency)
         self._commit_interval_s = commit_interval_ms / 1000
         self._partitions: dict[TopicPartition, _Partition] = {}
-        self._waiting = 0
-        self._room = Signal()
+        self._share_min = 2 * concurrency
         self._error: Exception | None = None
         self._scope = anyio.CancelScope()
 
     async def run(self) -> None:
         """Until cancelled. Raises: what a handler raised in the end; KafkaError."""
-        with self._scope:
-            async with anyio.create_task_group() as tasks:
-                tasks.start_soon(self._commit_regularly)
-                try:
-                    await self._take_records(tasks)
-                except Exception as error:  # raised below as it is, not in an exception group
-                    self._error = self._error or error
-                    self._scope.cancel()
+        self._consumer._subscription.room = self._room
+        try:
+            with self._scope:
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(self._commit_regularly)
+                    try:
+                        await self._take_records(tasks)
+                    except Exception as error:
+                        self._fail(error)
+        finally:
+            self._consumer._subscription.room = None
         if self._error is not None:
             raise self._error
 
+    def _fail(self, error: Exception) -> None:
+        """End the run. It raises the first error as it is, not in an exception group."""
+        self._error = self._error or error
+        self._scope.cancel()
+
+    def _room(self, at: TopicPartition) -> int:
+        """How many more records of a partition may wait. A full one gets none until half of them are done with."""
+        share = max(WAITING_MAX // len(self._consumer._subscription.partitions), self._share_min)
+        if (partition := self._partitions.get(at)) is None:
+            return share
+        partition.wake_at = share // 2
+        return share - partition.waiting if partition.waiting <= share // 2 else 0
+
     async def _take_records(self, tasks: anyio.abc.TaskGroup) -> None:
-        consumer = self._consumer
         while True:
-            while self._waiting >= WAITING_MAX:
-                await consumer._wait_for(lambda records_max: (), 1, 0)  # the group goes on; no record is taken
-                await self._room.wait(POLL_MS / 1000)
-            for record in await consumer.poll(max_records=WAITING_MAX - self._waiting):
+            for record in await self._consumer.poll(max_records=WAITING_MAX):
                 at = TopicPartition(record.topic, record.partition)
                 if (partition := self._partitions.get(at)) is None:
                     partition = self._partitions[at] = _Partition(at)
                     await tasks.start(self._serve, partition)  # its scope exists before a poll can revoke it
-                self._waiting += 1
                 partition.add(record, self._order)
 
     async def _serve(self, partition: _Partition, *, task_status: anyio.abc.TaskStatus[None]) -> None:
@@ -133,9 +148,10 @@ class Runner:
                         while partition.work:
                             tasks.start_soon(self._keep_lane, partition, partition.work.popleft())
                         await partition.news.wait()
+                # Only asyncio gets here. To go on would commit the records that waited behind that handler.
+                self._fail(RuntimeError(f"a handler of {partition.partition} raised CancelledError by itself"))
             finally:
                 self._partitions.pop(partition.partition, None)
-                self._waiting -= sum(map(len, partition.lanes.values()))
                 with anyio.CancelScope(shield=True), anyio.move_on_after(COMMIT_TIMEOUT_S):
                     await self._commit([partition])
 
@@ -146,12 +162,12 @@ class Runner:
                 async with self._slots:
                     await self._handle(records[0])
             except Exception as error:
-                self._error = self._error or error
-                self._scope.cancel()
+                self._fail(error)
                 return
-            self._waiting -= 1
-            if self._waiting == WAITING_MAX // 2:
-                self._room.notify()
+            partition.waiting -= 1
+            if partition.waiting == partition.wake_at:
+                with client_thread().lock:
+                    self._consumer._reader.news.notify()
             partition.progress.end(records.popleft().offset)
         del partition.lanes[lane]
 
@@ -191,8 +207,11 @@ class Runner:
         if self._consumer._options.group_id is None:
             self._consumer.on_committed(offsets)  # a later `run` goes on from there
             return
-        with suppress(KafkaError):
+        try:
             await self._consumer.commit(offsets)
+        except (KafkaError, ClosedClient) as error:
+            log.warning("handled records were not committed: %s", error)
+        else:
             for partition in partitions:
                 partition.committed = done.get(partition.partition, partition.committed)
 

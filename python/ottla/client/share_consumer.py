@@ -138,7 +138,7 @@ class ShareConsumer(Client, Generic[K, V]):
 
     async def _goodbye(self, *, has_failed: bool) -> None:
         if not has_failed and not self._is_explicit:
-            self.accept()
+            self._accept_open()
         with anyio.move_on_after(CLOSE_TIMEOUT_S), suppress(KafkaError):
             await self._leave()
         await self._decoder.aclose()
@@ -173,7 +173,7 @@ class ShareConsumer(Client, Generic[K, V]):
             raise RuntimeError(
                 f"nothing was said about {len(self._open)} records of the last poll: accept, release, ..."
             )
-        self.accept()
+        self._accept_open()
         limit = max_records or self._max_records
         deadline_s, thread = time.monotonic() + timeout_ms / 1000, client_thread()
         await checkpoint()
@@ -233,20 +233,24 @@ class ShareConsumer(Client, Generic[K, V]):
         return self._open[_at(record)].delivery_count
 
     def accept(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """These records are done with, or all that nothing was said about. The next `poll` or `commit` says so."""
+        """These records are done with. The next `poll` or `commit` says so."""
         self._say(Acknowledgement.ACCEPT, records)
 
     def release(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Somebody shall get these records once more, or all that nothing was said about."""
+        """A member shall get these records once more."""
         self._say(Acknowledgement.RELEASE, records)
 
     def reject(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Nobody shall get these records any more, or all that nothing was said about."""
+        """No member shall get these records any more."""
         self._say(Acknowledgement.REJECT, records)
 
     @locked
+    def _accept_open(self) -> None:
+        self.accept(*(one.record for one in self._open.values()))
+
+    @locked
     def _say(self, what: Acknowledgement, records: Collection[ConsumerRecord]) -> None:
-        for at in [_at(record) for record in records] or list(self._open):
+        for at in map(_at, records):
             if (one := self._open.pop(at, None)) is None:
                 self._on_refused(at[0], at[1], ErrorCode.INVALID_RECORD_STATE)
             else:
@@ -289,7 +293,7 @@ class ShareConsumer(Client, Generic[K, V]):
         Raises: KafkaError, if the broker did not take an acknowledgement since the last `commit`.
         """
         if not self._is_explicit:
-            self.accept()
+            self._accept_open()
         for leader in list(self._leaders.values()):
             if leader.session.has_acknowledgements or leader.is_telling or not leader.is_fetching:
                 await self._acknowledge(leader)

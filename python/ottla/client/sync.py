@@ -14,6 +14,7 @@ Type checkers read sync.pyi, which `python -m tests.arch.sync_stub` writes from 
 from __future__ import annotations
 
 import functools
+import inspect
 import os
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
@@ -48,6 +49,7 @@ from ottla.client.tokens import TokensClient
 from ottla.client.topics import TopicsClient
 from ottla.client.transactions import TransactionsClient
 from ottla.common.topic_partition import TopicPartition
+from ottla.errors import KafkaError
 
 __all__ = ["Admin", "Consumer", "Producer", "ShareConsumer"]
 
@@ -205,7 +207,10 @@ class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
         """Hand the rows of an Arrow table, batch or stream over; see `ottla.client.Producer.send_arrow`."""
         return Deliveries(_block(self._core.send_arrow(data, topic=topic)))
 
-    flush = _blocking(_producer.Producer.flush)
+    def flush(self) -> None:
+        """Send all that was handed over without lingering, and wait for it; see `ottla.client.Producer.flush`."""
+        _block(self._core.flush())
+
     init_transactions = _blocking(_producer.Producer.init_transactions)
     begin_transaction = _blocking(_producer.Producer.begin_transaction)
     commit_transaction = _blocking(_producer.Producer.commit_transaction)
@@ -264,6 +269,16 @@ class Consumer(_Client[_consumer.Consumer[Any, Any]], Generic[K, V]):
     rewind = _plain(_consumer.Consumer.rewind)
     commit_nowait = _plain(_consumer.Consumer.commit_nowait)
 
+    @property
+    def group_id(self) -> str:
+        """Raises ValueError if there is none."""
+        return self._core.group_id
+
+    @property
+    def trouble(self) -> KafkaError | None:
+        """What keeps the consumer from reading now: brokers that are away, a missing topic, a partition's error."""
+        return self._core.trouble
+
     def poll(self, timeout_ms: int = 1_000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
         """Return records as soon as there are some, or nothing when `timeout_ms` has passed."""
         return _block(self._core.poll(timeout_ms, max_records=max_records))
@@ -282,6 +297,8 @@ class Consumer(_Client[_consumer.Consumer[Any, Any]], Generic[K, V]):
         dead_letter_topic: str | None = None,
     ) -> None:
         """Call `handler(record)` for each record, in so many threads at a time; see `ottla.client.Consumer.run`."""
+        if inspect.iscoroutinefunction(handler):
+            raise TypeError("the blocking consumer would never await this handler: use ottla.client.Consumer")
 
         async def run() -> None:
             threads = anyio.CapacityLimiter(concurrency)

@@ -127,10 +127,7 @@ class Producer(Generic[K, V]):
     def send_arrow(self, data: Any, *, topic: str | None = None) -> Deliveries:
         """Hand the rows of an Arrow table, batch or stream over; see `ottla.client.Producer.send_arrow`."""
     def flush(self) -> None:
-        """Send all that was handed over without lingering, and wait until it is acknowledged or given up.
-
-        Raises: KafkaError of a record whose delivery nobody awaited.
-        """
+        """Send all that was handed over without lingering, and wait for it; see `ottla.client.Producer.flush`."""
     def init_transactions(self) -> None:
         """Shut out an earlier producer with the same transactional id now, and have its transaction ended.
 
@@ -264,6 +261,12 @@ class Consumer(Generic[K, V]):
         """
     def commit_nowait(self, offsets: Mapping[TopicPartition, OffsetAndMetadata | int] | None = None) -> None:
         """Commit in the background, in order with other commits. A failure is logged."""
+    @property
+    def group_id(self) -> str:
+        """Raises ValueError if there is none."""
+    @property
+    def trouble(self) -> KafkaError | None:
+        """What keeps the consumer from reading now: brokers that are away, a missing topic, a partition's error."""
     def poll(self, timeout_ms: int = 1000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
         """Return records as soon as there are some, or nothing when `timeout_ms` has passed."""
     def poll_raw(self, timeout_ms: int = 1000, *, max_records: int = 10000) -> RecordSlice:
@@ -334,11 +337,11 @@ class ShareConsumer(Generic[K, V]):
     def delivery_count(self, record: ConsumerRecord[Any, Any]) -> int:
         """How often a record was given to somebody, this time included. Raises: KeyError (it is done with)."""
     def accept(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """These records are done with, or all that nothing was said about. The next `poll` or `commit` says so."""
+        """These records are done with. The next `poll` or `commit` says so."""
     def release(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Somebody shall get these records once more, or all that nothing was said about."""
+        """A member shall get these records once more."""
     def reject(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Nobody shall get these records any more, or all that nothing was said about."""
+        """No member shall get these records any more."""
     def poll(self, timeout_ms: int = 1000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
         """Return records that no other member has meanwhile, or nothing when `timeout_ms` has passed."""
     def __iter__(self) -> Iterator[ConsumerRecord[K, V]]:

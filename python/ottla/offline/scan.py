@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import struct
 import time
@@ -51,6 +52,9 @@ class Scan:
         read_committed: bool = True,
         **client: Any,
     ) -> None:
+        for name, bound in (("from_", from_), ("to", to)):
+            if not isinstance(bound, int | datetime | Mapping | None):
+                raise TypeError(f"{name}={bound!r}: it is an offset, a datetime, or offsets by partition")
         self._source, self._from, self._to = source, from_, to
         self._partitions, self._value_schema = partitions, schema
         self._read_committed, self._client = read_committed, client
@@ -78,6 +82,8 @@ class Scan:
     def batches(self) -> Iterator[Any]:
         """Raises: KafkaError (there is no such topic, a batch is damaged), OSError."""
         directories = _partition_directories(Path(self._source))
+        if not directories and (isinstance(self._source, Path) or os.sep in self._source):
+            raise FileNotFoundError(errno.ENOENT, "no directory of a partition has this name", str(self._source))
         chunks = self._from_directories(directories) if directories else self._from_brokers(str(self._source))
         for records in chunks:
             if records:

@@ -58,3 +58,14 @@ def test_assignors_go_by_the_names_of_java_too() -> None:
     assert translate({"partition.assignment.strategy": names}, CONSUMER) == {
         "assignors": ["cooperative-sticky", "roundrobin"]
     }
+
+
+def test_none_is_no_value_and_librdkafka_means_no_limit_by_zero() -> None:
+    settings = {"transactional.id": None, "message.timeout.ms": 0, "queue.buffering.max.ms": 1, "session.timeout.ms": 9}
+    assert translate(settings, PRODUCER) == {"delivery_timeout_ms": 2**31 - 1, "linger_ms": 1}
+
+
+@pytest.mark.parametrize("settings", [{"delivery_timeout_ms": 2**63 - 1}, {"delivery_timeout_ms": 5, "linger_ms": 9}])
+def test_a_time_limit_that_cannot_work_is_refused(settings: Any) -> None:
+    with pytest.raises(ValueError, match="delivery_timeout_ms"):
+        Producer("a:1", **settings)

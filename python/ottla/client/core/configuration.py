@@ -27,6 +27,17 @@ from ottla.client.core.security_settings import SECURITY
 P = ParamSpec("P")
 S = TypeVar("S")
 
+INT32_MAX: Final = 2**31 - 1
+_INT32_ENDINGS: Final = ("_timeout_ms", "_interval_ms", "_wait_ms", "linger_ms")
+_RESETS: Final = {
+    "smallest": "earliest",
+    "beginning": "earliest",
+    "largest": "latest",
+    "end": "latest",
+    "error": "none",
+}
+"""librdkafka's other names."""
+
 
 def _flag(value: object) -> bool:
     text = str(value).lower()
@@ -54,6 +65,7 @@ Table = Mapping[str, tuple[str, Callable[[object], object]]]
 
 _COMMON: Final[Table] = {
     "bootstrap.servers": ("bootstrap_servers", lambda value: value),
+    "metadata.broker.list": ("bootstrap_servers", lambda value: value),
     "client.id": ("client_id", str),
     "request.timeout.ms": ("request_timeout_ms", _whole),
     **SECURITY,
@@ -63,7 +75,12 @@ PRODUCER: Final[Table] = {
     **_COMMON,
     "key.serializer": ("key_serializer", lambda value: value),
     "value.serializer": ("value_serializer", lambda value: value),
-    "message.timeout.ms": ("delivery_timeout_ms", _whole),
+    "message.timeout.ms": ("delivery_timeout_ms", lambda value: _whole(value) or INT32_MAX),  # 0: no limit
+    "message.max.bytes": ("max_request_size", _whole),
+    "message.send.max.retries": ("retries", _whole),
+    "queue.buffering.max.ms": ("linger_ms", lambda value: int(float(str(value)))),
+    "queue.buffering.max.kbytes": ("buffer_memory_bytes", lambda value: 1024 * _whole(value)),
+    "request.required.acks": ("acks", _acks),
     "compression.codec": ("compression_type", str),
     "retries": ("retries", _whole),
     "retry.backoff.ms": ("retry_backoff_ms", _whole),
@@ -95,7 +112,7 @@ CONSUMER: Final[Table] = {
     "group.protocol": ("group_protocol", lambda value: str(value).lower()),
     "auto.offset.reset": (
         "auto_offset_reset",
-        lambda value: {"smallest": "earliest", "largest": "latest"}.get(str(value), str(value)),
+        lambda value: _RESETS.get(str(value), str(value)),
     ),
     "enable.auto.commit": ("enable_auto_commit", _flag),
     "auto.commit.interval.ms": ("auto_commit_interval_ms", _whole),
@@ -127,7 +144,8 @@ TUNING: Final = frozenset(
     {
         *("check.crcs", "client.dns.lookup", "connections.max.idle.ms", "enable.metrics.push"),
         *("max.in.flight", "max.in.flight.requests.per.connection", "metadata.max.age.ms", "metadata.max.idle.ms"),
-        *("receive.buffer.bytes", "send.buffer.bytes", "socket.nagle.disable"),
+        *("receive.buffer.bytes", "send.buffer.bytes", "socket.keepalive.enable", "socket.nagle.disable"),
+        "session.timeout.ms",
         *("reconnect.backoff.max.ms", "reconnect.backoff.ms", "retry.backoff.max.ms", "retry.backoff.ms"),
     }
 )
@@ -147,6 +165,8 @@ def translate(config: Mapping[str, object], table: Table) -> dict[str, object]:
             continue
         if name not in table:
             raise ValueError(f"this client has no setting {name!r}{_near(name, table)}")
+        if value is None:  # as from `os.environ.get`: it must not become the text "None"
+            continue
         keyword, convert = table[name]
         try:
             converted = convert(value)
@@ -194,6 +214,8 @@ def _check(init: Callable[..., None], values: Mapping[str, object]) -> None:
             raise TypeError(f"{name}={_shown(name, value)}: it is of type {expected}")
         if isinstance(value, int) and value < 0 and name.endswith(("_ms", "_bytes", "_size", "_records")):
             raise ValueError(f"{name}={value}: it cannot be negative")
+        if isinstance(value, int) and value > INT32_MAX and name.endswith(_INT32_ENDINGS):
+            raise ValueError(f"{name}={value}: it is at most {INT32_MAX}, as in Kafka")
 
 
 def accepts_config(table: Table) -> Callable[[Callable[Concatenate[S, P], None]], Callable[Concatenate[S, P], None]]:

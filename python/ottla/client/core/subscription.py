@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
@@ -43,6 +43,8 @@ class PartitionState:
     in_doubt: int | None = None
     """The offset of a transaction whose commit may or may not have succeeded."""
     paused: bool = False
+    is_held: bool = False
+    """The last `take` passed over its buffered records, for lack of `room`."""
 
     def must_validate(self, leader_epoch: int) -> bool:
         """Whether a leader of this epoch may have another log than the one that was read (KIP-320)."""
@@ -62,6 +64,8 @@ class Subscription:
     """The group took a partition whose records were handed out and not committed."""
     is_changed: bool = False
     """There may be something new to fetch."""
+    room: Callable[[TopicPartition], int] | None = None
+    """How many buffered records of a partition may be taken now; None: all."""
     _turn: int = 0
 
     def assign(self, partitions: list[TopicPartition]) -> None:
@@ -263,7 +267,12 @@ class Subscription:
             if records.is_empty and not out:
                 text = f"{partition}: the batch at offset {records.next_offset} is damaged: {records.error}"
                 raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{text}. Seek behind it to read on.")
-            out.append(records.take_slice(left))
+            count = left if self.room is None else min(left, self.room(partition))
+            self.is_changed |= count <= 0 and not state.is_held
+            state.is_held = count <= 0
+            if state.is_held:
+                continue
+            out.append(records.take_slice(count))
             left -= len(out[-1])
             state.position = state.taken_offset = records.position
             state.leader_epoch = records.leader_epoch
