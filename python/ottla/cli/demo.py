@@ -7,10 +7,11 @@ import shutil
 import sys
 import tempfile
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from functools import cache
 from itertools import islice
 from pathlib import Path
 from typing import Annotated, Any
@@ -40,6 +41,7 @@ WRITING_S = 3.0
 """How long the producers write, where nobody said how much."""
 HEARTBEAT_INTERVAL_MS = 300
 """Members hear of a late one by a heartbeat: nobody is to watch them wait."""
+_partition = cache(TopicPartition)
 LATE_JOIN_SHARE = 0.4
 """The last member of each group comes when so much is written, or so much time is over: the others hand partitions
 over."""
@@ -168,10 +170,14 @@ async def _produce(progress: Progress, servers: str, topic: str, path: Path) -> 
         pending: deque[Delivery] = deque()
 
         async def settle(*, everything: bool = False) -> None:
+            written: list[int] = []
             while pending and (everything or pending[0].is_done):
-                metadata = await pending.popleft().wait()
-                partition = TopicPartition(topic, metadata.partition)
-                progress.written[partition] = progress.written.get(partition, 0) + 1
+                if (delivery := pending.popleft()).place() is None:
+                    await delivery  # raises its error
+                written.append(delivery.partition)
+            for index, count in Counter(written).items():
+                partition = TopicPartition(topic, index)
+                progress.written[partition] = progress.written.get(partition, 0) + count
             share = sum(progress.written.values()) / sum(progress.expected.values())
             if max(share, progress.elapsed_s / progress.writing_s_max) >= LATE_JOIN_SHARE:
                 progress.late_join.set()
@@ -211,9 +217,10 @@ async def _consume(progress: Progress, servers: str, group_id: str, number: int)
     ) as consumer:
         await consumer.subscribe(list(TOPICS))
         while not progress.read_all():
-            for record in await consumer.poll(100, max_records=RECORDS_A_POLL):
-                line = json.loads(record.value or b"{}")
-                partition = TopicPartition(record.topic, record.partition)
+            records = await consumer.poll(100, max_records=RECORDS_A_POLL)
+            lines = json.loads(b"[%b]" % b",".join([record.value or b"{}" for record in records]))  # faster than singly
+            for record, line in zip(records, lines, strict=True):
+                partition = _partition(record.topic, record.partition)
                 tally.on_record(partition, record.offset, user=line["user"], sequence=line["sequence"])
             progress.assignments[(group_id, number)] = consumer.assignment()
             progress.generations[group_id] = max(progress.generations.get(group_id, 0), consumer.generation_id())
