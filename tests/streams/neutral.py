@@ -71,14 +71,19 @@ def to_json(value: Any) -> bytes:
     return json.dumps(tree(value), separators=(",", ":"), ensure_ascii=False).encode()
 
 
+JSON = json.JSONDecoder(parse_constant=int)  # NaN and Infinity are text
+
+
 def parse(data: bytes | None) -> Any:
     if data is None:
         return None
-    text = data.decode()
-    try:
-        return json.loads(text)
-    except ValueError:
-        return text
+    text = data.decode(errors="replace")
+    with suppress(ValueError):
+        value, end = JSON.raw_decode(bare := text.lstrip(" \t\r\n"))
+        after = bare[end : end + 1].strip()  # Jackson ignores what follows, unless it touches a number or a word
+        if not after or isinstance(value, str | list | dict) or (bare[0] in "tfn" and not after.isalnum()):
+            return value
+    return text
 
 
 def from_json(data: bytes) -> Any:
@@ -87,6 +92,11 @@ def from_json(data: bytes) -> Any:
 
 
 ANY: Serde[Any] = Serde(to_json, from_json)
+
+
+def as_text(value: Any) -> str:
+    """As Jackson makes text of a field of a case."""
+    return value if isinstance(value, str) else json.dumps(value)
 
 
 def text(value: Any) -> str:
@@ -245,7 +255,7 @@ class Building:
         )
 
     def _stream(self, _: Any, step: Step) -> Any:
-        extractor = (lambda record, _: int(text(record.value))) if step.get("timestamps") == "value" else None
+        extractor = (lambda record, _: int(record.value)) if step.get("timestamps") == "value" else None
         values = serdes.LONG if step.get("values") == "long" else None
         return self.builder.stream(
             step["topic"], value_serde=values, timestamp_extractor=extractor, name=step.get("name")
@@ -257,14 +267,14 @@ class Building:
     def _globalTable(self, _: Any, step: Step) -> Any:
         return self.builder.global_table(step["topic"], self._store(step))
 
-    def _addStore(self, on: Any, step: Step) -> Any:
+    def _addStore(self, _: Any, step: Step) -> Any:
         store = step["store"]
         if "versioned" in store:
             made = stores.versioned_key_value_store(store["name"], store["versioned"], serdes.STRING, ANY)
         else:
             made = stores.timestamped_key_value_store(store["name"], serdes.STRING, ANY, headers="headers" in store)
         self.builder.add_state_store(made)
-        return on
+        return self.last
 
     def _filter(self, on: Any, step: Step) -> Any:
         store = () if isinstance(on, KStream) else (self._store(step),)
@@ -363,7 +373,8 @@ class Building:
         return self._joined(on.left_join, on, step)
 
     def _outerJoin(self, on: Any, step: Step) -> Any:
-        return self._joined(on.outer_join, on, step)
+        has_outer = type(on) is type(self.made[step["with"]]) and "foreignKey" not in step
+        return self._joined(on.outer_join if has_outer else on.left_join, on, step)
 
     def _joined(self, join: Callable[..., Any], on: Any, step: Step) -> Any:
         other = self.made[step["with"]]
@@ -411,6 +422,21 @@ def function_of_value(name: str) -> Callable[[Any], Any]:
 
 # ---- running ----
 
+OLD_KEYS = {
+    "default.deserialization.exception.handler": "deserialization.exception.handler",
+    "default.dsl.store": "dsl.store.suppliers.class",
+}
+VALUES = {
+    "log-and-continue-deserialization": "log-and-continue",
+    "log-and-continue-processing": "log-and-continue",
+    "LogAndContinueExceptionHandler": "log-and-continue",
+    "LogAndContinueProcessingExceptionHandler": "log-and-continue",
+    "LogAndFailExceptionHandler": "log-and-fail",
+    "LogAndFailProcessingExceptionHandler": "log-and-fail",
+    "in_memory": "in-memory",
+}
+"""The values of settings by their words in cases, or by the names of Kafka's classes."""
+
 
 def run(case: Case, *, kafka_exact: bool = True, internal: bool = False) -> Case:
     """What comes of a case, with the fields that Kafka's has. `internal`: the bytes of internal topics instead."""
@@ -418,9 +444,7 @@ def run(case: Case, *, kafka_exact: bool = True, internal: bool = False) -> Case
     settings |= {"__emit.interval.ms.kstreams.windowed.aggregation__": 0}
     settings |= {"__emit.interval.ms.kstreams.outer.join.spurious.results.fix__": 0}
     for key, value in case.get("config", {}).items():
-        settings[key] = value.replace("log-and-continue-deserialization", "log-and-continue").replace(
-            "log-and-continue-processing", "log-and-continue"
-        )
+        settings[OLD_KEYS.get(key, key)] = VALUES.get(as_text(value).rpartition(".")[2], as_text(value))
     config = StreamsConfig.parse(settings, kafka_exact=kafka_exact)
     output: list[Case] = []
     result: Case = {"output": output, "internalTopics": [], "stores": [], "storeContents": {}, "describe": None}
@@ -457,13 +481,14 @@ def feed(driver: TopologyTestDriver, case: Case, event: Case) -> None:
         return
     if "wall" in case:
         driver.advance_wall_clock_time(case["wall"])
-    headers = tuple((name, content.encode()) for name, content in event.get("headers", []))
+    headers = tuple((name, as_text(content).encode()) for name, content in event.get("headers", []))
     topic = driver.create_input_topic(event["topic"], serdes.STRING, serdes.BYTES)
     if "bytes" in event:
         value = event["bytes"].encode()
     else:
         value = None if event["value"] is None else to_json(event["value"])
-    topic.pipe_input(event.get("key"), value, event["ts"], headers)
+    key = event.get("key")
+    topic.pipe_input(None if key is None else as_text(key), value, event["ts"], headers)
 
 
 def drain(driver: TopologyTestDriver, after: int, output: list[Case], internal: bool) -> None:

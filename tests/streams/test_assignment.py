@@ -4,7 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from ottla.streams import Materialized, StreamsBuilder, StreamsConfig, StreamsError, TopologyError
+from ottla.streams import (
+    JoinWindows,
+    Materialized,
+    StreamsBuilder,
+    StreamsConfig,
+    StreamsError,
+    Suppressed,
+    TopologyError,
+)
 from ottla.streams.runtime.assignment import (
     MemberState,
     Rules,
@@ -101,6 +109,45 @@ def test_a_stream_that_is_joined_has_the_partitions_of_the_table() -> None:
     builder.stream("in").select_key(lambda key, value: value).join(table, lambda one, other: one).to("out")
     layout = laid_out(builder, **{"in": 5, "table": 2})
     assert [topic.partitions for name, topic in layout.internal.items() if name.endswith("-repartition")] == [2]
+
+
+def own_topics(layout: Layout) -> list[int]:
+    return [topic.partitions for name, topic in sorted(layout.internal.items()) if name.endswith("-repartition")]
+
+
+def test_a_stream_with_new_keys_can_be_joined_twice() -> None:
+    builder = StreamsBuilder()
+    stream = builder.stream("in").select_key(lambda key, value: value)
+    for topic in ("one", "two"):
+        stream.join(builder.table(topic), max).to("out")
+    assert own_topics(laid_out(builder, **{"in": 5, "one": 2, "two": 2})) == [2]
+
+
+def test_joins_that_share_a_topic_agree_on_its_partitions() -> None:
+    builder = StreamsBuilder()
+    shared = builder.stream("in").repartition(name="shared")
+    shared.join(builder.table("table"), max)
+    shared.join(builder.stream("wide").repartition(name="wide"), max, JoinWindows(10))
+    assert own_topics(laid_out(builder, **{"in": 1, "table": 2, "wide": 5})) == [2, 2]
+
+
+def test_streams_with_new_keys_meet_in_a_cogroup() -> None:
+    builder = StreamsBuilder()
+    one, two = (builder.stream(topic).group_by(lambda key, value: value) for topic in ("one", "two"))
+    one.cogroup(max).cogroup(two, max).cogroup(builder.stream("three").group_by_key(), max).aggregate(str)
+    assert own_topics(laid_out(builder, one=1, two=5, three=3)) == [3, 3]
+
+
+@pytest.mark.parametrize("behind", ["suppress", "cogroup"])
+def test_a_join_behind_any_table_checks_the_partitions(behind: str) -> None:
+    builder = StreamsBuilder()
+    if behind == "suppress":
+        table = builder.table("in").suppress(Suppressed.until_time_limit(10))
+    else:
+        table = builder.stream("in").group_by_key().cogroup(max).aggregate(str)
+    table.join(builder.table("table"), max)
+    with pytest.raises(TopologyError, match="in has 5, table has 2"):
+        laid_out(builder, **{"in": 5, "table": 2})
 
 
 def test_what_is_missing_or_does_not_fit_is_named() -> None:

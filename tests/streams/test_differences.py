@@ -88,3 +88,26 @@ def test_stores_that_keep_headers_have_them() -> None:
     }
     assert run(case, kafka_exact=False)["storeContents"]["S"] == [["k", "v", 5, [["h", "mine"]]]]
     assert run(case, kafka_exact=True)["storeContents"]["S"] == [["k", "v", 5, []]]
+
+
+def test_a_late_record_does_not_bring_a_deleted_row_back() -> None:
+    steps = [{"op": "table", "topic": "A", "store": {"name": "s", "versioned": 100}}, {"op": "groupBy", "key": "key"}]
+    case = {
+        "topology": [*steps, {"op": "count"}, *OUT],
+        "input": [record("k", 9), record("k", 9) | {"value": None}, record("k", 5)],
+    }
+    assert [each["value"] for each in run(case, kafka_exact=False)["output"]] == [1, 0]
+    assert [each["value"] for each in run(case, kafka_exact=True)["output"]] == [1, 0, 1]
+
+
+def test_a_dead_letter_has_the_record_that_failed() -> None:
+    """Not the later one that let it out of a buffer, and not an empty one because a sink was first."""
+    steps = [{"op": "table", "topic": "A"}, {"op": "suppress", "timeLimit": 10}, *OUT]
+    case = {
+        "topology": [*steps, {"op": "mapValues", "value": "boom"}],
+        "config": {"errors.dead.letter.queue.topic.name": "DLQ"},
+        "input": [record("a", 0, value="bad"), record("b", 50)],
+    }
+    for kafka_exact, letter in ((False, ("a", "bad")), (True, (None, None))):
+        first = run(case, kafka_exact=kafka_exact)["output"][0]
+        assert (first["topic"], first["key"], first["value"]) == ("DLQ", *letter)

@@ -109,7 +109,7 @@ def test_all_tasks_and_stores_stay_in_one_budget(tmp_path: Path) -> None:
         environment = Environment(topology, StreamsConfig(), settings, on_restored=print, on_stopped_by_others=print)
         environment.layout = lay_out(topology, environment.config, {"in": 3})
         environment.size_caches(caches := CacheBudget(0))
-        tasks = [StreamTask(task_id, environment, "test", {}, caches) for task_id in environment.layout.inputs]
+        tasks = [StreamTask(task_id, environment, "test", {}, caches, len) for task_id in environment.layout.inputs]
         for task in tasks:
             task.run()
         tracemalloc.start()

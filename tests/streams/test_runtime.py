@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import json
+import socket
 import time
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import anyio
 import pytest
 
+import ottla
 from ottla.client.core.membership import Membership, Outcome
+from ottla.client.partitioner import partition_for
 from ottla.client.sync import Admin, Producer
 from ottla.streams import (
     KeyQuery,
@@ -95,6 +101,43 @@ def test_the_status_shows_topology_tasks_and_counts(lab: Lab) -> None:
     assert (status["state"], status["instances"], source["topics"]) == ("RUNNING", [address], [lines])
     assert {task["id"] for task in status["tasks"]} == {"0_0", "0_1", "1_0", "1_1"}
     assert [sum(task["records"].get(node["name"], 0) for task in status["tasks"]) for node in (source, sink)] == [2, 4]
+
+
+@pytest.mark.parametrize("exists", [True, False], ids=["old topic", "topic made by its first record"])
+def test_all_windows_of_a_key_go_to_the_partition_of_that_key(tmp_path: Path, exists: bool) -> None:
+    with ottla.embedded(settings={"num.partitions": "5"}) as broker:
+        lab = Lab(broker.bootstrap_servers, tmp_path)
+        clicks, counts = lab.topic("clicks"), lab.topic("counts", 5) if exists else "counts"
+        builder = StreamsBuilder()
+        windows = builder.stream(clicks, **TEXT).group_by_key().windowed_by(TimeWindows(size_ms=10, advance_ms=1))
+        windows.count().to_stream().to(counts)
+        lab.write(clicks, ("ada", "home"), ("bob", "home"))
+        with Streams(builder.build(), lab.config()), Admin(lab.servers) as admin:
+            until(lambda: counts in {topic.name for topic in admin.topics.list_topics()})
+            records = lab.read(counts, lambda records: len(records) == 20)
+    assert {(r.key[:-8], r.partition) for r in records} == {(key, partition_for(key, 5)) for key in (b"ada", b"bob")}
+
+
+def test_an_instance_that_failed_closes_itself(lab: Lab) -> None:
+    streams = Streams(word_count("missing", "counts"), lab.config(application_server=f"127.0.0.1:{free_port()}"))
+    streams.start()
+    assert streams.wait("ERROR", timeout_s=TIMEOUT_S) == "ERROR"
+    with socket.create_server(("127.0.0.1", int(streams.settings.application_server.rpartition(":")[2]))):
+        assert "missing" in str(streams.error)
+
+
+def test_an_instance_can_start_paused_in_a_thread_of_the_program(lab: Lab) -> None:
+    lines, counts = lab.topic("lines"), lab.topic("counts")
+    lab.write(lines, "a")
+    streams = Streams(word_count(lines, counts), lab.config())
+    streams.pause()
+    with ThreadPoolExecutor() as threads, closing(streams):
+        running = threads.submit(streams.run)
+        streams.wait(timeout_s=TIMEOUT_S)
+        assert streams.status()["paused"]
+        streams.resume()
+        lab.totals(counts, {"a": 1})
+    running.result()
 
 
 def test_a_paused_application_processes_nothing(lab: Lab) -> None:

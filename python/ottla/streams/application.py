@@ -57,6 +57,7 @@ class Streams:
         restore_listener: Callable[[Restoration], object] | None = None,
         standby_listener: Callable[[StandbyEvent, Restoration], object] | None = None,
         uncaught_exception_handler: Callable[[BaseException], Reaction] | None = None,
+        kafka_exact: bool = False,
     ) -> None:
         """Args:
             config: Settings by Kafka's names.
@@ -65,10 +66,11 @@ class Streams:
             standby_listener: Called when a standby has "started", "loaded" records, is "promoted" or has "migrated".
             uncaught_exception_handler: Called with an error that ends a thread, in that thread. By default the
                 instance stops; "replace-thread" goes on from what was committed.
+            kafka_exact: Do as Kafka Streams 4.3 does where that loses results: see "Differences" in docs/streams.md.
         Raises: ValueError, which names the setting.
         """
         self.topology = topology
-        self.config = StreamsConfig.parse(config)
+        self.config = StreamsConfig.parse(config, kafka_exact=kafka_exact)
         self.settings = RuntimeSettings.parse(config)
         for spec in topology.nodes.values():
             if self.settings.group_protocol == "streams" and isinstance(spec, SourceSpec) and spec.pattern is not None:
@@ -83,6 +85,7 @@ class Streams:
         self._changed = threading.Condition(threading.RLock())
         self._untold: deque[tuple[ApplicationState, ApplicationState]] = deque()
         self._telling = threading.Lock()
+        self._paused = threading.Event()
         self._threads: list[StreamThread] = []
         self._environment: Environment | None = None
         self._global: GlobalThread | None = None
@@ -107,6 +110,7 @@ class Streams:
                 on_restored=self._restore_listener or (lambda restoration: None),
                 on_stopped_by_others=self._on_error,
                 standby_listener=self._standby_listener,
+                is_paused=self._paused.is_set,
             )
             if address := self.settings.application_server:
                 try:
@@ -173,9 +177,8 @@ class Streams:
             return False
         until_s = time.monotonic() + timeout_s
         ended = all(thread.join(max(0.0, until_s - time.monotonic())) for thread in self._threads)
-        server, self._server = self._server, None
-        if server is not None:
-            server.close()
+        if self._server is not None:
+            self._server.close()
         if self._global is not None:
             self._global.stop()
             self._global.join(max(0.0, until_s - time.monotonic()))
@@ -189,13 +192,14 @@ class Streams:
         return ended
 
     def run(self) -> None:
-        """Start, and return after Ctrl-C or SIGTERM, when all is committed. Raises the error that ended it."""
+        """Start, and return after Ctrl-C, SIGTERM or `close`, when all is committed. Raises the error that ended it."""
         stopped = threading.Event()
 
         def stop(number: int, frame: FrameType | None) -> None:
             stopped.set()
 
-        before = {number: signal.signal(number, stop) for number in (signal.SIGINT, signal.SIGTERM)}
+        signals = (signal.SIGINT, signal.SIGTERM) if threading.current_thread() is threading.main_thread() else ()
+        before = {number: signal.signal(number, stop) for number in signals}
         try:
             with self:
                 while not stopped.wait(0.2) and self._state not in ("PENDING_ERROR", "ERROR", "NOT_RUNNING"):
@@ -214,7 +218,7 @@ class Streams:
 
         Raises: TimeoutError; StreamsError if it ended by an error.
         """
-        wanted = {*(states or ("RUNNING",)), "NOT_RUNNING", "ERROR", "PENDING_ERROR"}
+        wanted = {*(states or ("RUNNING",)), "NOT_RUNNING", "ERROR", "ERROR" if "ERROR" in states else "PENDING_ERROR"}
         with self._changed:
             if not self._changed.wait_for(lambda: self._state in wanted, timeout_s):
                 raise TimeoutError(f"the application is still {self._state}")
@@ -258,17 +262,17 @@ class Streams:
     # ---- while it runs ----
 
     def pause(self) -> None:
-        """Process nothing until `resume`. The instance keeps its tasks."""
-        self.environment.is_paused = True
+        """Process nothing until `resume`. The instance keeps its tasks. It may be paused before it starts."""
+        self._paused.set()
 
     def resume(self) -> None:
-        self.environment.is_paused = False
+        self._paused.clear()
         for thread in self._threads:
             thread.wake()
 
     @property
     def is_paused(self) -> bool:
-        return self._environment is not None and self._environment.is_paused
+        return self._paused.is_set()
 
     def status(self) -> dict[str, Any]:
         """Topology, tasks, counts and restore progress of this instance, as `GET /status` serves them."""
@@ -341,10 +345,11 @@ class Streams:
         return False
 
     def _on_error(self, error: BaseException) -> None:
-        """Have all threads end."""
+        """Close the instance, which then is in the state ERROR."""
         with self._changing():
             self.error = self.error or error
             if self._state in ("REBALANCING", "RUNNING"):
                 self._set_state("PENDING_ERROR")
+                threading.Thread(target=self.close, daemon=True).start()
         for each in self._threads:
             each.stop()

@@ -6,7 +6,7 @@ TreeSet whose entries grow while it is filled.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from ottla.streams.topology import ProcessorSpec, SourceSpec
@@ -44,25 +44,53 @@ class _Described:
         self.name = name
         self.size = 1
         """How many nodes are behind it, itself included, counted once for each way."""
-        self.predecessors: list[_Described] = []
-        self.successors: list[_Described] = []
+        self.predecessors, self.successors = _TreeSet(), _TreeSet()
+
+    def rank(self) -> tuple[int, str]:
+        return -self.size, self.name
 
 
-def _is_before(one: _Described, other: _Described) -> bool:
-    return (-one.size, one.name) < (-other.size, other.name)
+class _TreeSet:
+    """A red-black tree. Ranks change after insertion, so the tree's shape decides where a later node goes."""
 
+    __slots__ = ("is_red", "node", "sides")
 
-def _insert(nodes: list[_Described], node: _Described) -> None:
-    if node in nodes:
-        return
-    low, high = 0, len(nodes)
-    while low < high:
-        middle = (low + high) // 2
-        if _is_before(node, nodes[middle]):
-            high = middle
-        else:
-            low = middle + 1
-    nodes.insert(low, node)
+    def __init__(self) -> None:
+        self.node: _Described | None = None
+        self.is_red = False
+        self.sides: list[_TreeSet] = []
+
+    def __iter__(self) -> Iterator[_Described]:
+        if self.node is not None:
+            yield from (*self.sides[0], self.node, *self.sides[1])
+
+    def add(self, node: _Described) -> None:
+        self._insert(node)
+        self.is_red = False
+
+    def _insert(self, node: _Described) -> None:
+        if self.node is None:
+            self.node, self.is_red, self.sides = node, True, [_TreeSet(), _TreeSet()]
+        if self.node is node:
+            return
+        side = int(node.rank() > self.node.rank())
+        child, other = self.sides[side], self.sides[1 - side]
+        child._insert(node)
+        if not (child.is_red and any(each.is_red for each in child.sides)):
+            return
+        if other.is_red:
+            self.is_red, child.is_red, other.is_red = True, False, False
+            return
+        if child.sides[1 - side].is_red:
+            child._lift(1 - side)
+        self._lift(side)
+
+    def _lift(self, side: int) -> None:
+        """Rotate. The colors stay in their places."""
+        child = self.sides[side]
+        self.node, child.node = child.node, self.node
+        self.sides[side], child.sides[side] = child.sides[side], child.sides[1 - side]
+        child.sides[1 - side], self.sides[1 - side] = self.sides[1 - side], child
 
 
 def _grow(node: _Described, by: int) -> None:
@@ -98,8 +126,8 @@ def _linked(topology: Topology, names: Iterable[str]) -> list[_Described]:
     for node in nodes.values():
         for parent in topology.nodes[node.name].parents:
             predecessor = nodes[parent]
-            _insert(node.predecessors, predecessor)
-            _insert(predecessor.successors, node)
+            node.predecessors.add(predecessor)
+            predecessor.successors.add(node)
             _grow(predecessor, node.size)
     return list(nodes.values())
 
@@ -113,8 +141,6 @@ def describe(topology: Topology) -> str:
             nodes.sort(key=lambda node: isinstance(topology.nodes[node.name], ProcessorSpec))
             text += [_node(topology, node) for node in nodes]
         else:
-            ordered: list[_Described] = []
-            for node in nodes:
-                _insert(ordered, node)
+            ordered = sorted(nodes, key=_Described.rank)
             text.append(f"  Sub-topology: {number}\n{''.join(_node(topology, node) for node in ordered)}\n")
     return "".join(text)

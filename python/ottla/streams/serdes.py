@@ -28,6 +28,13 @@ class Serde(Generic[T]):
     deserialize: Callable[[bytes], T]
 
 
+@dataclass(frozen=True, slots=True)
+class WindowedSerde(Serde[Windowed[K]]):
+    """Of keys with their windows. `KStream.to` partitions them by the key alone, which `inner` writes."""
+
+    inner: Serde[K]
+
+
 def _number(kind: str, form: str) -> Serde[Any]:
     packing = Struct(form)
     pack, unpack, size = packing.pack, packing.unpack, packing.size
@@ -91,7 +98,7 @@ def time_windowed(inner: Serde[K], size_ms: int) -> Serde[Windowed[K]]:
         (start,) = _START.unpack(data[-8:])
         return Windowed(inner.deserialize(data[:-8]), Window(start, min(start + size_ms, _MAX)))
 
-    return Serde(serialize, deserialize)
+    return WindowedSerde(serialize, deserialize, inner)
 
 
 def session_windowed(inner: Serde[K]) -> Serde[Windowed[K]]:
@@ -106,7 +113,7 @@ def session_windowed(inner: Serde[K]) -> Serde[Windowed[K]]:
         end, start = _END_AND_START.unpack(data[-16:])
         return Windowed(inner.deserialize(data[:-16]), Window(start, end))
 
-    return Serde(serialize, deserialize)
+    return WindowedSerde(serialize, deserialize, inner)
 
 
 def changed(inner: Serde[Any]) -> Serde[Change]:

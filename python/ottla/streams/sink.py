@@ -6,6 +6,8 @@ from collections.abc import Iterable
 from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
+from ottla.errors import KafkaError
+from ottla.streams.config import log_and_fail
 from ottla.streams.errors import SerializationError, StreamsError
 from ottla.streams.operators.node import Columns, Node, convert_all
 from ottla.streams.records import Headers, RecordMetadata
@@ -84,13 +86,20 @@ class SinkNode(Node):
         for partition in partitions:
             task.output.append((topic, partition, key_data, value_data, timestamp, headers))
         if task.config.kafka_exact:
-            task.forget_raw(timestamp, headers)
+            task.source.key = task.source.value = None
 
     def _route(self, key: Any, value: Any) -> tuple[str, Iterable[int | None]]:
         spec, task, topic = self._spec, self._task, self._topic
         if callable(spec.topic):
             topic = spec.topic(key, value, RecordMetadata(task.source.topic, task.source.partition, task.source.offset))
-        chosen = None if spec.partitioner is None else spec.partitioner(topic, key, value, task.partitions_of(topic))
+        if spec.partitioner is None:
+            return topic, (None,)
+        try:
+            partitions = task.partitions_of(topic)
+        except KafkaError as error:  # the record is not at fault, so no handler may skip it
+            task.judge(log_and_fail, self.name, error)
+            raise
+        chosen = spec.partitioner(topic, key, value, partitions)
         return topic, (None,) if chosen is None else chosen
 
     def process_columns(self, columns: Columns) -> bool:

@@ -20,6 +20,8 @@ from ottla.streams.errors import ProcessorStateError, StorageError, StreamsError
 from ottla.streams.heap import Heap
 from ottla.streams.operators.batched import Background, Holding, MapBatches
 from ottla.streams.operators.node import Node, PassThrough, Process
+from ottla.streams.operators.stateless import Branch
+from ottla.streams.operators.stream_join import Remember
 from ottla.streams.processor import Cancellable, Punctuator, TimeKind, WrappedNode
 from ottla.streams.queues import NO_SOURCE, InputRecord, PunctuationQueue, Queued, RecordQueue, Source
 from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, Headers
@@ -33,6 +35,8 @@ from ottla.streams.topology import ProcessorSpec, SinkSpec, SourceSpec, Topology
 from ottla.streams.windows import MAX_TIME
 
 _HEADER: Final = "__streams.errors."
+_PASSING: Final = (PassThrough, Branch, Remember)
+"""In Kafka these forward the very record that they get. The others make a new one."""
 
 
 class _Stopped(Exception):
@@ -145,9 +149,13 @@ class Task:
                 node = WrappedNode(node, self.config.processor_wrapper)
             for parent in spec.parents:
                 self._nodes[parent].children.append(node)
-        entrance = self._guard if self.config.processing_handler is not log_and_fail else _enter
+        is_judged = self.config.processing_handler is not log_and_fail or self.config.dead_letter_topic is not None
+        entrance = self._guard if is_judged else _enter
         for node in self._nodes.values():
             node.link(entrance)
+            passes_on = isinstance(node, _PASSING) and self.topology.nodes[node.name].parents
+            if self.config.kafka_exact and not passes_on:
+                node.forward = self._keeping_raw(node.forward)
 
     def open(self) -> None:
         """Have nodes get their stores, and processors begin. Raises StreamsError."""
@@ -360,7 +368,7 @@ class Task:
         try:
             store.flush()
         except Exception as error:
-            if isinstance(error, StreamsError) and _guard_of(error) is None:
+            if isinstance(error, StreamsError) and not _was_processing(error):
                 raise
             failed = self._failed(error, "{node} failed for what store " + store.name + " held")
             raise ProcessorStateError(str(failed), node=failed.node) from _reason(error)
@@ -492,11 +500,18 @@ class Task:
             self.drop(node, type(error).__name__)
         return verdict != "continue"
 
-    def forget_raw(self, timestamp: int, headers: Headers) -> None:
-        """Kafka lets go of a record's bytes once something was written for it: a later dead letter is empty."""
-        source = self.source
-        if timestamp == source.timestamp and headers is source.headers:
-            source.key = source.value = None
+    def _keeping_raw(self, forward: Process) -> Process:
+        """Kafka's sinks drop the input's bytes from a record, and so from dead letters. A new record has a copy."""
+
+        def keeping(key: Any, value: Any, timestamp: int, headers: Headers) -> None:
+            source = self.source
+            raw = source.key, source.value
+            try:
+                forward(key, value, timestamp, headers)
+            finally:
+                source.key, source.value = raw
+
+        return keeping
 
     def _dead_letter(self, topic: str, source: Source, error: Exception) -> OutputRecord:
         kind = type(error)
@@ -510,18 +525,19 @@ class Task:
             "offset": str(source.offset),
         }
         headers = tuple((_HEADER + key, None if text is None else text.encode()) for key, text in about.items())
-        return OutputRecord(topic, None, source.key, source.value, self.timestamp, source.headers + headers)
+        own = self.headers if self.config.kafka_exact else source.headers
+        return OutputRecord(topic, None, source.key, source.value, self.timestamp, own + headers)
 
     def _unreadable(self, node: Node, source: Source, error: Exception) -> None:
-        before = self.source, self.timestamp
-        self.source, self.timestamp = source, source.timestamp
+        before = self.source, self.timestamp, self.headers
+        self.source, self.timestamp, self.headers = source, source.timestamp, source.headers
         try:
             self.judge(self.config.deserialization_handler, node.name, error)
         except _Stopped:
             where = f"{source.topic}-{source.partition} offset {source.offset}"
             raise StreamsError(f"{node.name} cannot read the record at {where}: {error}", node=node.name) from error
         finally:
-            self.source, self.timestamp = before
+            self.source, self.timestamp, self.headers = before
 
     def _guard(self, node: Node) -> Process:
         """Have the handler asked at the node that failed, so that the others get the record."""
@@ -535,7 +551,7 @@ class Task:
             except _Stopped:
                 raise
             except Exception as error:
-                self.timestamp = timestamp
+                self.timestamp, self.headers = timestamp, headers
                 self.judge(self.config.processing_handler, node.name, error)
 
         return guarded
@@ -544,9 +560,7 @@ class Task:
         """What to raise for an error that no handler has been asked about, or that one has judged."""
         if isinstance(error, _Stopped):
             return StreamsError(f"{message.replace('{node}', error.node)}: {error.error}", node=error.node)
-        node, guard = _node_of(error), _guard_of(error)
-        if guard is not None:
-            self._stops(log_and_fail, guard.name, error)
+        node = _node_of(error)
         name = "the topology" if node is None else node.name
         return StreamsError(f"{message.replace('{node}', name)}: {error}", node=None if node is None else node.name)
 
@@ -572,7 +586,6 @@ def _node_of(error: Exception) -> Node | None:
     return next((node for _, node in reversed(list(_nodes_of(error)))), None)
 
 
-def _guard_of(error: Exception) -> Node | None:
-    """The node whose processing failed, as handlers see it: for a sink that is the node before. None: there is none."""
-    processing = [node for method, node in _nodes_of(error) if method == "process" and not isinstance(node, SinkNode)]
-    return processing[-1] if processing else None
+def _was_processing(error: Exception) -> bool:
+    """Whether it comes from a processor's work on a record."""
+    return any(method == "process" and not isinstance(node, SinkNode) for method, node in _nodes_of(error))

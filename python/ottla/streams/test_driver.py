@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import replace
 from typing import Any, Generic, TypeVar
 
 from ottla.streams.config import StreamsConfig
@@ -138,6 +139,8 @@ class TopologyTestDriver:
     ) -> None:
         if not isinstance(config, StreamsConfig):
             config = StreamsConfig.parse(config or {}, kafka_exact=kafka_exact)
+        elif kafka_exact:
+            config = replace(config, kafka_exact=True)
         self.config = config
         self.topology = topology
         self._now_ms = initial_wall_clock_time_ms

@@ -94,7 +94,7 @@ class CogroupedKStream(Flow[K, R]):
         from ottla.streams.dsl.table import KTable
 
         plan = self._at.plan
-        self._repartition(store)
+        sources = self._repartition(store)
         steps, operators = [], []
         for number, (_, aggregator) in enumerate(self._groups):
             operator = operator_for(aggregator)
@@ -109,24 +109,31 @@ class CogroupedKStream(Flow[K, R]):
         merge = CogroupMerge(operators, store.name)
         last = Step(plan.new_name("COGROUPKSTREAM-MERGE-", name, "-cogroup-merge"), merge)
         plan.add(last, *steps)
-        place = Place(plan, last.name, last, frozenset([last.name]), key_serde, store.options.value_serde)
+        place = Place(plan, last.name, last, sources, key_serde, store.options.value_serde)
         return KTable(place, merge, store.name if store.is_named else None)
 
-    def _repartition(self, store: Store) -> None:
+    def _repartition(self, store: Store) -> frozenset[str]:
+        """Returns the sources, whose topics need the same number of partitions."""
         plan = self._at.plan
+        sources: set[str] = set()
+        prefix = store.name
         for number, (group, _) in enumerate(self._groups):
             at = group._at
             if not group._needs_repartition:
                 self._parents[number] = at.step
+                sources |= at.sources
                 continue
             given = group._repartition_name
-            names = plan.repartition_names(given or store.name, given=given is not None or store.is_named)
+            names = plan.repartition_names(given or prefix, given=given is not None or store.is_named)
+            if given is None and not plan.config.kafka_exact:  # Kafka gives the next topic the same name, and fails
+                prefix = f"{store.name}-{number + 1}"
             if number not in self._parents:
                 step = Repartition(names, at.key_serde, at.value_serde, can_merge=True)
                 plan.add(step, at.step)
                 self._parents[number] = step
-        first, *others = (group for group, _ in self._groups)
-        first._copartition(others)
+            sources.add(self._parents[number].name)
+        plan.topology.copartitioned.append(sources)
+        return frozenset(sources)
 
 
 class TimeWindowedCogroupedKStream(Generic[K, R]):

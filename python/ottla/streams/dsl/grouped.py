@@ -98,7 +98,7 @@ class KGroupedStream(Flow[K, V]):
             if self._repartition is None or given is None:
                 self._repartition = Repartition(names, at.key_serde, at.value_serde, can_merge=True)
             at.plan.add(self._repartition, at.step)
-            parent, sources = self._repartition, frozenset([names.source])
+            parent, sources = self._repartition, frozenset([self._repartition.name])
         at.plan.add(step, parent)
         place = Place(at.plan, step.name, step, sources, key_serde, store.options.value_serde)
         return KTable(place, operator, store.name if store.is_named else None)
@@ -166,7 +166,8 @@ class KGroupedTable(Flow[K, V]):
         plan.add(self._repartition, at.step)
         step.versioned = store.options.versioned
         plan.add(step, self._repartition)
-        place = Place(plan, step.name, step, frozenset([source]), store.options.key_serde, store.options.value_serde)
+        sources = frozenset([self._repartition.name])
+        place = Place(plan, step.name, step, sources, store.options.key_serde, store.options.value_serde)
         return KTable(place, operator, store.name if store.is_named else None)
 
 

@@ -337,7 +337,10 @@ class Plan:
             merged.priority = changer.priority
             for replaced in repartitions:
                 child = _behind(changer, replaced)
-                assert child is not None
+                if child is None and self.config.kafka_exact:
+                    raise TopologyError(f"Kafka cannot merge the topic of {replaced.name}", node=replaced.name)
+                if child is None:  # an earlier merge has put a topic between them
+                    continue
                 merged.add(child)
                 changer.remove(child)
                 parents = list(replaced.parents)

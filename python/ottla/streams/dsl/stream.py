@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
+from ottla.client.partitioner import partition_for
 from ottla.streams.dsl.common import Flow, Place, choose_store
 from ottla.streams.dsl.joins import join_streams, join_table
 from ottla.streams.dsl.plan import Custom, PlanNode, Repartition, Step
@@ -15,7 +17,7 @@ from ottla.streams.operators.node import Node
 from ottla.streams.operators.table import TableSource
 from ottla.streams.options import Materialized, StreamJoined
 from ottla.streams.processor import FixedKeyProcessor, Processor, UserNode
-from ottla.streams.serdes import Serde
+from ottla.streams.serdes import Serde, WindowedSerde
 from ottla.streams.topology import Partitioner, TopicExtractor, Topology
 from ottla.streams.windows import JoinWindows
 
@@ -185,10 +187,15 @@ class KStream(Flow[K, V]):
         partitioner: Partitioner | None = None,
         name: str | None = None,
     ) -> None:
-        """Write to a topic, or to the one that a function of key, value and metadata says."""
+        """Write to a topic, or to the one that a function of key, value and metadata says.
+
+        Without a `partitioner`, all windows of a key go to the partition of that key.
+        """
         at = self._at
         sink = at.plan.new_name("KSTREAM-SINK-", name)
         keys, values = key_serde or at.key_serde, value_serde or at.value_serde
+        if partitioner is None and isinstance(keys, WindowedSerde):
+            partitioner = partial(_partition_of_windowed, keys.inner)
 
         def write(topology: Topology, parents: list[str]) -> None:
             topology.add_sink(sink, topic, *parents, key_serde=keys, value_serde=values, partitioner=partitioner)
@@ -454,7 +461,13 @@ class KStream(Flow[K, V]):
         if self._repartitions is None or name != at.name:
             self._repartitions = Repartition(names, keys, values, can_merge=True)
             at.plan.add(self._repartitions, at.step)
-        return KStream(Place(at.plan, names.source, self._repartitions, frozenset([names.source]), keys, values))
+        step = self._repartitions
+        return KStream(Place(at.plan, names.source, step, frozenset([step.name]), keys, values))
+
+
+def _partition_of_windowed(inner: Serde[Any], topic: str, key: Any, value: Any, partitions: int) -> list[int] | None:
+    """Kafka's WindowedStreamPartitioner."""
+    return None if key is None else [partition_for(inner.serialize(key.key), partitions)]
 
 
 class MaterializedStep(Step):

@@ -164,7 +164,7 @@ class KTable(Flow[K, V]):
         step = _SuppressStep(name, operator, stores=(buffer,))
         step.versioned = False
         plan.add(step, at.step)
-        return KTable(at._replace(name=name, step=step, sources=frozenset([at.name])), operator)
+        return KTable(at._replace(name=name, step=step), operator)
 
     def group_by(
         self,

@@ -295,6 +295,13 @@ class ThreadClient:
         """Of all topics. Raises KafkaError."""
         return {topic.name: len(topic.partitions) for topic in await self.topics.list_topics()}
 
+    async def find_topic(self, topic: str) -> int:
+        """The partitions of a topic, which is created where the broker allows it. Raises KafkaError."""
+        await self.network.refresh_until_known([topic], auto_create=True, timeout_ms=self._settings.request_timeout_ms)
+        if not (count := self.network.view.partition_count(topic)):
+            raise self.network.view.error_of(topic)
+        return count
+
     async def create_topic(self, topic: NewTopic) -> None:
         """Also if somebody else does so at the same time. Raises KafkaError."""
         try:

@@ -178,7 +178,7 @@ class TaskDatabase:
         engine = self._timed[name] = DiskSessions(self, _table(name), retention_ms, clock=self._clock(name))
         return engine
 
-    def versions(self, name: str, retention_ms: int) -> DiskVersions:
+    def versions(self, name: str, retention_ms: int, *, loses_deletes: bool = False) -> DiskVersions:
         self.stores.add(name)
         engine = self._timed[name] = DiskVersions(self, _table(name), retention_ms, clock=self._clock(name))
         return engine

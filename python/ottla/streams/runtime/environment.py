@@ -65,6 +65,7 @@ class Environment:
         on_restored: Callable[[Restoration], object],
         on_stopped_by_others: Callable[[BaseException], object],
         standby_listener: Callable[[StandbyEvent, Restoration], object] | None = None,
+        is_paused: Callable[[], bool] = bool,
     ) -> None:
         """Raises OSError (state.dir)."""
         self.on_restored, self.on_stopped_by_others = on_restored, on_stopped_by_others
@@ -76,7 +77,7 @@ class Environment:
         self.global_stores: dict[str, Any] = {}
         self.has_global_stores = threading.Event()
         """Whether they have been read as far as their topics went when the instance started."""
-        self.is_paused = False
+        self.is_paused = is_paused
         self.assigned: Assigned | None = None
         """Who has what, as of the last rebalance."""
         self.thread_count = settings.threads
@@ -162,9 +163,6 @@ class Environment:
         _memory_limits.pop(self, None)
         self.snapshots.close()
         self.state.close()
-
-    def partition_count(self, topic: str) -> int:
-        return self.layout.counts.get(topic, 1)
 
     # ---- state.memory.max.bytes: half for the threads' record caches, half for the tasks' databases ----
 

@@ -87,7 +87,7 @@ def lay_out(topology: Topology, config: StreamsConfig, counts: Mapping[str, int]
 
     repartitions = _repartition_counts(topology, known, groups, topics_of)
     known |= repartitions
-    for sources in topology.copartitioned:
+    for sources in _united(topology.copartitioned):
         _check_copartitioned(sorted(sources), topics_of(sources), known)
 
     application_id = config.application_id
@@ -136,6 +136,15 @@ def _topics(topology: Topology, node: str, matched: Mapping[str, tuple[str, ...]
     return matched[spec.pattern.pattern] if spec.pattern is not None else spec.topics
 
 
+def _united(groups: Collection[set[str]]) -> list[set[str]]:
+    """Groups of joined sources that share a source become one."""
+    united: list[set[str]] = []
+    for group in groups:
+        touched = [each for each in united if each & group]
+        united = [*(each for each in united if each not in touched), group.union(*touched)]
+    return united
+
+
 def _repartition_counts(
     topology: Topology, known: Mapping[str, int], groups: Mapping[int, list[str]], topics_of: Callable[..., list[str]]
 ) -> dict[str, int]:
@@ -160,7 +169,7 @@ def _repartition_counts(
                 found = [count for source in sources if (count := known.get(source, counts.get(source, 0)))]
                 if found:
                     counts[topic] = max(counts.get(topic, 0), *found)
-        for group in topology.copartitioned:
+        for group in _united(topology.copartitioned):
             topics = set(topics_of(group))
             fixed = {known[t] for t in topics if t in known} | {counts[t] for t in topics if given.get(t) is not None}
             free = [topic for topic in topics if topic in given and given[topic] is None]

@@ -21,7 +21,7 @@ def status(environment: Environment, state: str, threads: Sequence[StreamThread]
         "application_id": settings.application_id,
         "process_id": environment.state.process_id,
         "state": state,
-        "paused": environment.is_paused,
+        "paused": environment.is_paused(),
         "instances": sorted({member.host for member in members if member.host}),
         "subtopologies": [
             {

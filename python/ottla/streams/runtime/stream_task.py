@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import sqlite3
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -47,6 +47,7 @@ class StreamTask:
         owner: str,
         changelogs: Mapping[TopicPartition, Changelog],
         budget: CacheBudget,
+        partition_count: Callable[[str], int],
     ) -> None:
         """Args: owner: The thread, for the lock on the directory.
 
@@ -84,7 +85,7 @@ class StreamTask:
                 global_stores=environment.global_stores,
                 engines=self._database,
                 matched_topics=layout.matched,
-                partition_count=environment.partition_count,
+                partition_count=partition_count,
                 background=EventLoop(),
                 opened=False,
             )

@@ -34,6 +34,7 @@ class TaskManager:
         self._warming: set[TaskId] = set()
         """Standbys that shall run when they have the state."""
         self._limits_at_ms = 0
+        self._newer_topics: dict[str, int] = {}
 
     @property
     def running(self) -> list[StreamTask]:
@@ -74,7 +75,9 @@ class TaskManager:
             if task is not None and any(task.positions[p] > each.end for p, each in changelogs.items()):
                 self.tasks.pop(task_id).close()
             if task_id not in self.tasks:
-                self.tasks[task_id] = StreamTask(task_id, environment, self._owner, changelogs, self.budget)
+                self.tasks[task_id] = StreamTask(
+                    task_id, environment, self._owner, changelogs, self.budget, self._partition_count
+                )
             else:
                 environment.on_standby("promoted", self.tasks[task_id].restoration())
             if task_id in starting:
@@ -82,6 +85,13 @@ class TaskManager:
             else:
                 environment.on_standby("started", self.tasks[task_id].restoration())
         self._run_restored()
+
+    def _partition_count(self, topic: str) -> int:
+        """For partitioners. A topic may be newer than the layout, or be created by the first record for it."""
+        count = self._environment.layout.counts.get(topic) or self._newer_topics.get(topic)
+        if count is None:
+            count = self._newer_topics[topic] = self._call(self._client.find_topic, topic)
+        return count
 
     def abandon(self, *, keep_standbys: bool = False) -> None:
         """Close the tasks, and forget what they have not committed. Never raises."""
@@ -94,7 +104,7 @@ class TaskManager:
 
     def full(self) -> set[TopicPartition]:
         """Input partitions of which enough records wait."""
-        if self._environment.is_paused:
+        if self._environment.is_paused():
             return {partition for task in self.running for partition in task.inputs}
         return {
             TopicPartition(topic, task.task_id.partition)

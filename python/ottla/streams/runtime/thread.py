@@ -376,13 +376,13 @@ class StreamThread:
         timeout_ms = self._settings.poll_ms
         if any(task.task.needs_commit for task in manager.running):
             timeout_ms = min(timeout_ms, max(0, self._commit_at_ms - wall_ms()))
-        if not environment.is_paused and any(task.task.is_processable() for task in manager.running):
+        if not environment.is_paused() and any(task.task.is_processable() for task in manager.running):
             timeout_ms = 0
         if manager.on_polled(self._call(self._client.poll, timeout_ms, manager.full())):
             self._call(self._group.request_assignment)
         self._set_state("restoring" if manager.is_restoring else "running")
         environment.size_caches(manager.budget)
-        if not environment.is_paused:
+        if not environment.is_paused():
             self._process(manager.running)
         now_ms = wall_ms()
         if now_ms >= self._commit_at_ms or any(task.task.commit_requested for task in manager.running):

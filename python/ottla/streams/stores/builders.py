@@ -185,7 +185,7 @@ def versioned_key_value_store(
     def build(setup: StoreSetup) -> StateStore:
         return VersionedKeyValueStore(
             name,
-            setup.engines.versions(name, history_retention_ms),
+            setup.engines.versions(name, history_retention_ms, loses_deletes=setup.config.kafka_exact),
             setup.key_serde(key_serde),
             setup.value_serde(value_serde),
             hides_valid_to=setup.config.kafka_exact,

@@ -164,7 +164,7 @@ class MemorySessions:
         if end > self._latest:
             self._latest = end
             self._forget()
-        elif end < self._first_kept():
+        if end < self._first_kept():
             return
         sessions = self._by_end.get(end)
         if value is None:
@@ -179,7 +179,7 @@ class MemorySessions:
         sessions[start, key] = value
 
     def get(self, key: bytes, start: int, end: int) -> bytes | None:
-        return self._by_end.get(end, {}).get((start, key))
+        return self._by_end.get(end, {}).get((start, key)) if end > self._latest - self._retention_ms else None
 
     def find(self, key: bytes, earliest_end: int, latest_start: int) -> Iterator[tuple[int, int, bytes]]:
         of_key = self._of_key.get(key, [])
@@ -221,11 +221,16 @@ class MemorySessions:
 
 
 class MemoryVersions:
-    """For each key its versions by time, deletes included: what a late record replaces depends on them."""
+    """For each key its versions by time, deletes included: what a late record replaces depends on them.
 
-    __slots__ = ("_latest", "_retention_ms", "_versions")
+    Args:
+        loses_deletes: As in Kafka, a delete with the time of a key's only value leaves no trace.
+    """
 
-    def __init__(self, retention_ms: int) -> None:
+    __slots__ = ("_latest", "_loses_deletes", "_retention_ms", "_versions")
+
+    def __init__(self, retention_ms: int, *, loses_deletes: bool = False) -> None:
+        self._loses_deletes = loses_deletes
         self._retention_ms = retention_ms
         self._latest = _BEFORE_TIME
         self._versions: dict[bytes, tuple[list[int], list[bytes | None]]] = {}
@@ -253,6 +258,10 @@ class MemoryVersions:
         times, values = self._versions.setdefault(key, ([], []))
         place = bisect_left(times, timestamp)
         if place < len(times) and times[place] == timestamp:
+            is_only = place == len(times) - 1 and values[place] is not None and (not place or values[-2] is None)
+            if self._loses_deletes and value is None and is_only:
+                del times[place], values[place]
+                return LATEST
             values[place] = value
         else:
             times.insert(place, timestamp)
@@ -272,7 +281,7 @@ class MemoryVersions:
             [
                 (key, times[-1], value)
                 for key, (times, values) in sorted(self._versions.items())
-                if (value := values[-1]) is not None
+                if values and (value := values[-1]) is not None
             ]
         )
 
@@ -293,5 +302,5 @@ class MemoryEngines:
     ) -> MemorySessions:
         return MemorySessions(retention_ms, ended_by_key=ended_by_key, segment_ms=segment_ms)
 
-    def versions(self, name: str, retention_ms: int) -> MemoryVersions:
-        return MemoryVersions(retention_ms)
+    def versions(self, name: str, retention_ms: int, *, loses_deletes: bool = False) -> MemoryVersions:
+        return MemoryVersions(retention_ms, loses_deletes=loses_deletes)
