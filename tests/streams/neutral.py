@@ -91,7 +91,15 @@ def from_json(data: bytes) -> Any:
     return value if isinstance(value, str | int) and not isinstance(value, bool) else to_json(value).decode()
 
 
+def key_bytes(key: Any) -> bytes:
+    """Java has another exception for null than for a wrong type."""
+    if key is None:
+        raise AttributeError("null, as in Java")
+    return str.encode(key)
+
+
 ANY: Serde[Any] = Serde(to_json, from_json)
+KEYS: Serde[Any] = Serde(key_bytes, bytes.decode)
 
 
 def as_text(value: Any) -> str:
@@ -138,7 +146,7 @@ def predicate(name: str) -> Callable[[Any, Any], bool]:
 
 def larger(old: Any, new: Any) -> Any:
     if old is None or new is None:
-        raise TypeError("null, as in Java")
+        raise AttributeError("null, as in Java")
     return old if text(old) >= text(new) else new
 
 
@@ -270,9 +278,9 @@ class Building:
     def _addStore(self, _: Any, step: Step) -> Any:
         store = step["store"]
         if "versioned" in store:
-            made = stores.versioned_key_value_store(store["name"], store["versioned"], serdes.STRING, ANY)
+            made = stores.versioned_key_value_store(store["name"], store["versioned"], KEYS, ANY)
         else:
-            made = stores.timestamped_key_value_store(store["name"], serdes.STRING, ANY, headers="headers" in store)
+            made = stores.timestamped_key_value_store(store["name"], KEYS, ANY, headers="headers" in store)
         self.builder.add_state_store(made)
         return self.last
 
@@ -323,12 +331,12 @@ class Building:
         return on.to_stream()
 
     def _groupByKey(self, on: Any, step: Step) -> Any:
-        return on.group_by_key(key_serde=serdes.STRING, value_serde=ANY, name=step.get("name"))
+        return on.group_by_key(key_serde=KEYS, value_serde=ANY, name=step.get("name"))
 
     def _groupBy(self, on: Any, step: Step) -> Any:
         key_of = function(step["key"])
         selector = key_of if isinstance(on, KStream) else lambda key, value: (key_of(key, value), value)
-        return on.group_by(selector, key_serde=serdes.STRING, value_serde=ANY, name=step.get("name"))
+        return on.group_by(selector, key_serde=KEYS, value_serde=ANY, name=step.get("name"))
 
     def _cogroup(self, on: Any, step: Step) -> Any:
         if isinstance(on, CogroupedKStream):
@@ -422,10 +430,6 @@ def function_of_value(name: str) -> Callable[[Any], Any]:
 
 # ---- running ----
 
-OLD_KEYS = {
-    "default.deserialization.exception.handler": "deserialization.exception.handler",
-    "default.dsl.store": "dsl.store.suppliers.class",
-}
 VALUES = {
     "log-and-continue-deserialization": "log-and-continue",
     "log-and-continue-processing": "log-and-continue",
@@ -433,19 +437,23 @@ VALUES = {
     "LogAndContinueProcessingExceptionHandler": "log-and-continue",
     "LogAndFailExceptionHandler": "log-and-fail",
     "LogAndFailProcessingExceptionHandler": "log-and-fail",
-    "in_memory": "in-memory",
 }
 """The values of settings by their words in cases, or by the names of Kafka's classes."""
 
 
-def run(case: Case, *, kafka_exact: bool = True, internal: bool = False) -> Case:
-    """What comes of a case, with the fields that Kafka's has. `internal`: the bytes of internal topics instead."""
-    settings = {"application.id": "app", "statestore.cache.max.bytes": 0, "default.value.serde": ANY}
+def config_of(case: Case, *, kafka_exact: bool = True) -> StreamsConfig:
+    settings = {"application.id": "app", "statestore.cache.max.bytes": 0, "default.key.serde": KEYS}
+    settings |= {"default.value.serde": ANY}
     settings |= {"__emit.interval.ms.kstreams.windowed.aggregation__": 0}
     settings |= {"__emit.interval.ms.kstreams.outer.join.spurious.results.fix__": 0}
     for key, value in case.get("config", {}).items():
-        settings[OLD_KEYS.get(key, key)] = VALUES.get(as_text(value).rpartition(".")[2], as_text(value))
-    config = StreamsConfig.parse(settings, kafka_exact=kafka_exact)
+        settings[key] = VALUES.get(as_text(value).rpartition(".")[2], as_text(value))
+    return StreamsConfig.parse(settings, kafka_exact=kafka_exact)
+
+
+def run(case: Case, *, kafka_exact: bool = True, internal: bool = False) -> Case:
+    """What comes of a case, with the fields that Kafka's has. `internal`: the bytes of internal topics instead."""
+    config = config_of(case, kafka_exact=kafka_exact)
     output: list[Case] = []
     result: Case = {"output": output, "internalTopics": [], "stores": [], "storeContents": {}, "describe": None}
     driver, topology, after = None, None, -1

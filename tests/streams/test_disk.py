@@ -15,8 +15,8 @@ from tests.streams.compare import differences
 from tests.streams.neutral import run
 from tests.streams.test_golden import cases
 
-LONGER = {"r1-156"}
-"""Kafka forgets sessions by segments, which only matters here with `kafka_exact`."""
+DRIVER_ONLY = {"r1-156", "g102-2563", "g102-5962"}
+"""Kafka forgets sessions by segments, and loses some deletes of versions. Only the engines in memory copy that."""
 
 
 def test_topologies_have_the_results_of_kafka_streams(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -30,7 +30,7 @@ def test_topologies_have_the_results_of_kafka_streams(tmp_path: Path, monkeypatc
     for case in cases():
         if "store" in str(case["topology"]) or case["area"].startswith(("aggregat", "join", "session", "window")):
             found = differences(case, run(case))
-            assert not found or case["case"] in LONGER, (case["case"], found)
+            assert not found or case["case"] in DRIVER_ONLY, (case["case"], found)
     for database in databases:
         database.close()
     assert databases

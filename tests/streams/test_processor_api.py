@@ -21,6 +21,8 @@ from ottla.streams import (
     serdes,
     stores,
 )
+from tests.streams.neutral import Building, config_of
+from tests.streams.test_golden import cases
 
 TEXT: dict[str, Any] = {"key_serde": serdes.STRING, "value_serde": serdes.STRING}
 
@@ -183,3 +185,13 @@ def test_a_changelog_says_what_a_store_holds() -> None:
             ("k", 1, 7),
             ("k", 2, 7),
         ]
+
+
+def test_a_builder_can_build_again() -> None:
+    for case in cases():
+        if "error" not in case:
+            building = Building(config_of(case))
+            for step in case["topology"]:
+                building.take(step)
+            building.builder.build()
+            assert building.builder.build().describe() == case["describe"], case["case"]

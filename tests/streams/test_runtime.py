@@ -86,6 +86,10 @@ def test_instances_answer_for_each_other(lab: Lab, protocol: str) -> None:
             ((key, value),) = two.query("counts", KeyQuery(key=word))
             assert (key, value.value) == (word, 1)
             assert isinstance(value, ValueAndTimestamp)
+            host, _, partition = one.query_metadata_for_key("counts", word)
+            (owner,) = (each for each in (one, two) if each.settings.application_server == host)
+            assert partition == partition_for(word.encode(), 2)
+            assert f"1_{partition}" in [task["id"] for task in owner.status()["tasks"]]
         with urllib.request.urlopen(f"http://127.0.0.1:{ports[0]}/stores/counts/w3") as response:
             assert json.load(response)[0]["value"][0] == 1
 
@@ -116,6 +120,23 @@ def test_all_windows_of_a_key_go_to_the_partition_of_that_key(tmp_path: Path, ex
             until(lambda: counts in {topic.name for topic in admin.topics.list_topics()})
             records = lab.read(counts, lambda records: len(records) == 20)
     assert {(r.key[:-8], r.partition) for r in records} == {(key, partition_for(key, 5)) for key in (b"ada", b"bob")}
+
+
+def test_a_foreign_key_finds_rows_that_another_hash_has_placed(lab: Lab) -> None:
+    orders, customers, shipments = (lab.topic(name) for name in ("orders", "customers", "shipments"))
+    builder = StreamsBuilder()
+    joined = builder.table(orders, **TEXT).join(
+        builder.table(customers, **TEXT), max, foreign_key=str, other_partitioner=lambda topic, key, _, count: [0]
+    )
+    joined.to_stream().to(shipments, **TEXT)
+    names = [f"c{number}" for number in range(8)]
+    with Producer(lab.servers) as producer:
+        for name in names:
+            producer.send(customers, b"found", key=name.encode(), partition=0)
+    lab.write(orders, *((name, name) for name in names))
+    with Streams(builder.build(), lab.config(retry_backoff_ms=50)):
+        found = lab.read(shipments, lambda records: len({record.key for record in records}) == len(names))
+    assert {record.value for record in found} == {b"found"}
 
 
 def test_an_instance_that_failed_closes_itself(lab: Lab) -> None:

@@ -23,7 +23,7 @@ from ottla.streams.errors import (
 from ottla.streams.operators.table import ValueTransformer
 from ottla.streams.options import BufferConfig, Materialized, StreamJoined, Suppressed
 from ottla.streams.processor import Cancellable, FixedKeyProcessor, Processor, ProcessorContext
-from ottla.streams.queries import KeyQuery, RangeQuery, VersionsQuery, WindowQuery
+from ottla.streams.queries import KeyQuery, KeyQueryMetadata, RangeQuery, VersionsQuery, WindowQuery
 from ottla.streams.records import Record, RecordMetadata, ValueAndTimestamp, VersionedRecord
 from ottla.streams.runtime.assignment import MemberState, Share
 from ottla.streams.runtime.environment import Restoration
@@ -55,6 +55,7 @@ __all__ = [
     "KGroupedTable",
     "KStream",
     "KeyQuery",
+    "KeyQueryMetadata",
     "KTable",
     "Materialized",
     "MemberState",

@@ -17,7 +17,7 @@ import anyio.to_thread
 
 from ottla.streams.config import StreamsConfig
 from ottla.streams.errors import StreamsError
-from ottla.streams.queries import Query, Row
+from ottla.streams.queries import KeyQueryMetadata, Query, Row
 from ottla.streams.runtime.environment import Environment, Restoration, StandbyEvent
 from ottla.streams.runtime.global_thread import GlobalThread
 from ottla.streams.runtime.interactive import Interactive, QueryServer
@@ -287,6 +287,10 @@ class Streams:
         Raises: StreamsError while a partition is moving, or if its instance has no `application.server`.
         """
         return Interactive(self.environment, self._query_here).query(store, query, partition=partition, standby=standby)
+
+    def query_metadata_for_key(self, store: str, key: Any) -> KeyQueryMetadata:
+        """The instances that have a key of a store. Raises StreamsError: for a global store, and while starting."""
+        return Interactive(self.environment, self._query_here).metadata(store, key)
 
     def _query_here(self, store: str, query: Query, partition: int | None, standby: bool) -> list[list[Row]]:
         """Have the threads look between two records."""

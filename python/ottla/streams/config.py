@@ -165,6 +165,8 @@ _READERS: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "production.exception.handler": ("production_handler", _handler),
     "processor.wrapper.class": ("processor_wrapper", read_function),
     "max.task.idle.ms": ("max_task_idle_ms", int),
+    "default.deserialization.exception.handler": ("deserialization_handler", _handler),  # Kafka's older names
+    "default.production.exception.handler": ("production_handler", _handler),
     _EMIT_AGGREGATES: ("emit_aggregates_ms", int),
     _EMIT_JOINS: ("emit_joins_ms", int),
 }

@@ -9,7 +9,7 @@ import base64
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from ottla.common.topic_partition import TopicPartition
 from ottla.streams.errors import StreamsError
@@ -58,6 +58,14 @@ class WindowQuery(_Bounded):
     key: Any = None
     first_ms: int = 0
     last_ms: int = MAX_TIME
+
+
+class KeyQueryMetadata(NamedTuple):
+    """Where a key is. Hosts are `application.server` addresses; None while the task moves, or if it has no address."""
+
+    active_host: str | None
+    standby_hosts: tuple[str, ...]
+    partition: int
 
 
 Query: TypeAlias = KeyQuery | RangeQuery | VersionsQuery | WindowQuery

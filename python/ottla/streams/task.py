@@ -551,6 +551,8 @@ class Task:
             except _Stopped:
                 raise
             except Exception as error:
+                if self.config.kafka_exact and isinstance(error, TypeError):  # Kafka's ClassCastException goes one up
+                    raise StreamsError(f"{node.name} got a wrong type: {error}", node=node.name) from error
                 self.timestamp, self.headers = timestamp, headers
                 self.judge(self.config.processing_handler, node.name, error)
 

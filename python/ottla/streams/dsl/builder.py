@@ -139,7 +139,7 @@ class StreamsBuilder:
         return self
 
     def build(self) -> Topology:
-        """The topology. Raises TopologyError for what does not fit together."""
+        """The topology: the same one at each call, with what was added since. Raises TopologyError."""
         return self._plan.build()
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from ottla.streams import serdes
@@ -31,6 +32,10 @@ def _to_left_partition(topic: str, key: Any, value: Response, partitions: int) -
     return [value.partition]
 
 
+def _to_other_partition(partitioner: Partitioner, topic: str, key: Any, value: Any, partitions: int) -> Any:
+    return None if key is None else partitioner(topic, key, None, partitions)
+
+
 def join_foreign_key(
     this: tuple[Place, TableNode],
     other: tuple[Place, TableNode],
@@ -40,6 +45,7 @@ def join_foreign_key(
     name: str | None,
     *,
     left: bool,
+    other_partitioner: Partitioner | None,
 ) -> tuple[Place, TableSource, str]:
     """Returns: Where the result is, its node, and its store."""
     (at, operator), (other_at, other_operator) = this, other
@@ -82,7 +88,8 @@ def join_foreign_key(
     sender.followers.append((subscribe, None))
     sink_name = plan.new_name("KTABLE-SINK-", name, "-subscription-registration-sink")
     source_name = plan.new_name("KTABLE-SOURCE-", name, "-subscription-registration-source")
-    sink, source = topic_steps(subscriptions, sink_name, source_name, other_at.key_serde, SUBSCRIPTION)
+    partitioner = None if other_partitioner is None else partial(_to_other_partition, other_partitioner)
+    sink, source = topic_steps(subscriptions, sink_name, source_name, other_at.key_serde, SUBSCRIPTION, partitioner)
     plan.add(sink, sender)
     plan.add(source, sink)
     plan.topology.copartitioned.append({*other_at.sources, source_name})

@@ -38,6 +38,7 @@ class PlanNode:
         self.changes_key = False
         self.changes_value = False
         self.is_merge = False
+        self.is_written = False
         self.joins_null_keys = False
         """Records without a key have results here, so they must get through repartition topics before it."""
         self.versioned: bool | None = None
@@ -280,7 +281,9 @@ class Plan:
         while len(waiting):
             node = waiting.pop()
             if node not in written and all(parent in written for parent in node.parents):
-                node.write(self.topology)
+                if not node.is_written:  # by an earlier `build`
+                    node.write(self.topology)
+                node.is_written = True
                 written.add(node)
                 for child in node.children:
                     waiting.push(child)
@@ -310,7 +313,7 @@ class Plan:
             self._merge_repartitions()
         if "single.store.self.join" in wanted:
             for node in self._nodes:
-                if isinstance(node, StreamJoinStep) and len(node.parents) == 1:
+                if isinstance(node, StreamJoinStep) and len(node.parents) == 1 and not node.is_written:
                     (parent,) = node.parents
                     parent.remove(next(child for child in parent.children if child.name == node.remember[1]))
                     node.is_self_join = True
@@ -355,6 +358,7 @@ class Plan:
                         group.remove(replaced.name)
                         group.add(merged.name)
             changer.add(merged)
+            repartitions.clear()
 
     def _move_behind_merges(self) -> None:
         """Where several changed streams were merged, the topic belongs behind the merge."""
@@ -408,13 +412,13 @@ def is_versioned(node: PlanNode) -> bool:
     return bool(node.parents) and all(is_versioned(parent) for parent in node.parents)
 
 
-def find_grace_ms(node: PlanNode) -> int:
+def find_grace_ms(node: PlanNode, *behind: str) -> int:
     """How long windows before this step take late records. Raises TopologyError if there are none."""
     if node.grace_ms is not None:
         return node.grace_ms
     if not node.parents:
-        raise TopologyError("until_window_closes needs a windowed table", node=node.name)
-    return max(find_grace_ms(parent) for parent in node.parents)
+        raise TopologyError(f"until_window_closes needs windows in {'->'.join(behind)}", node=behind[-1])
+    return max(find_grace_ms(parent, node.name, *behind) for parent in node.parents)
 
 
 def _before(node: PlanNode, wanted: Callable[[PlanNode], bool]) -> PlanNode | None:

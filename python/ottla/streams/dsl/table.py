@@ -27,7 +27,7 @@ from ottla.streams.serdes import Serde
 from ottla.streams.stores.buffers import SuppressBuffer
 from ottla.streams.stores.builders import StoreBuilder, StoreSetup
 from ottla.streams.stores.typed import StateStore
-from ottla.streams.topology import Topology
+from ottla.streams.topology import Partitioner, Topology
 
 if TYPE_CHECKING:
     from ottla.streams.dsl.grouped import KGroupedTable
@@ -117,7 +117,7 @@ class KTable(Flow[K, V]):
         function = mapper if with_key else lambda _, value: mapper(value)
         store = self._store(materialized, "KTABLE-MAPVALUES-")
         operator = TableMapValues(self._operator, function, None if store is None else store.name)
-        return self._then("KTABLE-MAPVALUES-", operator, name, store, None)
+        return self._then("KTABLE-MAPVALUES-", operator, name, store, None, is_described=materialized is not None)
 
     def transform_values(
         self,
@@ -193,6 +193,7 @@ class KTable(Flow[K, V]):
         *,
         foreign_key: Callable[..., Any] | None = None,
         with_key: bool = False,
+        other_partitioner: Partitioner | None = None,
         name: str | None = None,
     ) -> KTable[K, R]:
         """Join with another table, by its key.
@@ -200,9 +201,13 @@ class KTable(Flow[K, V]):
         Args:
             foreign_key: Makes the other table's key of a value (with `with_key`: of key and value) of this one. By
                 default both have the same keys.
+            other_partitioner: With `foreign_key`: the partition that has a key of the other table, if its producer does
+                not use Java's hash. It gets no value.
         """
         if foreign_key is not None:
-            return self._join_foreign_key(other, joiner, materialized, foreign_key, with_key, name, left=False)
+            return self._join_foreign_key(
+                other, joiner, materialized, foreign_key, with_key, name, other_partitioner, left=False
+            )
         return self._join(other, joiner, materialized, name, ("inner", "inner"))
 
     def left_join(
@@ -213,11 +218,14 @@ class KTable(Flow[K, V]):
         *,
         foreign_key: Callable[..., Any] | None = None,
         with_key: bool = False,
+        other_partitioner: Partitioner | None = None,
         name: str | None = None,
     ) -> KTable[K, R]:
         """Like `join`; what finds nothing is joined with None."""
         if foreign_key is not None:
-            return self._join_foreign_key(other, joiner, materialized, foreign_key, with_key, name, left=True)
+            return self._join_foreign_key(
+                other, joiner, materialized, foreign_key, with_key, name, other_partitioner, left=True
+            )
         return self._join(other, joiner, materialized, name, ("left", "right"))
 
     def outer_join(
@@ -251,12 +259,15 @@ class KTable(Flow[K, V]):
         value_serde: Serde[Any] | None,
         *,
         connected: tuple[str, ...] = (),
+        is_described: bool = False,
     ) -> KTable[K, Any]:
         at = self._at
         stores = () if store is None else (store.key_values(),)
         step = Step(at.plan.new_name(prefix, name), operator, stores=stores, connected=connected)
         if store is not None:
             step.versioned = store.options.versioned
+        elif is_described and at.plan.config.kafka_exact:  # in Kafka a Materialized without a name ends the versions
+            step.versioned = False
         if isinstance(operator, TableFilter):
             step.followers.append((operator, None))
         at.plan.add(step, at.step)
@@ -277,7 +288,9 @@ class KTable(Flow[K, V]):
         operator = TableFilter(
             self._operator, predicate, wanted=wanted, store_name=None if store is None else store.name
         )
-        return self._then("KTABLE-FILTER-", operator, name, store, self._at.value_serde)
+        return self._then(
+            "KTABLE-FILTER-", operator, name, store, self._at.value_serde, is_described=materialized is not None
+        )
 
     def _join(
         self,
@@ -329,12 +342,20 @@ class KTable(Flow[K, V]):
         foreign_key: Callable[..., Any],
         with_key: bool,
         name: str | None,
+        other_partitioner: Partitioner | None,
         *,
         left: bool,
     ) -> KTable[K, Any]:
         function = foreign_key if with_key else lambda _, value: foreign_key(value)
         place, operator, store_name = join_foreign_key(
-            (self._at, self._operator), (other._at, other._operator), function, joiner, materialized, name, left=left
+            (self._at, self._operator),
+            (other._at, other._operator),
+            function,
+            joiner,
+            materialized,
+            name,
+            left=left,
+            other_partitioner=other_partitioner,
         )
         return KTable(place, operator, store_name)
 

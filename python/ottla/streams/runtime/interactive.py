@@ -22,6 +22,7 @@ from ottla.client.partitioner import partition_for
 from ottla.streams.errors import StreamsError
 from ottla.streams.queries import (
     KeyQuery,
+    KeyQueryMetadata,
     Query,
     RangeQuery,
     Row,
@@ -58,34 +59,41 @@ class Interactive:
             if query.position_bound:
                 raise StreamsError(f"position_bound: the global store {name} has no position")
             return answer(shape, query)
-        if not hasattr(environment, "layout"):
-            raise StreamsError(f"store {name} is not available: the instance is starting")
-        subtopology = self._subtopology(name)
-        partitions = [task.partition for task in environment.layout.inputs if task.subtopology == subtopology]
-        key = getattr(query, "key", None)
-        if partition is None and key is not None:
-            partition = partition_for(shape.key_serde.serialize(key), len(partitions))
         rows: list[Row] = []
-        for each in partitions if partition is None else [partition]:
-            rows += self._ask(name, shape, query, TaskId(subtopology, each), standby)
+        for task in self._tasks(name, getattr(query, "key", None), partition):
+            rows += self._ask(name, shape, query, task, standby)
         if isinstance(query, RangeQuery) and partition is None:
             rows.sort(key=lambda row: shape.key_serde.serialize(row[0]), reverse=query.reverse)
         return rows
 
-    def _subtopology(self, store: str) -> int:
-        users = self._environment.topology.users_of(store)
-        groups = self._environment.topology.subtopologies()
-        return next(number for number, names in enumerate(groups) if any(user in names for user in users))
+    def metadata(self, name: str, key: Any) -> KeyQueryMetadata:
+        """Raises StreamsError."""
+        return self._hosts(self._tasks(name, key, None)[0])
+
+    def _tasks(self, name: str, key: Any, partition: int | None) -> list[TaskId]:
+        """The task of a store with this partition, or else with this key, or else all of them."""
+        environment, shape = self._environment, self.shape(name)
+        if not hasattr(environment, "layout"):
+            raise StreamsError(f"store {name} is not available: the instance is starting")
+        users, groups = set(environment.topology.users_of(name)), environment.topology.subtopologies()
+        tasks = [task for task in environment.layout.inputs if not users.isdisjoint(groups[task.subtopology])]
+        if partition is None and key is not None and tasks:
+            partition = partition_for(shape.key_serde.serialize(key), len(tasks))
+        if not (tasks := [task for task in tasks if partition in (None, task.partition)]):
+            raise StreamsError(f"no task has store {name}" + ("" if partition is None else f", partition {partition}"))
+        return tasks
+
+    def _hosts(self, task: TaskId) -> KeyQueryMetadata:
+        assigned = self._environment.assigned
+        members = [] if assigned is None else [member for member in assigned.members.values() if member.host]
+        active = next((member.host for member in members if task in member.active), None)
+        return KeyQueryMetadata(active, tuple(m.host for m in members if task in m.standby), task.partition)
 
     def _ask(self, name: str, shape: Any, query: Query, task: TaskId, standby: bool) -> list[Row]:
         if found := self._local(name, query, task.partition, standby):
             return found[0]
-        assigned = self._environment.assigned
-        members = list(assigned.members.values()) if assigned is not None else []
-        hosts = [member.host for member in members if task in member.active]
-        if standby:
-            hosts += [member.host for member in members if task in member.standby]
-        for host in filter(None, hosts):
+        active, standbys, _ = self._hosts(task)
+        for host in filter(None, (active, *standbys) if standby else (active,)):
             if host != self._environment.settings.application_server:
                 with suppress(OSError, HTTPException):
                     return self._ask_host(host, name, shape, query, task.partition, standby)

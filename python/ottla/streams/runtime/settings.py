@@ -14,7 +14,8 @@ from ottla.streams import config as topology_config
 from ottla.streams.runtime.assignment import TaskAssignor
 
 _MIB: Final = 1024 * 1024
-_CLIENT_PREFIXES: Final = ("security.", "sasl.", "ssl.")
+_CLIENT_PREFIXES: Final = ("security.", "sasl.", "ssl.", "retry.backoff.", "reconnect.backoff.", "connections.")
+"""Settings that begin so go to all clients."""
 _PREFIXES: Final = ("producer.", "consumer.", "topic.", "client.tag.")
 _OF_GROUP: Final = (
     "session.timeout.ms",
