@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import uuid
 from pathlib import Path
 
@@ -11,6 +13,7 @@ import ottla.streams.task
 from ottla.streams.runtime.disk import FILE_NAME, TaskDatabase
 from ottla.streams.runtime.layout import TaskId
 from ottla.streams.runtime.snapshots import Snapshots
+from ottla.streams.runtime.state_directory import StateDirectory
 from tests.streams.compare import differences
 from tests.streams.neutral import run
 from tests.streams.test_golden import cases
@@ -90,3 +93,16 @@ def test_a_snapshot_goes_through_an_object_store(tmp_path: Path) -> None:
     database = TaskDatabase(tmp_path / "two")
     assert (database.positions(), database.key_values("s").get(b"a")) == ({"s-changelog": 7}, b"1")
     database.close()
+
+
+def test_a_start_deletes_the_copy_that_a_killed_process_was_making(tmp_path: Path) -> None:
+    state = StateDirectory(tmp_path / "state", "app")
+    database = TaskDatabase(state.acquire(TaskId(0, 0), "thread"))
+    database.commit({"s-changelog": 7})
+    database.close()
+    state.close()
+    dying = "import os; from ottla.streams.runtime import snapshots as s; s.Snapshots._put = lambda *_: os._exit(9)"
+    copying = f"s.Snapshots('unused', 'app', interval_ms=0)._copy('0_0', s.Path({str(database.directory)!r}))"
+    assert subprocess.run([sys.executable, "-c", f"{dying}; {copying}"], check=False).returncode == 9
+    StateDirectory(tmp_path / "state", "app").close()
+    assert [path.name for path in database.directory.iterdir()] == [FILE_NAME]

@@ -8,7 +8,6 @@ from __future__ import annotations
 import logging
 import shutil
 import sqlite3
-import tempfile
 import time
 import uuid
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -20,7 +19,8 @@ from ottla.streams.runtime.disk import FILE_NAME
 from ottla.streams.runtime.layout import TaskId
 
 logger = logging.getLogger("ottla.streams")
-_SUFFIX: Final = ".snapshot"
+SUFFIX: Final = ".snapshot"
+"""Of copies in a task's directory that are on their way in or out."""
 
 
 class Snapshots:
@@ -48,7 +48,7 @@ class Snapshots:
         if not self._place:
             return False
         target = directory / FILE_NAME
-        partial = directory / f"{uuid.uuid4()}{_SUFFIX}"
+        partial = directory / f"{uuid.uuid4()}{SUFFIX}"
         directory.mkdir(parents=True, exist_ok=True)
         try:
             if self._files is None:
@@ -78,17 +78,15 @@ class Snapshots:
             self._copying[task] = self._thread.submit(self._copy, task, directory)
 
     def _copy(self, task: TaskId, directory: Path) -> None:
+        copy = directory / f"{uuid.uuid4()}{SUFFIX}"
         try:
-            with tempfile.TemporaryDirectory(dir=directory) as folder:
-                copy = Path(folder) / FILE_NAME
-                connection = sqlite3.connect(directory / FILE_NAME)
-                try:
-                    connection.execute("VACUUM INTO ?", (str(copy),))
-                finally:
-                    connection.close()
-                self._put(copy, f"{self._root}/{task}.db")
+            with closing(sqlite3.connect(directory / FILE_NAME)) as connection:
+                connection.execute("VACUUM INTO ?", (str(copy),))
+            self._put(copy, f"{self._root}/{task}.db")
         except Exception as error:
             logger.warning("no snapshot of task %s: %s", task, error)
+        finally:
+            copy.unlink(missing_ok=True)
 
     def _put(self, source: Path, target: str) -> None:
         """Nobody sees half a copy."""

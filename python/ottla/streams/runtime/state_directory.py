@@ -17,6 +17,7 @@ from typing import IO
 
 from ottla.streams.runtime.disk import TaskDatabase
 from ottla.streams.runtime.layout import TaskId
+from ottla.streams.runtime.snapshots import SUFFIX
 
 
 class StateDirectory:
@@ -37,6 +38,8 @@ class StateDirectory:
         self._changed = threading.Condition()
         self._started_s = time.monotonic()
         self._released_s: dict[TaskId, float] = {}
+        for left_over in self.path.glob(f"*/*{SUFFIX}*"):  # by a process that was killed
+            left_over.unlink()
         for directory in self.path.glob("[0-9]*_*[0-9]"):
             with suppress(Exception), closing(TaskDatabase(directory)) as database:
                 self.progress[TaskId.parse(directory.name)] = sum(database.positions().values())

@@ -180,7 +180,7 @@ class SuppressBuffer:
     def restore(self, key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
         if (before := self._held.pop(key, None)) is not None:
             self.size_bytes -= _held_bytes(key, before)
-            self._order.remove((self._times.pop(key), key))
+            del self._order[bisect_left(self._order, (self._times.pop(key), key))]
         if value is not None:
             held = self._held[key] = _decode_held(value)
             (time,) = _TIME.unpack(value[-8:])
