@@ -19,6 +19,7 @@ from ottla.streams.describe import java_hash_order
 from ottla.streams.errors import ProcessorStateError, StorageError, StreamsError
 from ottla.streams.heap import Heap
 from ottla.streams.operators.batched import Background, Holding, MapBatches
+from ottla.streams.operators.foreign_key import Subscribe
 from ottla.streams.operators.node import Node, PassThrough, Process
 from ottla.streams.operators.stateless import Branch
 from ottla.streams.operators.stream_join import Remember
@@ -551,7 +552,8 @@ class Task:
             except _Stopped:
                 raise
             except Exception as error:
-                if self.config.kafka_exact and isinstance(error, TypeError):  # Kafka's ClassCastException goes one up
+                if self.config.kafka_exact and isinstance(error, TypeError) and isinstance(node, Subscribe):
+                    # In Kafka a foreign key of the wrong type passes this node's handler.
                     raise StreamsError(f"{node.name} got a wrong type: {error}", node=node.name) from error
                 self.timestamp, self.headers = timestamp, headers
                 self.judge(self.config.processing_handler, node.name, error)
