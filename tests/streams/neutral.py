@@ -71,14 +71,19 @@ def to_json(value: Any) -> bytes:
     return json.dumps(tree(value), separators=(",", ":"), ensure_ascii=False).encode()
 
 
+JSON = json.JSONDecoder(parse_constant=int)  # NaN and Infinity are text
+
+
 def parse(data: bytes | None) -> Any:
     if data is None:
         return None
-    text = data.decode()
-    try:
-        return json.loads(text)
-    except ValueError:
-        return text
+    text = data.decode(errors="replace")
+    with suppress(ValueError):
+        value, end = JSON.raw_decode(bare := text.lstrip(" \t\r\n"))
+        after = bare[end : end + 1].strip()  # Jackson ignores what follows, unless it touches a number or a word
+        if not after or isinstance(value, str | list | dict) or (bare[0] in "tfn" and not after.isalnum()):
+            return value
+    return text
 
 
 def from_json(data: bytes) -> Any:
@@ -86,7 +91,20 @@ def from_json(data: bytes) -> Any:
     return value if isinstance(value, str | int) and not isinstance(value, bool) else to_json(value).decode()
 
 
+def key_bytes(key: Any) -> bytes:
+    """Java has another exception for null than for a wrong type."""
+    if key is None:
+        raise AttributeError("null, as in Java")
+    return str.encode(key)
+
+
 ANY: Serde[Any] = Serde(to_json, from_json)
+KEYS: Serde[Any] = Serde(key_bytes, bytes.decode)
+
+
+def as_text(value: Any) -> str:
+    """As Jackson makes text of a field of a case."""
+    return value if isinstance(value, str) else json.dumps(value)
 
 
 def text(value: Any) -> str:
@@ -128,7 +146,7 @@ def predicate(name: str) -> Callable[[Any, Any], bool]:
 
 def larger(old: Any, new: Any) -> Any:
     if old is None or new is None:
-        raise TypeError("null, as in Java")
+        raise AttributeError("null, as in Java")
     return old if text(old) >= text(new) else new
 
 
@@ -245,7 +263,7 @@ class Building:
         )
 
     def _stream(self, _: Any, step: Step) -> Any:
-        extractor = (lambda record, _: int(text(record.value))) if step.get("timestamps") == "value" else None
+        extractor = (lambda record, _: int(record.value)) if step.get("timestamps") == "value" else None
         values = serdes.LONG if step.get("values") == "long" else None
         return self.builder.stream(
             step["topic"], value_serde=values, timestamp_extractor=extractor, name=step.get("name")
@@ -257,14 +275,14 @@ class Building:
     def _globalTable(self, _: Any, step: Step) -> Any:
         return self.builder.global_table(step["topic"], self._store(step))
 
-    def _addStore(self, on: Any, step: Step) -> Any:
+    def _addStore(self, _: Any, step: Step) -> Any:
         store = step["store"]
         if "versioned" in store:
-            made = stores.versioned_key_value_store(store["name"], store["versioned"], serdes.STRING, ANY)
+            made = stores.versioned_key_value_store(store["name"], store["versioned"], KEYS, ANY)
         else:
-            made = stores.timestamped_key_value_store(store["name"], serdes.STRING, ANY, headers="headers" in store)
+            made = stores.timestamped_key_value_store(store["name"], KEYS, ANY, headers="headers" in store)
         self.builder.add_state_store(made)
-        return on
+        return self.last
 
     def _filter(self, on: Any, step: Step) -> Any:
         store = () if isinstance(on, KStream) else (self._store(step),)
@@ -313,12 +331,12 @@ class Building:
         return on.to_stream()
 
     def _groupByKey(self, on: Any, step: Step) -> Any:
-        return on.group_by_key(key_serde=serdes.STRING, value_serde=ANY, name=step.get("name"))
+        return on.group_by_key(key_serde=KEYS, value_serde=ANY, name=step.get("name"))
 
     def _groupBy(self, on: Any, step: Step) -> Any:
         key_of = function(step["key"])
         selector = key_of if isinstance(on, KStream) else lambda key, value: (key_of(key, value), value)
-        return on.group_by(selector, key_serde=serdes.STRING, value_serde=ANY, name=step.get("name"))
+        return on.group_by(selector, key_serde=KEYS, value_serde=ANY, name=step.get("name"))
 
     def _cogroup(self, on: Any, step: Step) -> Any:
         if isinstance(on, CogroupedKStream):
@@ -363,7 +381,8 @@ class Building:
         return self._joined(on.left_join, on, step)
 
     def _outerJoin(self, on: Any, step: Step) -> Any:
-        return self._joined(on.outer_join, on, step)
+        has_outer = type(on) is type(self.made[step["with"]]) and "foreignKey" not in step
+        return self._joined(on.outer_join if has_outer else on.left_join, on, step)
 
     def _joined(self, join: Callable[..., Any], on: Any, step: Step) -> Any:
         other = self.made[step["with"]]
@@ -411,17 +430,30 @@ def function_of_value(name: str) -> Callable[[Any], Any]:
 
 # ---- running ----
 
+VALUES = {
+    "log-and-continue-deserialization": "log-and-continue",
+    "log-and-continue-processing": "log-and-continue",
+    "LogAndContinueExceptionHandler": "log-and-continue",
+    "LogAndContinueProcessingExceptionHandler": "log-and-continue",
+    "LogAndFailExceptionHandler": "log-and-fail",
+    "LogAndFailProcessingExceptionHandler": "log-and-fail",
+}
+"""The values of settings by their words in cases, or by the names of Kafka's classes."""
 
-def run(case: Case, *, kafka_exact: bool = True, internal: bool = False) -> Case:
-    """What comes of a case, with the fields that Kafka's has. `internal`: the bytes of internal topics instead."""
-    settings = {"application.id": "app", "statestore.cache.max.bytes": 0, "default.value.serde": ANY}
+
+def config_of(case: Case, *, kafka_exact: bool = True) -> StreamsConfig:
+    settings = {"application.id": "app", "statestore.cache.max.bytes": 0, "default.key.serde": KEYS}
+    settings |= {"default.value.serde": ANY}
     settings |= {"__emit.interval.ms.kstreams.windowed.aggregation__": 0}
     settings |= {"__emit.interval.ms.kstreams.outer.join.spurious.results.fix__": 0}
     for key, value in case.get("config", {}).items():
-        settings[key] = value.replace("log-and-continue-deserialization", "log-and-continue").replace(
-            "log-and-continue-processing", "log-and-continue"
-        )
-    config = StreamsConfig.parse(settings, kafka_exact=kafka_exact)
+        settings[key] = VALUES.get(as_text(value).rpartition(".")[2], as_text(value))
+    return StreamsConfig.parse(settings, kafka_exact=kafka_exact)
+
+
+def run(case: Case, *, kafka_exact: bool = True, internal: bool = False) -> Case:
+    """What comes of a case, with the fields that Kafka's has. `internal`: the bytes of internal topics instead."""
+    config = config_of(case, kafka_exact=kafka_exact)
     output: list[Case] = []
     result: Case = {"output": output, "internalTopics": [], "stores": [], "storeContents": {}, "describe": None}
     driver, topology, after = None, None, -1
@@ -457,13 +489,14 @@ def feed(driver: TopologyTestDriver, case: Case, event: Case) -> None:
         return
     if "wall" in case:
         driver.advance_wall_clock_time(case["wall"])
-    headers = tuple((name, content.encode()) for name, content in event.get("headers", []))
+    headers = tuple((name, as_text(content).encode()) for name, content in event.get("headers", []))
     topic = driver.create_input_topic(event["topic"], serdes.STRING, serdes.BYTES)
     if "bytes" in event:
         value = event["bytes"].encode()
     else:
         value = None if event["value"] is None else to_json(event["value"])
-    topic.pipe_input(event.get("key"), value, event["ts"], headers)
+    key = event.get("key")
+    topic.pipe_input(None if key is None else as_text(key), value, event["ts"], headers)
 
 
 def drain(driver: TopologyTestDriver, after: int, output: list[Case], internal: bool) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import uuid
 from pathlib import Path
 
@@ -11,12 +13,13 @@ import ottla.streams.task
 from ottla.streams.runtime.disk import FILE_NAME, TaskDatabase
 from ottla.streams.runtime.layout import TaskId
 from ottla.streams.runtime.snapshots import Snapshots
+from ottla.streams.runtime.state_directory import StateDirectory
 from tests.streams.compare import differences
 from tests.streams.neutral import run
 from tests.streams.test_golden import cases
 
-LONGER = {"r1-156"}
-"""Kafka forgets sessions by segments, which only matters here with `kafka_exact`."""
+DRIVER_ONLY = {"r1-156", "g102-2563", "g102-5962"}
+"""Kafka forgets sessions by segments, and loses some deletes of versions. Only the engines in memory copy that."""
 
 
 def test_topologies_have_the_results_of_kafka_streams(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -30,7 +33,7 @@ def test_topologies_have_the_results_of_kafka_streams(tmp_path: Path, monkeypatc
     for case in cases():
         if "store" in str(case["topology"]) or case["area"].startswith(("aggregat", "join", "session", "window")):
             found = differences(case, run(case))
-            assert not found or case["case"] in LONGER, (case["case"], found)
+            assert not found or case["case"] in DRIVER_ONLY, (case["case"], found)
     for database in databases:
         database.close()
     assert databases
@@ -90,3 +93,16 @@ def test_a_snapshot_goes_through_an_object_store(tmp_path: Path) -> None:
     database = TaskDatabase(tmp_path / "two")
     assert (database.positions(), database.key_values("s").get(b"a")) == ({"s-changelog": 7}, b"1")
     database.close()
+
+
+def test_a_start_deletes_the_copy_that_a_killed_process_was_making(tmp_path: Path) -> None:
+    state = StateDirectory(tmp_path / "state", "app")
+    database = TaskDatabase(state.acquire(TaskId(0, 0), "thread"))
+    database.commit({"s-changelog": 7})
+    database.close()
+    state.close()
+    dying = "import os; from ottla.streams.runtime import snapshots as s; s.Snapshots._put = lambda *_: os._exit(9)"
+    copying = f"s.Snapshots('unused', 'app', interval_ms=0)._copy('0_0', s.Path({str(database.directory)!r}))"
+    assert subprocess.run([sys.executable, "-c", f"{dying}; {copying}"], check=False).returncode == 9
+    StateDirectory(tmp_path / "state", "app").close()
+    assert [path.name for path in database.directory.iterdir()] == [FILE_NAME]

@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import json
+import socket
 import time
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import anyio
 import pytest
 
+import ottla
 from ottla.client.core.membership import Membership, Outcome
+from ottla.client.partitioner import partition_for
 from ottla.client.sync import Admin, Producer
 from ottla.streams import (
     KeyQuery,
@@ -80,6 +86,10 @@ def test_instances_answer_for_each_other(lab: Lab, protocol: str) -> None:
             ((key, value),) = two.query("counts", KeyQuery(key=word))
             assert (key, value.value) == (word, 1)
             assert isinstance(value, ValueAndTimestamp)
+            host, _, partition = one.query_metadata_for_key("counts", word)
+            (owner,) = (each for each in (one, two) if each.settings.application_server == host)
+            assert partition == partition_for(word.encode(), 2)
+            assert f"1_{partition}" in [task["id"] for task in owner.status()["tasks"]]
         with urllib.request.urlopen(f"http://127.0.0.1:{ports[0]}/stores/counts/w3") as response:
             assert json.load(response)[0]["value"][0] == 1
 
@@ -95,6 +105,60 @@ def test_the_status_shows_topology_tasks_and_counts(lab: Lab) -> None:
     assert (status["state"], status["instances"], source["topics"]) == ("RUNNING", [address], [lines])
     assert {task["id"] for task in status["tasks"]} == {"0_0", "0_1", "1_0", "1_1"}
     assert [sum(task["records"].get(node["name"], 0) for task in status["tasks"]) for node in (source, sink)] == [2, 4]
+
+
+@pytest.mark.parametrize("exists", [True, False], ids=["old topic", "topic made by its first record"])
+def test_all_windows_of_a_key_go_to_the_partition_of_that_key(tmp_path: Path, exists: bool) -> None:
+    with ottla.embedded(settings={"num.partitions": "5"}) as broker:
+        lab = Lab(broker.bootstrap_servers, tmp_path)
+        clicks, counts = lab.topic("clicks"), lab.topic("counts", 5) if exists else "counts"
+        builder = StreamsBuilder()
+        windows = builder.stream(clicks, **TEXT).group_by_key().windowed_by(TimeWindows(size_ms=10, advance_ms=1))
+        windows.count().to_stream().to(counts)
+        lab.write(clicks, ("ada", "home"), ("bob", "home"))
+        with Streams(builder.build(), lab.config()), Admin(lab.servers) as admin:
+            until(lambda: counts in {topic.name for topic in admin.topics.list_topics()})
+            records = lab.read(counts, lambda records: len(records) == 20)
+    assert {(r.key[:-8], r.partition) for r in records} == {(key, partition_for(key, 5)) for key in (b"ada", b"bob")}
+
+
+def test_a_foreign_key_finds_rows_that_another_hash_has_placed(lab: Lab) -> None:
+    orders, customers, shipments = (lab.topic(name) for name in ("orders", "customers", "shipments"))
+    builder = StreamsBuilder()
+    joined = builder.table(orders, **TEXT).join(
+        builder.table(customers, **TEXT), max, foreign_key=str, other_partitioner=lambda topic, key, _, count: [0]
+    )
+    joined.to_stream().to(shipments, **TEXT)
+    names = [f"c{number}" for number in range(8)]
+    with Producer(lab.servers) as producer:
+        for name in names:
+            producer.send(customers, b"found", key=name.encode(), partition=0)
+    lab.write(orders, *((name, name) for name in names))
+    with Streams(builder.build(), lab.config(retry_backoff_ms=50)):
+        found = lab.read(shipments, lambda records: len({record.key for record in records}) == len(names))
+    assert {record.value for record in found} == {b"found"}
+
+
+def test_an_instance_that_failed_closes_itself(lab: Lab) -> None:
+    streams = Streams(word_count("missing", "counts"), lab.config(application_server=f"127.0.0.1:{free_port()}"))
+    streams.start()
+    assert streams.wait("ERROR", timeout_s=TIMEOUT_S) == "ERROR"
+    with socket.create_server(("127.0.0.1", int(streams.settings.application_server.rpartition(":")[2]))):
+        assert "missing" in str(streams.error)
+
+
+def test_an_instance_can_start_paused_in_a_thread_of_the_program(lab: Lab) -> None:
+    lines, counts = lab.topic("lines"), lab.topic("counts")
+    lab.write(lines, "a")
+    streams = Streams(word_count(lines, counts), lab.config())
+    streams.pause()
+    with ThreadPoolExecutor() as threads, closing(streams):
+        running = threads.submit(streams.run)
+        streams.wait(timeout_s=TIMEOUT_S)
+        assert streams.status()["paused"]
+        streams.resume()
+        lab.totals(counts, {"a": 1})
+    running.result()
 
 
 def test_a_paused_application_processes_nothing(lab: Lab) -> None:
