@@ -141,6 +141,13 @@ def _allow_open_files() -> None:
 def run(settings: Mapping[str, str]) -> int:
     """Run a broker with these settings, by Kafka's keys, to its end; returns the exit status."""
     speak_without_waiting()
+    try:
+        return _run(settings)
+    finally:
+        finish_output()  # `ottla serve` ends without the interpreter's exit handlers
+
+
+def _run(settings: Mapping[str, str]) -> int:
     signal.signal(signal.SIGQUIT, _say_where_threads_are)
     try:
         config = BrokerConfig.load(settings)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import os
+import subprocess
+import sys
 import time
 from collections.abc import Iterator
 
@@ -56,3 +58,18 @@ def test_a_line_without_an_end_is_written_at_the_end(pipe: tuple[int, int]) -> N
     print("half", end="", file=output)
     output.finish(time.monotonic() + 10)
     assert os.read(pipe[0], 100) == b"half"
+
+
+def test_serve_ends_only_when_its_last_line_is_written() -> None:
+    """The command ends without the interpreter's exit handlers. Here the writing thread is late."""
+    program = """
+import sys, time
+from ottla.broker.observability import output
+from ottla.cli.entry import main
+write, output.FINISHING_S = output.Output._pass_on, 60
+output.Output._pass_on = lambda *arguments: time.sleep(0.2) or write(*arguments)
+sys.argv[1:] = ["serve", "--set", "num.partitions=many"]
+main()
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr.partition(":")[0]) == (1, "cannot start")
