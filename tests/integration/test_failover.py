@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import signal
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,16 +11,21 @@ from pathlib import Path
 import pytest
 import trio
 
+from ottla.broker.network.liveness import HOLD_S
 from ottla.client import Consumer, Producer
 from ottla.client.admin import Admin
 from ottla.client.topics import NewTopic
-from ottla.testing.cluster import LocalCluster
-from tests.kit.operating import create_topic, wait_formed
+from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla.protocol.versions import ApiKey
+from ottla.testing.cluster import LocalCluster, free_ports
+from tests.kit.operating import PATIENT, create, create_topic, partition, wait_formed
+from tests.kit.waiting import wait_until
+from tests.kit.wire import ClosedByBroker, Wire
 
 TOPIC = "kept"
 PARTITIONS = 6
 GAP_S_MAX = 45.0
-"""Less than a broker's session here: a failover must not wait for that. `bench.cluster` measures the real gap."""
+"""Less than a broker's session here: a failover must not wait for that. `bench.failover` measures the real gap."""
 
 
 class Load:
@@ -144,3 +150,37 @@ def test_brokers_that_are_stopped_one_after_the_other_hand_over_first(cluster: L
         assert load.longest_gap_s < GAP_S_MAX
 
     trio.run(main)
+
+
+def test_metadata_waits_for_the_next_leader_and_a_broker_that_is_cut_off_sends_its_clients_away(tmp_path: Path) -> None:
+    request = MetadataRequest(topics=(MetadataRequestTopic(name=TOPIC),))
+    with LocalCluster(tmp_path, brokers=3, controllers=1) as cluster:
+        one, two, three = cluster.nodes.values()
+        create(one, TOPIC, [3, 2, 1])
+        with Wire(two.port) as wire:
+            three.kill()
+            began_s = time.monotonic()
+            leader_id = wire.ask(ApiKey.METADATA, 9, request).topics[0].partitions[0].leader_id
+            assert leader_id != 3 or time.monotonic() - began_s >= HOLD_S
+        wait_until(lambda: partition(two, TOPIC).leader_id != 3)
+        with Wire(two.port) as wire:
+            one.send_signal(signal.SIGSTOP)
+            with pytest.raises(ClosedByBroker):
+                wire.receive_frame()
+
+
+def test_a_new_controller_fences_no_broker_whose_address_for_clients_refuses_it(tmp_path: Path) -> None:
+    """As in a container that tells clients of `localhost` and a published port."""
+    cluster = LocalCluster(tmp_path, brokers=2, controllers=1, settings=PATIENT)
+    one, two = cluster.nodes.values()
+    inner, published = free_ports(2)
+    two.settings |= {
+        "listeners": f"HOST://127.0.0.1:{two.port},PLAINTEXT://127.0.0.1:{inner}",
+        "advertised.listeners": f"HOST://127.0.0.1:{published}",
+        "listener.security.protocol.map": "HOST:PLAINTEXT,PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT",
+    }
+    with cluster:
+        one.kill()
+        one.start()
+        create(one, TOPIC, [2, 1], [b"a"])
+        assert "broker_lost" not in one.output_path.read_text()

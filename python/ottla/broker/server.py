@@ -332,6 +332,7 @@ class Server:
         others = None
         if cluster is not None:
             others = cluster.neighbours(plane, publisher, lifecycle)
+            publisher.follow(others.on_published)
             publisher.follow(partial(configure_replication, plane, identity.node_id))
 
         def is_alone() -> bool:
@@ -465,6 +466,7 @@ class Server:
             quotas=quotas,
             controller=controller,
             controller_id=lambda: controller.leader_id,
+            liveness=None if others is None else others.liveness,
             log_moves=log_moves,
             coordinator=coordinator,
             producer_ids=producer_ids,
@@ -495,7 +497,10 @@ class Server:
                 await services.start(verifier.run)
                 await lifecycle.start()
                 if cluster is not None and others is not None:
+                    from ottla.broker.metadata.isolation import watch_isolation
+
                     await services.start(others.run)
+                    services.start_soon(watch_isolation, lifecycle, publisher, others.peers, network.close)
                     await in_thread(partial(cluster.last_registration.write, lifecycle.broker_epoch, is_clean=False))
                 services.start_soon(lifecycle.run)
                 services.start_soon(assignments.run)

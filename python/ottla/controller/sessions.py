@@ -43,6 +43,14 @@ class BrokerSessions:
         session.heard_ms, session.incarnation_id = now_ms, incarnation_id
         session.metadata_offset = max(session.metadata_offset, metadata_offset)
 
+    def backdate(self, broker_id: int, *, heard_ms: int, left_ms_min: int) -> None:
+        """Count a fresh session from `heard_ms`, since when the broker is known to be silent.
+
+        Args: left_ms_min: How long the broker has in any case to find this controller.
+        """
+        if (session := self._sessions.get(broker_id)) is not None:
+            session.heard_ms = min(session.heard_ms, max(heard_ms, session.heard_ms - self._timeout_ms + left_ms_min))
+
     def end(self, broker_id: int) -> None:
         """The broker is gone: nobody need wait for its session to run out."""
         self._sessions.pop(broker_id, None)

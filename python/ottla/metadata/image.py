@@ -182,6 +182,10 @@ class BrokerRegistration:
         """Whether the broker may lead and hold new partitions."""
         return not self.fenced and not self.in_controlled_shutdown
 
+    def endpoint(self, listener_name: str) -> Endpoint | None:
+        """Where other nodes reach the broker: at this listener, or at its first one if it lacks that."""
+        return next((e for e in self.end_points if e.name == listener_name), next(iter(self.end_points), None))
+
     def has_directory(self, directory: uuid.UUID) -> bool:
         """Whether a replica in this log directory is in reach. One that no directory is known of yet counts as such."""
         if directory in (DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING):

@@ -5,6 +5,8 @@ from __future__ import annotations
 import uuid
 from dataclasses import replace
 
+import pytest
+
 from ottla.controller.feature_control import supported_feature_ranges
 from ottla.errors import ErrorCode
 from ottla.metadata.records import NO_LEADER, FeatureLevelRecord, PartitionChangeRecord
@@ -81,6 +83,18 @@ def test_a_broker_that_falls_silent_is_fenced_and_others_lead() -> None:
     cluster.heartbeat(1)
     assert cluster.partition("lone").leader == 1
     assert cluster.partition("t", 0).leader == 2, "leadership does not jump back by itself"
+
+
+@pytest.mark.parametrize(("elected_ms", "fenced_ms"), [(2_000, 9_000), (60_000, 61_000)])
+def test_the_session_of_the_former_controller_counts_from_its_last_message(elected_ms: int, fenced_ms: int) -> None:
+    cluster = Cluster().start(1, 2)
+    cluster.now_ms = elected_ms
+    cluster.change_leader()
+    cluster.controller.cluster.sessions.backdate(1, heard_ms=0, left_ms_min=1_000)
+    cluster.tick(fenced_ms - 1)
+    assert not cluster.image().brokers[1].fenced
+    cluster.tick(fenced_ms)
+    assert [broker.fenced for broker in cluster.image().brokers.values()] == [True, False]
 
 
 def test_brokers_that_fall_silent_together_leave_nobody_dead_leading() -> None:

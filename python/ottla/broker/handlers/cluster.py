@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
 from ottla.broker.network.context import RequestContext
@@ -39,11 +39,11 @@ ENDPOINT_CONTROLLERS: Final = 2
 _IDS_FROM_VERSION: Final = 12
 
 
-def _brokers(context: RequestContext) -> Iterator[tuple[int, str, int, str | None]]:
-    """Id, host, port and rack of the brokers that this client reaches, this one first."""
+def _brokers(context: RequestContext, fenced: Collection[int] = ()) -> Iterator[tuple[int, str, int, str | None]]:
+    """Id, host, port and rack of the brokers that this client reaches, this one first, and of these fenced ones."""
     own_id, known = context.broker.node_id, context.broker.metadata.image.brokers
     for broker_id in (own_id, *sorted(known.keys() - {own_id})):
-        address = context.endpoint_of(broker_id)
+        address = context.endpoint_of(broker_id, may_be_fenced=broker_id in fenced)
         if address is not None:
             yield broker_id, *address, known[broker_id].rack if broker_id in known else None
 
@@ -60,21 +60,26 @@ def _fenced(context: RequestContext) -> Iterator[DescribeClusterBroker]:
 
 async def handle_metadata(context: RequestContext, request: MetadataRequest) -> MetadataResponse:
     broker = context.broker
-    image = broker.metadata.image
     operations = TOPIC_OPERATIONS if request.include_topic_authorized_operations else NO_OPERATIONS
+    fenced: Collection[int] = ()
     if request.topics is None or (context.version == 0 and not request.topics):
-        topics = tuple(_topic(context, topic, operations) for topic in image.topics.values())
+        await _confirm_leaders(context, broker.metadata.image.topics.values())
+        topics = tuple(_topic(context, topic, operations) for topic in broker.metadata.image.topics.values())
     else:
         complaint = _complaint(context, request.topics)
         if complaint is not None:
             return _refused(request.topics, complaint)
         if request.allow_auto_topic_creation and broker.metadata.config.boolean("auto.create.topics.enable"):
             await _create_missing(context, request.topics)
+        await _confirm_leaders(context, filter(None, (_find(context, wanted) for wanted in request.topics)))
         topics = tuple(_asked(context, request.topics, operations))
+        if topics and broker.liveness is not None:
+            # librdkafka drops a partition's new leader if the same response no longer lists the old one.
+            fenced = broker.liveness.just_fenced()
     return MetadataResponse(
         brokers=tuple(
             MetadataResponseBroker(node_id=broker_id, host=host, port=port, rack=rack)
-            for broker_id, host, port, rack in _brokers(context)
+            for broker_id, host, port, rack in _brokers(context, fenced)
         ),
         cluster_id=broker.cluster_id,
         controller_id=broker.node_id,
@@ -83,6 +88,19 @@ async def handle_metadata(context: RequestContext, request: MetadataRequest) -> 
         if request.include_cluster_authorized_operations
         else NO_OPERATIONS,
     )
+
+
+async def _confirm_leaders(context: RequestContext, topics: Iterable[TopicImage]) -> None:
+    """If a leader of these topics has just died, wait a moment for the next one."""
+    if (liveness := context.broker.liveness) is not None:
+        distinct = {topic.topic_id: topic for topic in topics}.values()
+        leaders = {partition.leader for topic in distinct for partition in topic.partitions.values()}
+        await liveness.confirm(leaders - {context.broker.node_id})
+
+
+def _find(context: RequestContext, wanted: MetadataRequestTopic) -> TopicImage | None:
+    image = context.broker.metadata.image
+    return image.topic(wanted.name or "") if wanted.topic_id is None else image.topics.get(wanted.topic_id)
 
 
 def _complaint(context: RequestContext, asked: Iterable[MetadataRequestTopic]) -> ErrorCode | None:
@@ -131,14 +149,12 @@ async def _create_missing(context: RequestContext, asked: Iterable[MetadataReque
 def _asked(
     context: RequestContext, asked: Iterable[MetadataRequestTopic], operations: int
 ) -> Iterable[MetadataResponseTopic]:
-    image = context.broker.metadata.image
     for wanted in dict.fromkeys(asked):
+        topic = _find(context, wanted)
         if wanted.topic_id is not None:
-            topic = image.topics.get(wanted.topic_id)
             missing = MetadataResponseTopic(error_code=ErrorCode.UNKNOWN_TOPIC_ID, name=None, topic_id=wanted.topic_id)
         else:
             name = wanted.name or ""
-            topic = image.topic(name)
             code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if is_valid_name(name) else ErrorCode.INVALID_TOPIC_EXCEPTION
             missing = MetadataResponseTopic(error_code=code, name=name, is_internal=is_internal(name))
         yield missing if topic is None else _topic(context, topic, operations)

@@ -67,11 +67,14 @@ class BrokerLifecycle:
     ) -> None:
         """Args: previous_broker_epoch: Of the last run, if all that it acknowledged is still here."""
         self.broker_epoch = -1
+        self.answered_s = 0.0
+        """When a controller last answered a heartbeat, by Trio's clock."""
+        self._answered = trio.Event()
         self._wants_shut_down = False
         self._controller = controller
         self._metadata = metadata
         self._heartbeat_interval_s = heartbeat_interval_ms / 1000
-        self._node_id = node_id
+        self.node_id = node_id
         self._registration = BrokerRegistrationRequest(
             broker_id=node_id,
             cluster_id=cluster_id,
@@ -122,9 +125,13 @@ class BrokerLifecycle:
                 return
             await trio.sleep(LEAVING_S)
 
+    async def wait_answered(self) -> None:
+        """Return when a controller answers the next heartbeat."""
+        await self._answered.wait()
+
     async def allocate_producer_ids(self) -> range:
         """Get a block of producer ids from the controller. Raises: KafkaError."""
-        request = AllocateProducerIdsRequest(broker_id=self._node_id, broker_epoch=self.broker_epoch)
+        request = AllocateProducerIdsRequest(broker_id=self.node_id, broker_epoch=self.broker_epoch)
         response: AllocateProducerIdsResponse = await self._controller.handle(request)
         if response.error_code is not ErrorCode.NONE:
             raise KafkaError(response.error_code)
@@ -139,7 +146,7 @@ class BrokerLifecycle:
         for (topic_id, index), directory in assignments.items():
             directories.setdefault(directory, {}).setdefault(topic_id, []).append(index)
         request = AssignReplicasToDirsRequest(
-            broker_id=self._node_id,
+            broker_id=self.node_id,
             broker_epoch=self.broker_epoch,
             directories=tuple(
                 AssignReplicasToDirsRequestDirectoryData(
@@ -179,7 +186,7 @@ class BrokerLifecycle:
     async def _heartbeat(self, *, is_starting: bool = False) -> BrokerHeartbeatResponse | None:
         """Register anew if the controller forgot this broker. None: there was no answer."""
         request = BrokerHeartbeatRequest(
-            broker_id=self._node_id,
+            broker_id=self.node_id,
             broker_epoch=self.broker_epoch,
             current_metadata_offset=self._metadata.image.offset,
             want_shut_down=self._wants_shut_down,
@@ -191,6 +198,9 @@ class BrokerLifecycle:
                 raise
             log.warning("heartbeat_failed", reason=str(error))
             return None
+        self.answered_s = trio.current_time()
+        self._answered.set()
+        self._answered = trio.Event()
         if response.error_code in (ErrorCode.STALE_BROKER_EPOCH, ErrorCode.BROKER_ID_NOT_REGISTERED):
             log.warning("registration_lost", reason=response.error_code.name)
             await self._register()

@@ -130,6 +130,9 @@ class ControllerRuntime:
         self._proposed: deque[tuple[int, int, Sequence[MetadataRecord]]] = deque()
         """(base_offset, epoch, records) of own batches that are not committed yet: they need not be decoded again."""
         self._claimed = trio.Event()
+        self._followed_id = -1
+        self._predecessor: tuple[int, int] | None = None
+        """The leader that this node last heard, and when."""
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Open the metadata log and run until cancelled. Started means: a lone voter leads, and the first records of a
@@ -286,6 +289,13 @@ class ControllerRuntime:
         controller = self._controller
         return [] if controller is None else [b for b in controller.metadata.brokers.values() if not b.fenced]
 
+    def on_heard(self, node_id: int) -> None:
+        """Another controller sent a raft message."""
+        if self._controller is not None:
+            self.voters.on_heard(node_id)
+        elif node_id == self._followed_id:
+            self._predecessor = node_id, self._monotonic_ms()
+
     def on_connection_lost(self, broker_id: int) -> None:
         """A broker's connection ended: it may have been started anew, and come back as another incarnation."""
         if self._controller is not None:
@@ -337,6 +347,7 @@ class ControllerRuntime:
         self._publisher.on_committed(records, last_offset=last_offset, epoch=epoch)
 
     def on_leader(self, leader_id: int, epoch: int) -> None:
+        self._followed_id = leader_id
         log.debug("quorum_leader", leader=leader_id, epoch=epoch)
         if self._observer is not None:
             self._observer.on_leader(leader_id)
@@ -353,6 +364,11 @@ class ControllerRuntime:
             now_ms=self._monotonic_ms(),
         )
         controller.features.connected = lambda: {i: h.features for i, h in self.voters.connected.items() if h.endpoints}
+        if self._predecessor is not None:
+            # The election took a part of its session: its partitions' clients would otherwise wait for both.
+            (node_id, heard_ms), self._predecessor = self._predecessor, None
+            left_ms_min = 2 * self._config.integer("broker.heartbeat.interval.ms")
+            controller.cluster.sessions.backdate(node_id, heard_ms=heard_ms, left_ms_min=left_ms_min)
         self._controller = controller
         self._claimed.set()
         records: list[MetadataRecord] = []

@@ -30,8 +30,8 @@ from ottla.transport.values import decode_value, encode_value
 log = EventLog("controller_service")
 
 _REQUESTS: Final = {**REQUESTS, **{cls.__name__: cls for cls in VOTER_REQUESTS}}
-PROBES_S: Final = (0.0, 0.05, 0.25)
-"""When a broker's port is tried after its connection ended: a process that dies does not close all in one moment."""
+PROBES_S: Final = (0.0, 0.02, 0.04, 0.08, 0.16, 0.32, 0.64)
+"""Pauses before a broker's port is tried: a process that dies closes its listener last, after all its logs."""
 PROBE_TIMEOUT_S: Final = 1.0
 WAIT_MAX_MS: Final = 5_000
 """How long a broker may have its question for metadata wait."""
@@ -47,11 +47,14 @@ class ControllerService:
         tail: MetadataTail,
         *,
         node_id: int,
+        broker_listener_name: str,
         cluster_id: Callable[[], str | None],
         leader_id: Callable[[], int],
         on_nodes_changed: Callable[[], None],
         serve_admin: Callable[[Caller, RequestFrame], Awaitable[bytes]],
     ) -> None:
+        """Args: broker_listener_name: The brokers' listener whose address is meant for other nodes."""
+        self._broker_listener_name = broker_listener_name
         self._entrance = entrance
         self._runtime = runtime
         self._tail = tail
@@ -77,8 +80,7 @@ class ControllerService:
                 self._runtime.quorum.receive(request.body)
             except ValueError as error:
                 raise MalformedMessage(f"raft: {error}") from error
-            if self._runtime.is_active:
-                self._runtime.voters.on_heard(caller.node_id)
+            self._runtime.on_heard(caller.node_id)
             return None
         if request.key < messages.HELLO:
             before, caller.answered = caller.answered, trio.Event()
@@ -206,19 +208,29 @@ class ControllerService:
                     self._nursery.start_soon(self._probe, broker)
 
     async def _probe(self, broker: BrokerRegistration) -> None:
-        """Have a broker fenced if its port refuses connections: nobody listens there any more."""
+        """Have a broker fenced if it has no connection to this controller and its port refuses one.
+
+        The port alone proves nothing: an address that is advertised to clients may refuse a controller at all times.
+        """
         for pause_s in PROBES_S:
             await trio.sleep(pause_s)
             current = {b.broker_id: b.incarnation_id for b in self._runtime.live_brokers()}
             if current.get(broker.broker_id) != broker.incarnation_id:
                 return
-            if await _refuses(broker):
+            if self._is_connected(broker.broker_id):
+                return  # `_on_closed` probes again
+            if await refuses(broker, self._broker_listener_name) and not self._is_connected(broker.broker_id):
                 self._runtime.on_broker_lost(broker.broker_id)
                 return
 
+    def _is_connected(self, node_id: int) -> bool:
+        return node_id in self._callers and bool(self._callers[node_id][1])
 
-async def _refuses(broker: BrokerRegistration) -> bool:
-    endpoint = broker.end_points[0]
+
+async def refuses(broker: BrokerRegistration, listener_name: str) -> bool:
+    """Whether the broker's machine answers that no process listens on its port."""
+    if (endpoint := broker.endpoint(listener_name)) is None:
+        return False
     try:
         with trio.move_on_after(PROBE_TIMEOUT_S):
             stream = await trio.open_tcp_stream(endpoint.host, endpoint.port)

@@ -38,6 +38,7 @@ from ottla.broker.observability.replication import controller_families, replicat
 from ottla.broker.replicas.data_dirs import InvalidDataDirectory, kafka_uuid
 from ottla.broker.roles import Membership
 from ottla.broker.security.cluster_security import ClusterSecurity
+from ottla.broker.security.listener_security import inter_broker_security
 from ottla.common.config import BrokerConfig
 from ottla.controller.feature_control import supported_feature_ranges
 from ottla.errors import ErrorCode, KafkaError
@@ -166,6 +167,7 @@ class ClusterNode:
                 self._runtime,
                 self._tail,
                 node_id=membership.node_id,
+                broker_listener_name=inter_broker_security(config).name,
                 cluster_id=lambda: self.cluster_id,
                 leader_id=lambda: self._leader.node_id,
                 on_nodes_changed=self.on_voters,

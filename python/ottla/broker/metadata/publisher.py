@@ -432,8 +432,7 @@ class MetadataPublisher:
         name = inter_broker_security(self.config).name
         peers = {}
         for broker_id, broker in image.brokers.items():
-            endpoint = next((e for e in broker.end_points if e.name == name), next(iter(broker.end_points), None))
-            if endpoint is not None:
+            if (endpoint := broker.endpoint(name)) is not None:
                 epoch = broker.broker_epoch if broker.is_live else -1
                 peers[broker_id] = (endpoint.host, endpoint.port, epoch)
         self._plane.set_peers(peers)

@@ -35,10 +35,11 @@ class BrokerPeers:
         """Args: listener_name: Through which brokers speak with each other; the first one where a broker lacks it."""
         self._credentials = credentials
         self._image = image
-        self._listener_name = listener_name
+        self.listener_name = listener_name
         self._idle: dict[int, list[Peer]] = defaultdict(list)
         self._limits: dict[int, trio.Semaphore] = defaultdict(lambda: trio.Semaphore(CONNECTIONS_MAX))
         self._nursery: trio.Nursery | None = None
+        self._brokers_changed = trio.Event()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep connections until cancelled."""
@@ -46,13 +47,15 @@ class BrokerPeers:
             task_status.started()
             await trio.sleep_forever()
 
+    def on_brokers_changed(self) -> None:
+        """End the requests to brokers that are fenced now."""
+        self._brokers_changed.set()
+        self._brokers_changed = trio.Event()
+
     def _address(self, broker_id: int) -> Address | None:
         broker = self._image().brokers.get(broker_id)
-        if broker is None or not broker.end_points:
-            return None
-        named = [e for e in broker.end_points if e.name == self._listener_name]
-        endpoint = (named or broker.end_points)[0]
-        return endpoint.host, endpoint.port
+        endpoint = None if broker is None else broker.endpoint(self.listener_name)
+        return None if endpoint is None else (endpoint.host, endpoint.port)
 
     async def request(self, broker_id: int, api: ApiKey, message: Any, *, timeout_s: float = ANSWER_TIMEOUT_S) -> Any:
         """Return a broker's response. Raises: KafkaError (NETWORK_EXCEPTION, REQUEST_TIMED_OUT, ...)."""
@@ -74,7 +77,8 @@ class BrokerPeers:
     async def _cancel_when_fenced(self, broker_id: int, scope: trio.CancelScope) -> None:
         """A frozen broker keeps its connections open, while others have long taken over its partitions."""
         while True:
-            await trio.sleep(FENCED_CHECK_S)
+            with trio.move_on_after(FENCED_CHECK_S):
+                await self._brokers_changed.wait()
             broker = self._image().brokers.get(broker_id)
             if broker is None or broker.fenced:
                 scope.cancel()

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from ottla.broker.metadata.producer_ids import ProducerIds
     from ottla.broker.metadata.publisher import MetadataPublisher
     from ottla.broker.network.connection import Connection
+    from ottla.broker.network.liveness import Liveness
     from ottla.broker.observability.metrics import Metrics
     from ottla.broker.replicas.log_moves import LogMoves
     from ottla.broker.security.access_control import AccessControl
@@ -65,6 +66,8 @@ class Broker:
     controller: Controller
     controller_id: Callable[[], int]
     """The active controller; -1 if none is known."""
+    liveness: Liveness | None = None
+    """None for a lone broker."""
     log_moves: LogMoves
     coordinator: Any
     producer_ids: ProducerIds
@@ -114,12 +117,12 @@ class RequestContext:
             client.principal, client.peer[0], Operation.DESCRIBE, ResourceType.TOPIC, topic
         ).is_allowed
 
-    def endpoint_of(self, broker_id: int) -> tuple[str, int] | None:
+    def endpoint_of(self, broker_id: int, *, may_be_fenced: bool = False) -> tuple[str, int] | None:
         """The address at which this client reaches a broker; None: it is not there, or not for clients like this."""
         if broker_id == self.broker.node_id:
             return self.advertised_endpoint()
         registration = self.broker.metadata.image.brokers.get(broker_id)
-        if registration is None or registration.fenced:
+        if registration is None or (registration.fenced and not may_be_fenced):
             return None
         name = self.connection.listener_name
         return next(((e.host, e.port) for e in registration.end_points if e.name == name), None)

@@ -11,6 +11,7 @@ import trio
 from ottla.broker.coordinators.share_states_elsewhere import ShareStatesEverywhere
 from ottla.broker.coordinators.transactions_elsewhere import MarkersEverywhere, PartitionsOfTransactions
 from ottla.broker.network.broker_peers import BrokerPeers
+from ottla.broker.network.liveness import Liveness
 from ottla.broker.replicas.isr_changes import IsrChanges
 from ottla.broker.security.listener_security import inter_broker_security
 from ottla.broker.security.node_credentials import NodeCredentials, connect_fetchers
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from ottla.broker.coordinators.share_coordinator import ShareCoordinator
     from ottla.broker.coordinators.transaction_coordinator import TransactionCoordinator
     from ottla.broker.coordinators.transaction_markers import TransactionMarkers
+    from ottla.broker.metadata.publisher import Published
     from ottla.broker.network.context import Controller
 
 
@@ -42,6 +44,7 @@ class Neighbours:
         self._node_id = node_id
         self._image = image
         self.peers = BrokerPeers(image, listener_name=inter_broker_security(config).name, credentials=credentials)
+        self.liveness = Liveness(self.peers)
         self._connect_fetchers = None
         if credentials is not None:
             self._connect_fetchers = partial(connect_fetchers, plane, plane.delegate_links(), credentials)
@@ -51,10 +54,16 @@ class Neighbours:
         """Keep connections, and have ISRs changed, until cancelled."""
         async with trio.open_nursery() as nursery:
             await nursery.start(self.peers.run)
+            await nursery.start(self.liveness.run)
             nursery.start_soon(self.isr_changes.run)
             if self._connect_fetchers is not None:
                 nursery.start_soon(self._connect_fetchers)
             task_status.started()
+
+    def on_published(self, published: Published) -> None:
+        if published.delta.changed_brokers:
+            self.liveness.on_image(published.image)
+            self.peers.on_brokers_changed()
 
     def markers(self, here: TransactionMarkers) -> MarkersEverywhere:
         return MarkersEverywhere(here, self.peers, node_id=self._node_id, image=self._image)

@@ -1,0 +1,179 @@
+"""The longest gap between acknowledgements while a node fails: `python -m bench.failover`.
+
+An idempotent librdkafka producer with acks=all writes to six partitions with three replicas. The gap is that of the
+partition that waited longest. Each fault is repeated in one cluster, which becomes whole again in between.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import itertools
+import random
+import signal
+import statistics
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, Final
+
+from confluent_kafka import Producer
+
+from ottla.client import NewTopic
+from ottla.client.sync import Admin
+from ottla.testing.broker import BrokerProcess
+from ottla.testing.cluster import LocalCluster
+
+TOPIC: Final = "load"
+PARTITIONS: Final = 6
+PATIENCE_S: Final = 90.0
+PAUSE_S: Final = 0.01
+PRODUCER: Final = {"enable.idempotence": True, "retry.backoff.ms": 50, "reconnect.backoff.max.ms": 200, "log_level": 0}
+SHORT_TIMEOUTS: Final = {"request.timeout.ms": 2000, "socket.timeout.ms": 3000}
+"""For a frozen broker: with its defaults the client waits a minute before it asks another one."""
+
+
+def _wait(condition: Callable[[], object]) -> None:
+    deadline_s = time.monotonic() + PATIENCE_S
+    while not condition():
+        if time.monotonic() > deadline_s:
+            raise TimeoutError("the cluster did not get there")
+        time.sleep(0.05)
+
+
+class _Load:
+    """About 100 records a second. A record that fails ends the run.
+
+    A light load is the harder case: a request in flight makes librdkafka ask for metadata more often.
+    """
+
+    def __init__(self, settings: dict[str, Any]) -> None:
+        self.longest_gap_s = 0.0
+        self._producer = Producer({**settings, "on_delivery": self._on_delivery})
+        self._acknowledged_s: dict[int, float] = {}
+        self._sent_s: dict[int, float] = {}
+        """When the last acknowledged record of each partition was sent."""
+        self._stopping = threading.Event()
+
+    def _on_delivery(self, error: object, message: Any) -> None:
+        if error is not None:
+            raise RuntimeError(error)
+        now_s, index = time.monotonic(), message.partition()
+        self.longest_gap_s = max(self.longest_gap_s, now_s - self._acknowledged_s.get(index, now_s))
+        self._acknowledged_s[index], self._sent_s[index] = now_s, now_s - message.latency()
+
+    def _send(self) -> None:
+        for number in itertools.takewhile(lambda _: not self._stopping.wait(PAUSE_S), itertools.count()):
+            self._producer.produce(TOPIC, bytes(100), partition=number % PARTITIONS)
+            self._producer.poll(0)
+        self._producer.flush(PATIENCE_S)
+        del self._producer  # it refers to this object, and would stay connected until a garbage collection
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        with ThreadPoolExecutor(1) as threads:
+            self._sender = threads.submit(self._send)
+            try:
+                self.wait_served()
+                self.longest_gap_s = 0.0
+                yield
+            finally:
+                self._stopping.set()
+                self._sender.result()
+
+    def wait_served(self) -> None:
+        """Return when each partition has acknowledged a record that was sent after this call."""
+        now_s = time.monotonic()
+        _wait(lambda: self._sender.done() or all(self._sent_s.get(i, 0) > now_s for i in range(PARTITIONS)))
+
+
+class _Cluster:
+    """Three brokers. They are the controllers too, unless three nodes of their own are."""
+
+    def __init__(self, directory: Path, *, is_separate: bool) -> None:
+        self.local = LocalCluster(
+            directory, brokers=6 if is_separate else 3, controllers=3, settings={"min.insync.replicas": "2"}
+        )
+        nodes = list(self.local.nodes.values())
+        self.brokers = nodes[-3:]
+        self.servers = ",".join(node.bootstrap_servers for node in self.brokers)
+        for node in nodes[:-3]:
+            node.settings |= {"process.roles": "controller", "listeners": node.settings["listeners"].split(",")[1]}
+
+    def controller(self) -> BrokerProcess:
+        with Admin(self.servers) as admin:
+            return self.local.nodes[admin.cluster.describe_quorum().leader_id]
+
+    def wait_whole(self, *, balanced: bool = True) -> None:
+        """Return when all replicas are in sync, and each broker leads its share."""
+        with Admin(self.servers) as admin:
+
+            def is_whole() -> bool:
+                partitions = admin.topics.describe(TOPIC)[0].partitions.values()
+                if any(len(partition.isr) < 3 for partition in partitions):
+                    return False
+                return not (balanced and admin.replicas.elect_leaders())
+
+            _wait(is_whole)
+
+
+def _kill(node: BrokerProcess, load: _Load) -> None:
+    node.kill()
+    load.wait_served()
+    node.start()
+
+
+def _freeze(node: BrokerProcess, load: _Load) -> None:
+    node.send_signal(signal.SIGSTOP)
+    load.wait_served()
+    node.send_signal(signal.SIGCONT)
+
+
+def _gap_s(cluster: _Cluster, fault: str) -> float:
+    cluster.wait_whole()
+    action, _, role = fault.partition("-")
+    load = _Load({"bootstrap.servers": cluster.servers, **PRODUCER, **(SHORT_TIMEOUTS if action == "freeze" else {})})
+    victim = cluster.controller()
+    if role == "leader":
+        victim = random.choice([node for node in cluster.brokers if node is not victim])
+    with load.running():
+        time.sleep(1 + random.random())  # librdkafka's timers tick once a second from its start
+        if action == "restart":
+            for node in cluster.local.nodes.values():
+                node.terminate()
+                node.start()
+                cluster.wait_whole(balanced=False)
+        else:
+            {"kill": _kill, "freeze": _freeze}[action](victim, load)
+        cluster.wait_whole()
+        load.wait_served()
+    return load.longest_gap_s
+
+
+GOALS_S: Final = {"kill-leader": 1, "kill-controller": 1, "freeze-leader": 5, "freeze-controller": 5, "restart-all": 1}
+"""A leader is a broker that is not the active controller. Without `--separate` the controller leads partitions too."""
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--only", nargs="+", choices=GOALS_S, default=list(GOALS_S))
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--separate", action="store_true", help="three brokers, and three nodes that are controllers")
+    arguments = parser.parse_args()
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = _Cluster(Path(directory), is_separate=arguments.separate)
+        with cluster.local, Admin(cluster.servers) as admin:
+            _wait(lambda: len(admin.describe_cluster().brokers) == 3)
+            admin.topics.create([NewTopic(name=TOPIC, partitions=PARTITIONS, replication_factor=3)])
+            for fault in arguments.only:
+                gaps_s = [_gap_s(cluster, fault) for _ in range(arguments.rounds)]
+                each = " ".join(f"{gap_s:.2f}" for gap_s in gaps_s)
+                summary = f"median {statistics.median(gaps_s):.2f} s, longest {max(gaps_s):.2f} s"
+                print(f"{fault}: {summary}, goal {GOALS_S[fault]} s ({each})", flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,75 @@
+"""A broker that is cut off from the controller sends its clients to the other brokers.
+
+Such a broker does not learn that it is fenced. Its producers would time out and its consumers would wait until their
+metadata expires, minutes later. Every client asks for metadata when a connection ends, so the broker ends them all.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from ottla.broker.metadata.controller_service import refuses
+from ottla.broker.observability.event_log import EventLog
+from ottla.errors import ErrorCode, KafkaError
+from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
+from ottla.protocol.versions import ApiKey
+
+if TYPE_CHECKING:
+    from ottla.broker.metadata.broker_lifecycle import BrokerLifecycle
+    from ottla.broker.metadata.publisher import MetadataPublisher
+    from ottla.broker.network.broker_peers import BrokerPeers
+    from ottla.metadata.image import BrokerRegistration
+
+log = EventLog("isolation")
+
+ANSWER_S: Final = 0.5
+PAUSE_S_MIN: Final = 0.5
+PAUSE_S_MAX: Final = 30.0
+"""The pauses between disconnections double. A client may have asked before another broker led."""
+
+
+async def watch_isolation(
+    lifecycle: BrokerLifecycle, metadata: MetadataPublisher, peers: BrokerPeers, disconnect_all: Callable[[], None]
+) -> None:
+    """Call `disconnect_all` now and then while heartbeats get no answer and others may lead. Runs until cancelled."""
+    session_s = metadata.config.integer("broker.session.timeout.ms") / 1000
+    while True:
+        answered_s, pause_s = lifecycle.answered_s, PAUSE_S_MIN
+        await trio.sleep_until(max(answered_s + session_s, trio.current_time() + PAUSE_S_MIN))
+        while lifecycle.answered_s == answered_s:
+            others = [b for b in metadata.image.brokers.values() if b.broker_id != lifecycle.node_id]
+            if await may_be_replaced(lifecycle.node_id, others, peers) and lifecycle.answered_s == answered_s:
+                log.warning("cut_off", silent_s=round(trio.current_time() - answered_s, 1))
+                disconnect_all()
+            with trio.move_on_after(pause_s):
+                await lifecycle.wait_answered()
+            pause_s = min(2 * pause_s, PAUSE_S_MAX)
+
+
+async def may_be_replaced(node_id: int, others: list[BrokerRegistration], peers: BrokerPeers) -> bool:
+    """Whether another broker takes this one for fenced, or none answers although one may run.
+
+    False where the controllers or all other brokers have merely ended: this broker then still serves what it leads.
+    """
+    lists_this: list[bool] = []
+    silent = {broker.broker_id for broker in others}
+
+    async def ask(broker: BrokerRegistration) -> None:
+        if await refuses(broker, peers.listener_name):
+            silent.remove(broker.broker_id)
+            return
+        with contextlib.suppress(KafkaError):
+            request = DescribeClusterRequest()
+            answer: DescribeClusterResponse = await peers.request(broker.broker_id, ApiKey.DESCRIBE_CLUSTER, request)
+            if answer.error_code is ErrorCode.NONE:
+                lists_this.append(any(listed.broker_id == node_id for listed in answer.brokers))
+
+    with trio.move_on_after(ANSWER_S):
+        async with trio.open_nursery() as nursery:
+            for broker in others:
+                nursery.start_soon(ask, broker)
+    return not all(lists_this) if lists_this else bool(silent)
