@@ -174,7 +174,7 @@ def _busy_follower(cluster: Cluster, seconds: float) -> dict[str, float]:
     """Node 3 only follows. It describes thousands of configurations, rests half a second, and does it again."""
     admin = _admin(cluster[0])
     admin.create_topics([NewTopic("led-by-1", 6, replica_assignment=[[1, 2, 3]] * 6)])["led-by-1"].result()
-    resources = (DescribeConfigsResource(resource_type=2, resource_name="load", configuration_keys=None),) * 3000
+    resources = (DescribeConfigsResource(resource_type=2, resource_name="load", configuration_keys=None),) * 10_000
     frame = framed(
         encode_request_frame(ApiKey.DESCRIBE_CONFIGS, 4, DescribeConfigsRequest(resources=resources), correlation_id=1)
     )

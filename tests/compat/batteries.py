@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import threading
+from collections.abc import Callable
 from pathlib import Path
 
 from ottla.testing.broker import BrokerProcess
@@ -36,8 +37,13 @@ def run(*command: str | Path, timeout_s: float = 180) -> dict[str, str]:
     return outcomes
 
 
-def survive(broker: BrokerProcess, *command: str | Path, timeout_s: float = 150) -> str:
-    """Run a battery that says "now" when the broker is to be killed and started again; return its one outcome."""
+def survive(
+    broker: BrokerProcess, *command: str | Path, timeout_s: float = 150, fault: Callable[[], None] | None = None
+) -> str:
+    """Run a battery that says "now" when the broker is to be killed and started again; return its one outcome.
+
+    Args: fault: What happens at "now" instead.
+    """
     with subprocess.Popen(
         [*map(str, command), broker.bootstrap_servers, "survive"],
         env=os.environ | {"NODE_PATH": f"{TOOLS}/js/node_modules"},
@@ -50,7 +56,9 @@ def survive(broker: BrokerProcess, *command: str | Path, timeout_s: float = 150)
         try:
             assert process.stdout is not None
             for line in process.stdout:
-                if line.strip() == "now":
+                if line.strip() == "now" and fault is not None:
+                    fault()
+                elif line.strip() == "now":
                     broker.kill()
                     broker.start()
                 elif "\t" in line:

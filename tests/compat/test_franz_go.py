@@ -9,9 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from ottla.client.sync import Admin
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import LocalCluster
 from tests.compat.batteries import GO, HERE, run, survive
+from tests.kit.operating import wait_formed
 
 CHECKS = [
     *(f"round trip {codec}" for codec in ("none", "gzip", "snappy", "lz4", "zstd")),
@@ -58,6 +60,20 @@ def test_battery(outcomes: dict[str, str], check: str) -> None:
 def test_broker_is_killed(mortal: BrokerProcess) -> None:
     """Nothing acknowledged is lost, doubled or reordered when the broker is killed and comes back."""
     assert survive(mortal, GO / "battery") == "ok"
+
+
+@pytest.mark.soak
+def test_leader_is_killed(tmp_path: Path) -> None:
+    """Writes and reads every record once while the leader of its partition is killed and stays down."""
+    with LocalCluster(tmp_path, settings={"default.replication.factor": "3"}) as cluster:
+        wait_formed(cluster)
+
+        def kill_leader() -> None:
+            with Admin(cluster.bootstrap_servers) as admin:
+                (topic,) = admin.topics.list_topics()
+            cluster.nodes[topic.partitions[0].leader_id].kill()
+
+        assert survive(cluster.nodes[1], GO / "battery", fault=kill_leader) == "ok"
 
 
 def test_own_suite(bootstrap: str) -> None:

@@ -10,6 +10,9 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Final
+
+OTTLA: Final = Path(sys.executable).with_name("ottla")
 
 
 def sh(script: str) -> None:
@@ -23,8 +26,9 @@ def address(node_id: int) -> str:
 class Host:
     """One node, started by the command that docs/operations.md gives."""
 
-    def __init__(self, node_id: int, directory: Path, *, voters: int) -> None:
+    def __init__(self, node_id: int, directory: Path, *, voters: int, program: Path) -> None:
         self.node_id = node_id
+        self.program = program
         self.disk = directory / f"disk-{node_id}"
         self.log = directory / f"node-{node_id}.log"
         self.disk.mkdir()
@@ -37,8 +41,8 @@ class Host:
             ip -n n{node_id} link set lo up
         """)
         quorum = ",".join(f"{i}@{address(i)}:9093" for i in range(1, voters + 1))
-        self._command = f"""
-            ip netns exec n{node_id} {Path(sys.executable).with_name("ottla")} serve --node-id {node_id}
+        self._arguments = f"""
+            serve --node-id {node_id}
             --host {address(node_id)} --port 9092 --quorum-voters {quorum} --data-dir {self.disk}/data
             {"--controller-port 9093" if node_id <= voters else "--roles broker"}
             --set min.insync.replicas=2 --set replica.lag.time.max.ms=5000
@@ -48,7 +52,8 @@ class Host:
 
     def start(self) -> None:
         with self.log.open("ab") as log:
-            self.process = subprocess.Popen(self._command, stdout=log, stderr=log)
+            command = ["ip", "netns", "exec", f"n{self.node_id}", self.program, *self._arguments]
+            self.process = subprocess.Popen(command, stdout=log, stderr=log)
 
     @contextmanager
     def full_disk(self) -> Iterator[None]:
@@ -73,7 +78,7 @@ class Host:
         self.start()
 
 
-def start_hosts(directory: Path, *, brokers: int, voters: int) -> list[Host]:
+def start_hosts(directory: Path, *, brokers: int, voters: int, program: Path) -> list[Host]:
     """Join hosts by a switch, which the clients of this process's namespace reach too."""
     sh(f"""
         mount -t tmpfs run /run
@@ -81,7 +86,7 @@ def start_hosts(directory: Path, *, brokers: int, voters: int) -> list[Host]:
         ip link add switch up address 02:00:00:00:00:01 type bridge
         ip address add {address(100)}/24 dev switch
     """)
-    return [Host(node_id, directory, voters=voters) for node_id in range(1, brokers + 1)]
+    return [Host(node_id, directory, voters=voters, program=program) for node_id in range(1, brokers + 1)]
 
 
 @contextmanager

@@ -2,7 +2,8 @@
 
 `python -m tests.faults.run DIRECTORY --brokers 5 --voters 3 --seconds 120 --seed 1`
 
-The seed chooses the faults; the logs of nodes and clients stay in the directory.
+The seed chooses the faults; the logs of nodes and clients stay in the directory. With `--upgrade-from`, the `ottla`
+program of an earlier release, the nodes start with that and are upgraded one by one before the faults begin.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 
 from tests.faults.clients import PARTITIONS, TOPICS, records_of, settings
 from tests.faults.history import History, anomalies
-from tests.faults.hosts import Host, address, cut, start_hosts
+from tests.faults.hosts import OTTLA, Host, address, cut, start_hosts
 from tests.kit.waiting import wait_until
 
 FAULTS: Final = ("kill", "kill-two", "kill-all", "restart", "freeze", "isolate", "mute", "one-link", "full-disk")
@@ -99,9 +100,18 @@ def differing_replicas(hosts: list[Host]) -> list[str]:
     return [name for name, contents in copies.items() if len(contents) > 1]
 
 
-def main(directory: Path, brokers: int, voters: int, seconds: float, seed: int, faults: list[str]) -> None:
+def main(
+    directory: Path,
+    *,
+    brokers: int,
+    voters: int,
+    seconds: float,
+    seed: int,
+    faults: list[str],
+    upgrade_from: Path | None,
+) -> None:
     directory.mkdir(exist_ok=True)
-    hosts = start_hosts(directory, brokers=brokers, voters=voters)
+    hosts = start_hosts(directory, brokers=brokers, voters=voters, program=upgrade_from or OTTLA)
     wait_until(lambda: all("listening on" in host.log.read_text() for host in hosts))
     servers = ",".join(f"{address(host.node_id)}:9092" for host in hosts)
     admin = AdminClient(settings(servers, socket_timeout_ms=60_000))
@@ -121,7 +131,16 @@ def main(directory: Path, brokers: int, voters: int, seconds: float, seed: int, 
 
         wait_until(lambda: len(writers()) == 3, writers, timeout_s=180, pause_s=1)
 
+    def wait_in_sync() -> None:
+        wait_until(lambda: not out_of_sync(admin), lambda: out_of_sync(admin), timeout_s=120, pause_s=1)
+        wait_for_all_writers()
+
     wait_for_all_writers()
+    for host in hosts if upgrade_from else ():
+        print(time.strftime("%X"), "upgrade", host.node_id, flush=True)
+        host.program = OTTLA
+        inflict("restart", [host], 0)
+        wait_in_sync()
     random, deadline_s = Random(seed), time.monotonic() + seconds
     while time.monotonic() < deadline_s:
         fault, order, lasts_s = random.choice(faults), random.sample(hosts, brokers), random.choice((0.5, 3, 9, 20))
@@ -130,8 +149,7 @@ def main(directory: Path, brokers: int, voters: int, seconds: float, seed: int, 
         time.sleep(random.uniform(0, 12))
         assert not (ended := [h.node_id for h in hosts if h.process.poll() is not None]), f"nodes {ended} ended"
 
-    wait_until(lambda: not out_of_sync(admin), lambda: out_of_sync(admin), timeout_s=120, pause_s=1)
-    wait_for_all_writers()
+    wait_in_sync()
     for name in ("idempotent", "transactional", "java"):
         loads[name].communicate(b"stop\n", timeout=120)
         assert loads[name].returncode == 0, name
@@ -152,6 +170,7 @@ if __name__ == "__main__":
     for option, default in {"--brokers": 3, "--voters": 3, "--seconds": 60, "--seed": 0}.items():
         parser.add_argument(option, type=int, default=default)
     parser.add_argument("--faults", nargs="+", choices=FAULTS, default=FAULTS)
+    parser.add_argument("--upgrade-from", type=Path, metavar="PROGRAM")
     arguments = parser.parse_args()
     isolated()
     main(**vars(arguments))

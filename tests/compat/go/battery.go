@@ -36,7 +36,7 @@ func topic(ctx context.Context, stem string, partitions int32) (string, error) {
 	defer cl.Close()
 	req := kmsg.NewCreateTopicsRequest()
 	t := kmsg.NewCreateTopicsRequestTopic()
-	t.Topic, t.NumPartitions, t.ReplicationFactor = name(stem), partitions, 1
+	t.Topic, t.NumPartitions, t.ReplicationFactor = name(stem), partitions, -1
 	req.Topics = append(req.Topics, t)
 	resp, err := req.RequestWith(ctx, cl)
 	if err == nil && resp.Topics[0].ErrorCode != 0 {
