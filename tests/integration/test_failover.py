@@ -11,15 +11,14 @@ from pathlib import Path
 import pytest
 import trio
 
-from ottla.broker.network.liveness import HOLD_S
+from ottla.broker.network.liveness import HOLD_S, LISTED_S
 from ottla.client import Consumer, Producer
 from ottla.client.admin import Admin
 from ottla.client.topics import NewTopic
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.protocol.versions import ApiKey
 from ottla.testing.cluster import LocalCluster, free_ports
-from tests.kit.operating import PATIENT, create, create_topic, partition, wait_formed
-from tests.kit.waiting import wait_until
+from tests.kit.operating import PATIENT, create, create_topic, wait_formed
 from tests.kit.wire import ClosedByBroker, Wire
 
 TOPIC = "kept"
@@ -152,21 +151,27 @@ def test_brokers_that_are_stopped_one_after_the_other_hand_over_first(cluster: L
     trio.run(main)
 
 
-def test_metadata_waits_for_the_next_leader_and_a_broker_that_is_cut_off_sends_its_clients_away(tmp_path: Path) -> None:
-    request = MetadataRequest(topics=(MetadataRequestTopic(name=TOPIC),))
-    with LocalCluster(tmp_path, brokers=3, controllers=1) as cluster:
-        one, two, three = cluster.nodes.values()
-        create(one, TOPIC, [3, 2, 1])
-        with Wire(two.port) as wire:
-            three.kill()
+def test_metadata_waits_for_the_next_leader_and_still_lists_the_dead_one(tmp_path: Path) -> None:
+    with LocalCluster(tmp_path, brokers=2, controllers=1, settings=PATIENT) as cluster:
+        one, two = cluster.nodes.values()
+        create(one, TOPIC, [2, 1], [b"a"])
+        with Wire(one.port) as wire:
             began_s = time.monotonic()
-            leader_id = wire.ask(ApiKey.METADATA, 9, request).topics[0].partitions[0].leader_id
-            assert leader_id != 3 or time.monotonic() - began_s >= HOLD_S
-        wait_until(lambda: partition(two, TOPIC).leader_id != 3)
-        with Wire(two.port) as wire:
-            one.send_signal(signal.SIGSTOP)
-            with pytest.raises(ClosedByBroker):
-                wire.receive_frame()
+            two.send_signal(signal.SIGSTOP)
+            wire.send(ApiKey.METADATA, 9, MetadataRequest(topics=(MetadataRequestTopic(name=TOPIC),)))
+            two.kill()
+            response = wire.receive(ApiKey.METADATA, 9)
+        waited_s = time.monotonic() - began_s
+        assert response.topics[0].partitions[0].leader_id == 1 or waited_s >= HOLD_S
+        assert len(response.brokers) == 2 or waited_s >= LISTED_S
+
+
+def test_a_broker_that_is_cut_off_ends_its_connections(tmp_path: Path) -> None:
+    with LocalCluster(tmp_path, brokers=2, controllers=1) as cluster:
+        wait_formed(cluster)
+        cluster.nodes[1].send_signal(signal.SIGSTOP)
+        with Wire(cluster.nodes[2].port) as wire, pytest.raises(ClosedByBroker):
+            wire.receive_frame()
 
 
 def test_a_new_controller_fences_no_broker_whose_address_for_clients_refuses_it(tmp_path: Path) -> None:
