@@ -4,7 +4,7 @@
 #
 # Every failover that a broker reports promptly looks like this. The client removes the old broker before it has moved the
 # partition, and removing a broker makes its partitions forget their leaders, the new one too. So a faster answer gives a
-# slower failover. Ottla lists a fenced broker for three more seconds (docs/decisions/failover.md).
+# slower failover. Ottla shows librdkafka a fenced broker for three more seconds (docs/decisions/failover.md).
 #
 # Needs Python 3; the brokers are librdkafka's own mock cluster. Threads race here, so the median of nine failovers counts. Seen:
 #   old leader still listed: 0.0 s; no longer listed: 1.9 s   (single failovers take 0.9 or 1.9 s)

@@ -15,6 +15,7 @@ from ottla.broker.network.liveness import HOLD_S, LISTED_S
 from ottla.client import Consumer, Producer
 from ottla.client.admin import Admin
 from ottla.client.topics import NewTopic
+from ottla.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.protocol.versions import ApiKey
 from ottla.testing.cluster import LocalCluster, free_ports
@@ -151,11 +152,13 @@ def test_brokers_that_are_stopped_one_after_the_other_hand_over_first(cluster: L
     trio.run(main)
 
 
-def test_metadata_waits_for_the_next_leader_and_still_lists_the_dead_one(tmp_path: Path) -> None:
+def test_metadata_waits_for_the_next_leader_and_shows_librdkafka_the_dead_one(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, brokers=2, controllers=1, settings=PATIENT) as cluster:
         one, two = cluster.nodes.values()
         create(one, TOPIC, [2, 1], [b"a"])
         with Wire(one.port) as wire:
+            software = ApiVersionsRequest(client_software_name="librdkafka", client_software_version="2.16.0")
+            wire.ask(ApiKey.API_VERSIONS, 3, software)
             began_s = time.monotonic()
             two.send_signal(signal.SIGSTOP)
             wire.send(ApiKey.METADATA, 9, MetadataRequest(topics=(MetadataRequestTopic(name=TOPIC),)))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
@@ -37,6 +38,9 @@ CLUSTER_OPERATIONS: Final = sum(1 << bit for bit in (5, 7, 8, 9, 10, 11, 12))
 ENDPOINT_BROKERS: Final = 1
 ENDPOINT_CONTROLLERS: Final = 2
 _IDS_FROM_VERSION: Final = 12
+_LIBRDKAFKA: Final = re.compile("rdkafka|^confluent-kafka")
+"""The software names of librdkafka and its bindings. It drops a partition's new leader if the same response no longer
+lists the old one. Other clients must not see a fenced broker: they take each listed one for live."""
 
 
 def _brokers(context: RequestContext, fenced: Collection[int] = ()) -> Iterator[tuple[int, str, int, str | None]]:
@@ -73,8 +77,7 @@ async def handle_metadata(context: RequestContext, request: MetadataRequest) -> 
             await _create_missing(context, request.topics)
         await _confirm_leaders(context, filter(None, (_find(context, wanted) for wanted in request.topics)))
         topics = tuple(_asked(context, request.topics, operations))
-        if topics and broker.liveness is not None:
-            # librdkafka drops a partition's new leader if the same response no longer lists the old one.
+        if topics and broker.liveness is not None and _LIBRDKAFKA.search(context.connection.software[0]):
             fenced = broker.liveness.just_fenced()
     return MetadataResponse(
         brokers=tuple(
