@@ -60,7 +60,7 @@ def test_a_sink_tells_of_records_that_retention_deleted_unread(servers: str, tmp
         admin.topics.delete_records({TopicPartition("t", 0): 2})
         put(worker, "copy", connector_class="FileStreamSink", topics="t", file="out")
         wait_until(lambda: lines_of(tmp_path / "out") == ["2"], "the sink does not go on")
-    assert "t-0 no longer has the next offset" in (tmp_path / "worker.log").read_text()
+    assert "t-0 has no offset" in (tmp_path / "worker.log").read_text()
 
 
 def test_replay_reaches_a_sink_that_holds_records_back(servers: str, tmp_path: Path) -> None:
