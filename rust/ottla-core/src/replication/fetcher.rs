@@ -326,13 +326,13 @@ impl Fetcher {
             (session_id, epoch) => (session_id, epoch + 1),
         };
         let mut appended: Vec<(Key, LeaderOffsets)> = Vec::new();
+        let mut is_all_taken = true;
         for answer in response.answers {
-            let Some(followed) = self.partitions.get_mut(&answer.key) else {
-                continue;
-            };
             // What was asked for in an older epoch is refused by the partition.
-            let asked = self.sent.get(&answer.key);
-            let Some(asked) = asked.filter(|asked| asked.current_leader_epoch == followed.leader_epoch) else {
+            let known = self.partitions.get_mut(&answer.key).zip(self.sent.get(&answer.key));
+            let current = known.filter(|(followed, asked)| asked.current_leader_epoch == followed.leader_epoch);
+            let Some((followed, asked)) = current else {
+                is_all_taken = false;
                 continue;
             };
             match take_in(followed, asked.fetch_offset, &answer, wall_ms) {
@@ -345,12 +345,15 @@ impl Fetcher {
                 Err(_) => followed.backoff.begin(self.options.backoff_ms, now_ms),
             }
         }
-        self.settle(&appended);
+        if !(self.settle(&appended) && is_all_taken) {
+            // Within a session the leader tells each high watermark once. The next request replaces the session.
+            self.session.1 = 0;
+        }
         Ok(())
     }
 
-    /// Wait for the disks once for all, then take the leader's offsets.
-    fn settle(&self, appended: &[(Key, LeaderOffsets)]) {
+    /// Wait for the disks once for all, then take the leader's offsets. Returns false if a role has changed meanwhile.
+    fn settle(&self, appended: &[(Key, LeaderOffsets)]) -> bool {
         let partitions = || {
             appended
                 .iter()
@@ -364,10 +367,8 @@ impl Fetcher {
                 waited_for.push(dir);
             }
         }
-        for (partition, offsets) in partitions() {
-            // Refused where the role has changed meanwhile.
-            let _ = partition.follow_offsets(*offsets);
-        }
+        let refused = partitions().filter(|(partition, offsets)| partition.follow_offsets(**offsets).is_err());
+        refused.count() == 0
     }
 }
 
