@@ -34,8 +34,6 @@ BYTES_PER_BATCH_MAX: Final = 1 << 18
 """How many bytes of keys and values: far below what message.max.bytes allows. A single record may have more."""
 BYTES_TO_WAIT_MAX: Final = 1 << 14
 """What has more is appended by itself, as it could be refused for its size."""
-LOST_WRITE_PAUSE_MS: Final = 100
-"""Between two ticks while writes are lost. Else a machine would repeat an overdue write without a pause."""
 _TOO_LARGE: Final = (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE)
 
 
@@ -249,7 +247,6 @@ class Shard(Generic[M]):
         """Whether something was decided, or taken back, since this was last set to False."""
         self._end_offset = 0  # one past the last record replayed
         self._high_watermark = 0
-        self._ticked_ms = self._next_tick_ms = -(1 << 63)
 
     @property
     def end_offset(self) -> int:
@@ -358,7 +355,6 @@ class Shard(Generic[M]):
     def on_rolled_back(self, end_offset: int, error: ErrorCode, now: Instant) -> list[Reply]:
         """The log was cut back to `end_offset`: writes at and above it are lost, with what was not appended yet."""
         self.has_decided = True
-        self._next_tick_ms = self._ticked_ms + LOST_WRITE_PAUSE_MS
         self._batches.clear()
         lost: list[_Parked] = []
         while self._parked and self._parked[-1].end_offset > end_offset:
@@ -375,7 +371,6 @@ class Shard(Generic[M]):
 
     def on_tick(self, now: Instant) -> list[Reply]:
         replies: list[Reply] = []
-        self._ticked_ms = now.now_ms
         while self._parked and self._parked[0].deadline_ms <= now.now_ms:
             # The write may still be committed later: only the wait for it ends (as in Kafka).
             replies += self._fail(self._parked.popleft().write, ErrorCode.REQUEST_TIMED_OUT, now)
@@ -383,8 +378,6 @@ class Shard(Generic[M]):
 
     def next_deadline_ms(self) -> int | None:
         deadline_ms = self.machine.next_deadline_ms()
-        if deadline_ms is not None:
-            deadline_ms = max(deadline_ms, self._next_tick_ms)
         if self._parked and (deadline_ms is None or self._parked[0].deadline_ms < deadline_ms):
             return self._parked[0].deadline_ms
         return deadline_ms

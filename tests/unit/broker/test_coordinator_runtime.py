@@ -517,6 +517,20 @@ def test_a_bug_in_one_shard_costs_that_shard_a_reload() -> None:
     run(test)
 
 
+def test_an_overdue_write_that_the_log_refuses_is_repeated_after_a_pause() -> None:
+    async def test(shell: Shell) -> None:
+        await shell.serve()
+        machine, ticks_ms = shell.runtime.read(0, lambda machine, _: machine), []
+        machine.next_deadline_ms = lambda: 0 if len(ticks_ms) < 3 else None  # type: ignore[method-assign]
+        machine.on_tick = lambda now: ticks_ms.append(now.now_ms) or Outcome().write([offset_commit(1)])  # type: ignore[method-assign]
+        shell.log.error = ErrorCode.NOT_ENOUGH_REPLICAS
+        shell.begin_commit(1)
+        await trio.sleep(1)
+        assert ticks_ms == [0, 100, 200]
+
+    run(test)
+
+
 def test_a_bug_at_a_deadline_costs_that_shard_a_reload() -> None:
     async def test(shell: Shell) -> None:
         await shell.serve()

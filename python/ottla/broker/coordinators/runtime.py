@@ -58,6 +58,8 @@ LOADS_AT_ONCE: Final = 2
 LOAD_RETRY_S: Final = 5.0
 """Before a log is read once more that the disk did not let be read; then twice as long each time."""
 LOAD_RETRY_MAX_S: Final = 60.0
+LOST_WRITE_PAUSE_MS: Final = 100
+"""Between a shard's ticks while its writes are lost. A machine would repeat an overdue write without a pause."""
 TICKS_MS: Final = 1
 """How long machines may look at their deadlines before other tasks run: thousands may be due at once."""
 
@@ -109,16 +111,19 @@ class _Served(Generic[M]):
         "is_broken",
         "log",
         "moved",
+        "next_tick_ms",
         "partition",
         "scope",
         "settled",
         "shard",
+        "ticked_ms",
     )
 
     def __init__(self, partition: int, partition_log: PartitionLog, shard: Shard[M]) -> None:
         self.partition = partition
         self.log = partition_log
         self.shard = shard
+        self.ticked_ms = self.next_tick_ms = -math.inf
         self.commands: list[Callable[[M, Instant], Outcome]] = []
         """What is to be decided as soon as loading is over."""
         self.is_broken = False
@@ -129,6 +134,14 @@ class _Served(Generic[M]):
         """Ends the loading."""
         self.settled = trio.Event()
         """Loading is over, one way or the other."""
+
+    def deadline_ms(self) -> float:
+        """When the shard's next tick is due; infinite if never."""
+        deadline_ms = self.shard.next_deadline_ms() if self.shard.loaded else None
+        return math.inf if deadline_ms is None else max(deadline_ms, self.next_tick_ms)
+
+    def on_write_lost(self) -> None:
+        self.next_tick_ms = self.ticked_ms + LOST_WRITE_PAUSE_MS
 
 
 class CoordinatorRuntime(Generic[M]):
@@ -314,6 +327,7 @@ class CoordinatorRuntime(Generic[M]):
             log.warning("coordinator_reloads", topic=self._topic, partition=served.partition)
             self.start(served.partition, served.log)
             return False
+        served.on_write_lost()
         error = ErrorCode.KAFKA_STORAGE_ERROR
         self._carry_out(served, partial(served.shard.on_rolled_back, cut.offset, error, self._clock()))
         return self._served.get(served.partition) is served
@@ -418,7 +432,7 @@ class CoordinatorRuntime(Generic[M]):
         try:
             replies = self._append(served)
             served.shard.has_decided = False
-            self._arm(served.shard.next_deadline_ms())
+            self._arm(served.deadline_ms())
             if self._on_decided is not None:
                 self._on_decided(served.partition, served.shard.machine)
         except Exception as error:
@@ -440,6 +454,7 @@ class CoordinatorRuntime(Generic[M]):
                     raise
                 if code is ErrorCode.UNKNOWN_SERVER_ERROR:
                     log.error("coordinator_append_failed", topic=self._topic, partition=served.partition, error=error)
+                served.on_write_lost()
                 replies += shard.on_append_failed(code, self._clock())
             else:
                 shard.on_appended()
@@ -464,15 +479,14 @@ class CoordinatorRuntime(Generic[M]):
             served.moved.set()
             served.moved = trio.Event()
 
-    def _arm(self, deadline_ms: int | None) -> None:
-        if deadline_ms is not None and deadline_ms < self._armed_ms:
+    def _arm(self, deadline_ms: float) -> None:
+        if deadline_ms < self._armed_ms:
             self._armed_ms = deadline_ms
-            self._timer.deadline = self._to_trio_time(deadline_ms)
+            self._timer.deadline = self._to_trio_time(int(deadline_ms))
 
     async def _keep_deadlines(self) -> None:
         while True:
-            deadlines = [s.shard.next_deadline_ms() for s in self._served.values() if s.shard.loaded]
-            self._armed_ms = min((d for d in deadlines if d is not None), default=math.inf)
+            self._armed_ms = min((served.deadline_ms() for served in self._served.values()), default=math.inf)
             is_set = self._armed_ms < math.inf
             self._timer = trio.CancelScope(deadline=self._to_trio_time(int(self._armed_ms)) if is_set else math.inf)
             with self._timer:
@@ -480,9 +494,9 @@ class CoordinatorRuntime(Generic[M]):
             self._armed_ms = -math.inf  # nothing needs to wake this task: it is about to look for itself
             now = self._clock()
             for served in list(self._served.values()):
-                deadline_ms = served.shard.next_deadline_ms() if served.shard.loaded else None
-                if deadline_ms is None or deadline_ms > now.now_ms or self._served.get(served.partition) is not served:
+                if served.deadline_ms() > now.now_ms or self._served.get(served.partition) is not served:
                     continue
+                served.ticked_ms = now.now_ms
                 with self._together:
                     self._before_tick(served.partition)
                     self._carry_out(served, partial(served.shard.on_tick, now))

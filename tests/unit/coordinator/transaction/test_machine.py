@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ottla.coordinator.shard import LOST_WRITE_PAUSE_MS, CoordinatorRecord
+from ottla.coordinator.shard import CoordinatorRecord
 from ottla.coordinator.transaction.config import TransactionConfig
 from ottla.coordinator.transaction.ending import Ending
 from ottla.coordinator.transaction.machine import EVENTS_IN_A_TICK
@@ -114,17 +114,6 @@ def test_a_transaction_that_takes_too_long_is_aborted_and_its_producer_fenced(ve
     bench.complete(bench.endings[0])
     assert bench.add(producer) is ErrorCode.PRODUCER_FENCED
     assert bench.init() == (NONE, producer[0], producer[1] + 2)
-
-
-def test_an_abort_that_the_log_refuses_is_tried_again_after_a_pause() -> None:
-    bench, _ = opened()
-    bench.append_error = ErrorCode.NOT_ENOUGH_REPLICAS
-    bench.jump(TIMEOUT_MS)
-    bench.tick()
-    assert bench.shard.next_deadline_ms() == bench.now.now_ms + LOST_WRITE_PAUSE_MS
-    bench.append_error = None
-    bench.advance(LOST_WRITE_PAUSE_MS)
-    assert [ending.commit for ending in bench.endings] == [False]
 
 
 def test_the_time_that_was_left_is_what_a_restart_leaves() -> None:
