@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import struct
 import uuid
 from collections.abc import Iterator
@@ -253,7 +254,9 @@ def check_fetch(lab: NativeLab, logs: dict[tuple[str, int], Log], rng: Random, v
                 continue
             log = logs[name, asked.partition]
             limit = min(asked.partition_max_bytes, left_bytes)
-            check_records(log.from_offset(asked.fetch_offset), partition.records or b"", limit, is_first)
+            may_wait = IS_ALWAYS_COLD and not is_first and left_bytes < asked.partition_max_bytes
+            if partition.records or not may_wait:
+                check_records(log.from_offset(asked.fetch_offset), partition.records or b"", limit, is_first)
             left_bytes = max(0, left_bytes - len(partition.records or b""))
             is_first = is_first and not partition.records
             check_offsets(log, partition, version, isolation_level)
@@ -262,6 +265,8 @@ def check_fetch(lab: NativeLab, logs: dict[tuple[str, int], Log], rng: Random, v
 
 
 INDEX_INTERVAL_BYTES = 4096
+IS_ALWAYS_COLD = os.environ.get("PLAIN_SYSTEM_CALLS") == "1"
+"""Cold partitions are looked up side by side. A range that no longer fits the response waits for the next fetch."""
 
 
 def check_records(batches: list[bytes], records: bytes, limit: int, is_first: bool) -> None:

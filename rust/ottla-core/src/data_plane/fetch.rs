@@ -321,7 +321,8 @@ impl DataPlane {
             return Some((response, true));
         }
         let bytes_max = wanted_bytes(wanted).min(left_bytes);
-        let fits = |found: &LookedUp| min_one || !found.as_ref().is_ok_and(|read| read.size_bytes() > bytes_max);
+        let is_any_size = min_one || wanted.max_bytes < 0; // a negative limit is refused below
+        let fits = |found: &LookedUp| is_any_size || !found.as_ref().is_ok_and(|read| read.size_bytes() > bytes_max);
         let in_memory = entry.partition.read_in_memory(
             wanted.fetch_offset,
             bytes_max,
