@@ -18,6 +18,7 @@ from ottla.protocol.messages.incremental_alter_configs import (
 from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 from tests.integration.sharer import ACCEPT, GROUP_CONFIGS, REJECT, Sharer, configure
+from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 
 GROUP = "sharers"
@@ -87,8 +88,8 @@ def test_a_record_without_a_dead_letter_is_held_until_it_has_one(broker: BrokerP
             # It is the group that gives the record up: its member need not care what becomes of it.
             assert member.acknowledge(0, 0, REJECT) is ErrorCode.NONE
             assert member.acknowledge(1, 3, ACCEPT) is ErrorCode.NONE
+        wait_until(lambda: "there is no topic dlq.t" in broker.output_path.read_text())
         broker.kill()
-        assert "there is no topic dlq.t" in broker.output_path.read_text()
     broker.start()
     with Sharer(broker, GROUP, "t") as member:
         assert member.fetch(max_wait_ms=200) == []

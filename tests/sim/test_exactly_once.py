@@ -24,7 +24,8 @@ APPLICATIONS = 3
 INPUTS = 12
 """In each partition."""
 EVENTS = 400
-EVENTS_TO_REST_MAX = 50_000
+EVENTS_TO_REST_MAX = 500_000
+"""Seed 262145 takes 97 000: transactions of two seconds seldom end before the next jump of the clock."""
 
 
 class Life:
