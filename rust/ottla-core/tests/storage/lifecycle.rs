@@ -7,7 +7,7 @@ use ottla_core::error::Error;
 use ottla_core::partition::{Partition, PartitionOptions};
 use ottla_core::storage::config::LogConfig;
 use ottla_core::storage::fs::{LogFs, OpenMode};
-use ottla_core::storage::log_dir::{LastStop, LogDir, LogDirOptions, PartitionId};
+use ottla_core::storage::log_dir::{LastStop, LogDir, PartitionId};
 use ottla_core::storage::real_fs::RealFs;
 use ottla_core::storage::sim_fs::{Crash, Effect, Fault, Operation, SimFs};
 use ottla_core::types::TopicId;
