@@ -55,10 +55,13 @@ impl Cluster {
                 }
                 logs.push(log);
             }
-            assert!(
-                logs.iter().all(|log| *log == logs[0]),
-                "logs of partition {index} differ"
-            );
+            for offset in logs.iter().flat_map(BTreeMap::keys) {
+                let values: Vec<_> = logs.iter().map(|log| log.get(offset)).collect();
+                assert!(
+                    values.iter().all(|value| *value == values[0]),
+                    "logs of partition {index} differ at {offset}: {values:?}"
+                );
+            }
             for (value, offset) in &self.acked[index] {
                 assert_eq!(
                     logs[0].get(offset),
