@@ -235,6 +235,7 @@ impl Partition {
             (Arc::clone(&state.log.io), Arc::clone(&state.log.config))
         };
         self.dir.wait_written(&io);
+        io.on_cut();
         self.change_files(|| {
             // Interrupted from here on, the next start finds a log that ends below its start, or one that is shorter.
             io.cell.set_recovery_point(0);

@@ -214,6 +214,7 @@ impl Partition {
             )
         };
         self.dir.wait_written(&io);
+        io.on_cut();
         self.change_files(|| {
             if io.cell.recovery_point() > offset {
                 io.cell.set_recovery_point(offset);

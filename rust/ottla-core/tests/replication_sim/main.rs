@@ -26,9 +26,10 @@ fn number(name: &str) -> Option<u64> {
 fn seeds() -> Vec<u64> {
     match number("OTTLA_SIM_SEED") {
         Some(seed) => vec![seed],
-        // 2590 had a follower forget where an epoch began; 7599 had a lost sector end within a batch's length.
+        // 2590 had a follower forget where an epoch began; 7599 had a lost sector end within a batch's length;
+        // 8362 had the sync of a rolled segment move the recovery point above a truncation.
         None => (0..number("OTTLA_SIM_RUNS").unwrap_or(200))
-            .chain([2590, 7599])
+            .chain([2590, 7599, 8362])
             .collect(),
     }
 }

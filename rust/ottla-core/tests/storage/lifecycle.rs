@@ -314,3 +314,24 @@ fn checkpoints_that_several_threads_ask_for_are_whole_and_never_go_back() {
         }
     });
 }
+
+#[test]
+fn a_sync_from_before_a_truncation_does_not_vouch_for_what_is_appended_behind_it() {
+    let fs = SimFs::new(1);
+    let dir = open_dir(&fs);
+    let config = LogConfig {
+        segment_bytes: 200,
+        ..LogConfig::default()
+    };
+    let partition = open(&dir, "t", config);
+    for _ in 0..6 {
+        append(&partition, &[b"record".as_slice()], WALL_MS);
+    }
+    settle(&dir, &[&partition]);
+    partition.truncate_to(1, WALL_MS).unwrap();
+    while dir.step_background() {}
+    dir.write_checkpoints().unwrap();
+    let path = dir.path().join("recovery-point-offset-checkpoint");
+    let checkpoint = String::from_utf8(fs.read(&path).unwrap()).unwrap();
+    assert!(checkpoint.ends_with("t 0 0\n"), "{checkpoint}");
+}

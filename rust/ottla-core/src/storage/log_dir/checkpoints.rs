@@ -60,11 +60,6 @@ impl CheckpointCell {
     pub fn set_clean_offset(&self, offset: i64) {
         self.clean_offset.store(offset, Ordering::Release);
     }
-
-    pub fn on_roll_synced(&self, next_offset: i64) {
-        self.advance_recovery_point(next_offset);
-        self.rolls_outstanding.fetch_sub(1, Ordering::AcqRel);
-    }
 }
 impl LogDir {
     /// Write the recovery-point, log-start-offset, replication-offset and cleaner-offset checkpoints that changed. SLOW; call

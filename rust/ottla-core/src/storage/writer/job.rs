@@ -1,7 +1,7 @@
 //! What the writer and the background worker are asked to do, and for whom.
 
 use std::path::PathBuf;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 
 use bytes::Bytes;
@@ -30,6 +30,8 @@ pub(super) struct IoState {
     /// A file was created since the last sync.
     pub new_names: bool,
     pub written_offset: i64,
+    /// The log is being cut, or was: the offsets in its queued syncs may stand for other records by now.
+    is_cut: bool,
 }
 
 impl LogIo {
@@ -56,8 +58,17 @@ impl LogIo {
     pub(super) fn on_roll_synced(&self, segment: &Segment, next_offset: i64) {
         // By name: a segment that was taken back once is here under two lives.
         let is_other = |known: &Arc<Segment>| known.base_offset() != segment.base_offset();
-        lock(&self.state).unsynced.retain(is_other);
-        self.cell.on_roll_synced(next_offset);
+        let mut state = lock(&self.state);
+        state.unsynced.retain(is_other);
+        if !state.is_cut {
+            self.cell.advance_recovery_point(next_offset);
+        }
+        self.cell.rolls_outstanding.fetch_sub(1, Ordering::AcqRel);
+    }
+
+    /// The log is about to be cut: syncs that are still queued move the recovery point no more. The reload queues its own.
+    pub fn on_cut(&self) {
+        lock(&self.state).is_cut = true;
     }
 
     /// The offset below which everything of a generation is written, and whether it is synced; None: it failed.
