@@ -2,7 +2,7 @@
 # FUZZ_SECONDS bounds each target of `make fuzz`. TEST_WORKERS processes share the tests of `make test`, which wait more
 # than they compute, and COMPAT_WORKERS those of `make compat`, each with a broker of its own; 0 is for a debugger.
 # PROFILE=dev builds the native module unoptimised, and faster again; figures are measured with that of a release.
-# SOAK_SECONDS bounds one battery of `make soak`. SEEDS is the number of simulated clusters of `make test`.
+# SOAK_SECONDS bounds one battery of `make soak`. SEEDS is the number of simulated clusters of `make test`, if any.
 
 PYTHON ?= $(shell command -v python3.11 || command -v python3)
 PROFILE ?= quick
@@ -34,7 +34,7 @@ CARGO_TEST := cargo test --quiet --profile quick --package ottla-core --package 
 # Rust's tests and the simulation take what those in Python leave of the processors while they wait.
 test: $(NATIVE)
 	$(CARGO_TEST) --no-run
-	$(MAKE) --no-print-directory --jobs=3 test-rust test-simulation test-python
+	$(MAKE) --no-print-directory --jobs=3 test-rust $(if $(filter 0,$(SEEDS)),,test-simulation) test-python
 
 test-rust:
 	+nice $(CARGO_TEST)
