@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex};
 
 pub use batches::{BatchExtent, BatchesRead};
 pub use follower::{FollowerPosition, LeaderOffsets};
-pub use followers::{BrokerEpochs, Follower, IsrChange, LeaderContext};
+pub use followers::{BrokerEpochs, Follower, IsrChange, LeaderContext, Silence};
 pub(crate) use maintenance::CleanCandidate;
 pub use moving::{LogMove, MOVED_IN};
 pub use role::{FollowerFetch, FollowerRole, LeaderRole};

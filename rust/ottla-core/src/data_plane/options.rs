@@ -19,6 +19,10 @@ pub struct Options {
     pub tail_max_bytes: u64,
     /// `replica.lag.time.max.ms`: a follower that was not caught up for so long leaves the ISR.
     pub replica_lag_time_max_ms: i64,
+    /// `replica.fetch.wait.max.ms`: so long a follower's fetch may wait here.
+    pub replica_fetch_wait_max_ms: i64,
+    /// `broker.session.timeout.ms`: a follower whose next fetch is so late is taken to be cut off.
+    pub broker_session_timeout_ms: i64,
     /// Where the ids of fetch sessions start.
     pub seed: u64,
 }
@@ -33,6 +37,8 @@ impl Default for Options {
             fetch_session_slots: 1000,
             tail_max_bytes: 64 * 1024 * 1024,
             replica_lag_time_max_ms: 30_000,
+            replica_fetch_wait_max_ms: 500,
+            broker_session_timeout_ms: 9_000,
             seed: 0,
         }
     }
@@ -60,6 +66,8 @@ impl Options {
             "fetch.max.bytes" => self.fetch_max_bytes = number(1024)?,
             "max.incremental.fetch.session.cache.slots" => self.fetch_session_slots = number(0)?,
             "replica.lag.time.max.ms" => self.replica_lag_time_max_ms = number(1)? as i64,
+            "replica.fetch.wait.max.ms" => self.replica_fetch_wait_max_ms = number(0)? as i64,
+            "broker.session.timeout.ms" => self.broker_session_timeout_ms = number(1)? as i64,
             "ottla.log.dir.tail.max.bytes" => self.tail_max_bytes = number(1)? as u64,
             _ => return Ok(false),
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::{DataPlane, Now};
 use crate::error::Result;
-use crate::partition::{BrokerEpochs, FollowerFetch, FollowerRole, IsrChange, LeaderContext, LeaderRole};
+use crate::partition::{BrokerEpochs, FollowerFetch, FollowerRole, IsrChange, LeaderContext, LeaderRole, Silence};
 use crate::replication::Throttle;
 use crate::session::fetch::PartitionResponse;
 use crate::session::fetch_session::Fetch;
@@ -24,6 +24,8 @@ pub(super) struct Replication {
     led: BTreeSet<PartitionId>,
     /// Those of them whose ISR should change.
     changing: BTreeSet<PartitionId>,
+    /// When each registered broker last fetched as a follower, in monotonic ms.
+    last_fetch_ms: BTreeMap<i32, i64>,
     waker: Option<Waker>,
     /// Brokers by rack, where consumers are sent to the nearest replica.
     racks: Vec<(String, Vec<i32>)>,
@@ -50,6 +52,7 @@ impl Replication {
             },
             led: BTreeSet::new(),
             changing: BTreeSet::new(),
+            last_fetch_ms: BTreeMap::new(),
             waker: None,
             racks: Vec::new(),
             throttle: Throttle::default(),
@@ -157,8 +160,12 @@ impl DataPlane {
         changes.collect()
     }
 
-    /// See which followers fell behind for too long. Call about once a second.
+    /// See which followers fell behind for too long, or have gone silent. Call about once a second.
     pub fn check_in_sync(&mut self, now: Now) {
+        let silence = Silence {
+            since_ms: now.now_ms - self.options.replica_fetch_wait_max_ms - self.options.broker_session_timeout_ms,
+            last_fetch_ms: &self.replication.last_fetch_ms,
+        };
         let behind: Vec<_> = self
             .replication
             .led
@@ -167,7 +174,7 @@ impl DataPlane {
             .filter(|id| {
                 self.table
                     .get(*id)
-                    .is_some_and(|entry| entry.partition.check_in_sync(now.now_ms))
+                    .is_some_and(|entry| entry.partition.check_in_sync(silence, now.now_ms))
             })
             .collect();
         for id in behind {
@@ -215,6 +222,9 @@ impl DataPlane {
 
     /// A follower fetches: it has everything before what it asks for.
     pub(super) fn on_follower_fetch(&mut self, fetch: &Fetch, limits: FetchLimits, now: Now) {
+        if self.replication.context.broker_epochs.get(limits.replica_id) >= 0 {
+            self.replication.last_fetch_ms.insert(limits.replica_id, now.now_ms);
+        }
         for (topic, wanted) in &fetch.wanted {
             let Ok(id) = self.table.resolve(topic, wanted.partition) else {
                 continue;

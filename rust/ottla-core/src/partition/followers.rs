@@ -3,7 +3,7 @@
 //! Kafka: `Partition` and `Replica`. The leader proposes changes of the ISR and the controller decides: until its word
 //! comes, the high watermark counts on both, the ISR that is and the one that is proposed ("maximal ISR").
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, PoisonError, RwLock};
 
 /// The epochs in which brokers are registered (KIP-903): of a broker that was restarted, what it had before counts no more.
@@ -40,6 +40,22 @@ pub struct LeaderContext {
     pub lag_time_max_ms: i64,
     /// The registered brokers.
     pub broker_epochs: Arc<BrokerEpochs>,
+}
+
+/// Tells which followers have gone silent. The controller cannot fence those that only their leader does not hear.
+#[derive(Clone, Copy, Debug)]
+pub struct Silence<'a> {
+    /// A broker that has fetched nothing since then is silent, in monotonic ms.
+    pub since_ms: i64,
+    /// When each broker last fetched any partition from this one.
+    pub last_fetch_ms: &'a BTreeMap<i32, i64>,
+}
+
+impl Silence<'_> {
+    fn covers(&self, follower: &Follower) -> bool {
+        let last_fetch_ms = self.last_fetch_ms.get(&follower.node_id);
+        follower.last_caught_up_ms < self.since_ms && last_fetch_ms.is_none_or(|at_ms| *at_ms < self.since_ms)
+    }
 }
 
 /// A change of the ISR that the leader asks the controller for.
@@ -248,6 +264,16 @@ impl Followers {
         true
     }
 
+    /// End the lag time of silent followers at once, if enough others are in sync to go on without them.
+    pub fn give_up_on_silent(&mut self, silence: Silence<'_>, min_insync_replicas: i32) {
+        let heard = self.all.iter().filter(|each| each.is_in_isr && !silence.covers(each));
+        if 1 + heard.count() >= self.required(min_insync_replicas) {
+            for follower in self.all.iter_mut().filter(|follower| silence.covers(follower)) {
+                follower.last_caught_up_ms = i64::MIN / 2;
+            }
+        }
+    }
+
     /// Propose that those leave the ISR who were not caught up for too long.
     pub fn consider_leaving(&mut self, leader_end_offset: i64, now_ms: i64) -> bool {
         self.now_ms = self.now_ms.max(now_ms);
@@ -362,6 +388,33 @@ mod tests {
         assert_eq!(followers.replicated_offset(20, 1), Some(10));
         followers.update(&[1, 2, 3], &[1, 3], false, 7 + LAG_MS);
         assert_eq!(followers.replicated_offset(20, 1), Some(20));
+    }
+
+    /// The ISR that is proposed at 4 s, if both followers had everything at `caught_up_ms` and lack records now.
+    fn proposed_after_silence(caught_up_ms: i64, last_fetch_ms: &[(i32, i64)]) -> Option<Vec<i32>> {
+        let mut followers = led_by_1(&[1, 2, 3]);
+        followers.on_fetch(2, 12, (0, 10), 10, caught_up_ms);
+        followers.on_fetch(3, 13, (0, 10), 10, caught_up_ms);
+        let silence = Silence {
+            since_ms: 1000,
+            last_fetch_ms: &last_fetch_ms.iter().copied().collect(),
+        };
+        followers.give_up_on_silent(silence, 2);
+        followers.consider_leaving(20, 4000);
+        followers.proposal.map(|proposal| proposal.isr)
+    }
+
+    #[test]
+    fn a_silent_follower_leaves_before_its_lag_time_is_over() {
+        assert_eq!(proposed_after_silence(5, &[(2, 5), (3, 3900)]), Some(vec![1, 3]));
+        assert_eq!(proposed_after_silence(5, &[(3, 3900)]), Some(vec![1, 3]));
+    }
+
+    #[test]
+    fn a_follower_keeps_its_lag_time_if_it_fetches_other_partitions_or_is_needed() {
+        assert_eq!(proposed_after_silence(5, &[(2, 3900), (3, 3900)]), None);
+        assert_eq!(proposed_after_silence(2000, &[(3, 3900)]), None);
+        assert_eq!(proposed_after_silence(5, &[]), None);
     }
 
     #[test]

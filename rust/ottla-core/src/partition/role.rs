@@ -1,7 +1,7 @@
 //! What this broker is to a partition: its leader, a follower, or nothing yet. A role changes under the partition's lock, so
 //! that from then on no append of the one before gets in.
 
-use super::followers::{Follower, Followers, IsrChange, LeaderContext};
+use super::followers::{Follower, Followers, IsrChange, LeaderContext, Silence};
 use super::{Partition, Progress, State, Status};
 use crate::error::{Error, Result};
 use crate::storage::cache::lock;
@@ -257,12 +257,16 @@ impl Partition {
     }
 
     /// See whether followers fell behind for too long; whether the ISR should change. QUICK; call about once a second.
-    pub fn check_in_sync(&self, now_ms: i64) -> bool {
+    pub fn check_in_sync(&self, silence: Silence<'_>, now_ms: i64) -> bool {
         let mut state = lock(&self.state);
         let visible = state.log.visible.offset;
         let is_online = state.status == Status::Online;
+        let min_insync_replicas = state.log.config.min_insync_replicas;
         let followers = state.followers.as_mut().filter(|_| is_online);
-        followers.is_some_and(|followers| followers.consider_leaving(visible, now_ms))
+        followers.is_some_and(|followers| {
+            followers.give_up_on_silent(silence, min_insync_replicas);
+            followers.consider_leaving(visible, now_ms)
+        })
     }
 
     /// The change of the ISR to ask the controller for, once. QUICK.
