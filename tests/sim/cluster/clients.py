@@ -34,7 +34,6 @@ At = tuple[str, int]
 Target = tuple[str | int, str | int] | None
 """Whom a request is for: (topic, partition), (key type, key) of a coordinator, or any broker."""
 
-TOPICS: Final = ("plain", "transactional", "copied")
 PARTITIONS: Final = 2
 TIMEOUT_S: Final = 2.0
 GROUP, TRANSACTION = 0, 1
@@ -223,7 +222,9 @@ class Client:
                 current_leader_epoch=self._leader_epochs.get(at, -1),
             )
             topics = (FetchTopic(topic=at[0], partitions=(wanted,)),)
-            return FetchRequest(max_wait_ms=200, min_bytes=1, isolation_level=1, topics=topics)
+            return FetchRequest(
+                max_wait_ms=200 if self.world.is_writing else 10, min_bytes=1, isolation_level=1, topics=topics
+            )
 
         data: PartitionData = await self.ask(at, ApiKey.FETCH, 12, request, lambda all: all.responses[0].partitions[0])
         aborted = sorted(data.aborted_transactions or (), key=attrgetter("first_offset"))
@@ -302,7 +303,7 @@ async def copy(client: Client) -> None:
 
 async def read(client: Client) -> None:
     """A read_committed consumer."""
-    offsets = dict.fromkeys(itertools.product(TOPICS, range(PARTITIONS)), 0)
+    offsets = dict.fromkeys(itertools.product(client.world.topics, range(PARTITIONS)), 0)
     while True:
         is_last_round = client.world.is_copied
         for at, offset in offsets.items():

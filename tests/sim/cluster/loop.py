@@ -18,6 +18,8 @@ from trio._core import _run as trio_internals
 
 TURNS_A_SECOND_MAX: Final = 40_000
 """More turns of the loop in one virtual second mean that a task or a native thread spins."""
+REST_S_MAX: Final = 0.25
+"""A process to which nothing happens takes a step after so long: its disk may work again."""
 
 
 class Process:
@@ -29,6 +31,8 @@ class Process:
         self.pauses = 0
         """Its tasks do not run while this is above 0."""
         self.parked: list[trio.lowlevel.Task] = []
+        self.step_at_s = 0.0
+        """When `step` is due. Whoever gives the process something to do sets this to 0."""
 
     def step(self) -> float:
         """Do a piece of what its native threads would. Returns the seconds until there is more."""
@@ -41,10 +45,12 @@ PROCESS: Final[ContextVar[Process | None]] = ContextVar("process", default=None)
 class _RunQueue(deque[trio.lowlevel.Task]):
     def append(self, task: trio.lowlevel.Task) -> None:
         process = task.context.get(PROCESS)
-        if process is not None and (process.is_dead or process.pauses):
-            process.parked.append(task)
-        else:
-            super().append(task)
+        if process is not None:
+            if process.is_dead or process.pauses:
+                process.parked.append(task)
+                return
+            process.step_at_s = 0
+        super().append(task)
 
 
 class Loop(trio.abc.Clock, trio.abc.Instrument):
@@ -87,14 +93,21 @@ class Loop(trio.abc.Clock, trio.abc.Instrument):
         while self._timers and self._timers[0][0] <= now_s:
             _, _, call, arguments = heapq.heappop(self._timers)
             call(*arguments)
-        wait_s = min([process.step() for process in list(self.processes)], default=math.inf)
-        for descriptor, _ in self._epoll.poll(0, 64):
-            wait_s = 0
-            if descriptor in self._readers:
-                self._readers[descriptor]()
         if self._runnable:
             return 0
-        return min(wait_s, self._timers[0][0] - monotonic()) if self._timers else wait_s
+        self._poll()
+        for process in [process for process in self.processes if process.step_at_s <= now_s]:
+            process.step_at_s = now_s + min(process.step(), REST_S_MAX)
+            self._poll()
+        next_s = self._timers[0][0] if self._timers else math.inf
+        for process in self.processes:
+            next_s = min(next_s, process.step_at_s)
+        return 0 if self._runnable else next_s - now_s
+
+    def _poll(self) -> None:
+        for descriptor, _ in self._epoll.poll(0, 256):
+            if descriptor in self._readers:
+                self._readers[descriptor]()
 
     def after(self, delay_s: float, call: Callable[..., object], *arguments: Any) -> None:
         heapq.heappush(self._timers, (monotonic() + delay_s, next(self._numbers), call, arguments))

@@ -66,6 +66,7 @@ class Link:
                 self.reset()
                 return
             network.on_delivered(sender, receiver, data)
+            self.processes[1 - side].step_at_s = 0
             try:
                 with contextlib.suppress(BlockingIOError):
                     data = data[self._ends[1 - side].send(data) :]
@@ -85,6 +86,7 @@ class Link:
             self._is_sending[side] = False
             self._network.loop.unwatch(self._ends[side].fileno())
             self._ends[side].close()
+            self.processes[side].step_at_s = 0
             self._send(side, b"")
         if not any(self._is_sending):
             self._network.links.pop(self, None)

@@ -124,7 +124,7 @@ class ServerProcess(Process):
             self.node.world.loop.unwatch(self.plane.step_fileno())
 
     def _on_plane_ready(self) -> None:
-        self._plane_due_s = 0.0
+        self._plane_due_s = self.step_at_s = 0.0
         if monotonic() < self.frozen_until_s:
             self.forget_plane()
 
@@ -139,8 +139,10 @@ class ServerProcess(Process):
         if node.disk.is_down:
             node.kill()
             return 0
-        if plane is None or now_s < self.frozen_until_s:
+        if plane is None:
             return math.inf
+        if now_s < self.frozen_until_s:
+            return self.frozen_until_s - now_s
         is_due = now_s >= self._plane_due_s
         if is_due:
             plane.step(clock.now_ms(), clock.wall_ms())

@@ -1,7 +1,9 @@
 /* The system as a simulated cluster sees it, preloaded in front of the C library: for Python and Rust alike, time is
  * virtual, chance is seeded (Rust's hashers take their keys from here), and Unix sockets pass for TCP. */
 #define _GNU_SOURCE
+#include <dlfcn.h>
 #include <netinet/in.h>
+#include <stdarg.h>
 #include <stdint.h>
 #include <string.h>
 #include <sys/epoll.h>
@@ -33,6 +35,19 @@ ssize_t getrandom(void *buffer, size_t size, unsigned flags) {
     ((uint8_t *)buffer)[i] = sim_random >> 56;
   }
   return size;
+}
+
+/* A Python that was built for an old C library, as conda's is, asks the kernel for chance itself. */
+long syscall(long number, ...) {
+  static long (*real)(long, ...);
+  long a[6];
+  va_list arguments;
+  va_start(arguments, number);
+  for (int i = 0; i < 6; i++) a[i] = va_arg(arguments, long);
+  va_end(arguments);
+  if (number == SYS_getrandom) return getrandom((void *)a[0], a[1], a[2]);
+  if (!real) real = dlsym(RTLD_NEXT, "syscall");
+  return real(number, a[0], a[1], a[2], a[3], a[4], a[5]);
 }
 
 static int as_tcp(long result, struct sockaddr *address, socklen_t *size) {

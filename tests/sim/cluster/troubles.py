@@ -18,7 +18,7 @@ from ottla.protocol.messages.elect_leaders import ElectLeadersRequest
 from ottla.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
 from ottla.protocol.versions import ApiKey
 from tests.sim.cluster.checks import PASSING_TOPIC
-from tests.sim.cluster.clients import TOPICS, Client
+from tests.sim.cluster.clients import Client
 from tests.sim.cluster.network import CONTROLLER_PORT
 from tests.sim.cluster.node import Node
 
@@ -122,15 +122,17 @@ async def reassign(client: Client) -> None:
     chosen = tuple(node.node_id for node in world.random.sample(world.brokers, 3))
     for replicas in world.random.choice(([chosen], [chosen], [chosen, None])):
         wanted = (reassignments.ReassignablePartition(partition_index=0, replicas=replicas),)
-        names = (*TOPICS, "__consumer_offsets", "__transaction_state", "__share_group_state")
+        names = (*world.topics, "__consumer_offsets", "__transaction_state", "__share_group_state")
         topics = tuple(reassignments.ReassignableTopic(name=name, partitions=wanted) for name in names)
         request = reassignments.AlterPartitionReassignmentsRequest(topics=topics, timeout_ms=1_500)
         await client.ask(None, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, request)
 
 
 async def delete_records(client: Client) -> None:
-    """Those of one partition that the reader has read."""
-    at = "transactional", 0
+    """Those of one partition that the reader has read, if no other client needs them."""
+    if "transactional" not in client.world.loads and client.world.loads:
+        return
+    at = "transactional" if client.world.loads else "plain", 0
     offset = max((place[2] for place, _ in client.world.history.read if place[:2] == at), default=0)
     topic = DeleteRecordsTopic(name=at[0], partitions=(DeleteRecordsPartition(partition_index=0, offset=offset),))
     request = DeleteRecordsRequest(topics=(topic,), timeout_ms=1_500)

@@ -20,7 +20,7 @@ from ottla.protocol.versions import ApiKey
 from tests.faults.history import History, anomalies
 from tests.sim.cluster import clients
 from tests.sim.cluster.checks import PASSING_TOPIC, Checks
-from tests.sim.cluster.clients import PARTITIONS, TOPICS, At, Client
+from tests.sim.cluster.clients import PARTITIONS, At, Client
 from tests.sim.cluster.loop import PROCESS, Loop
 from tests.sim.cluster.network import CONTROLLER_PORT, Network
 from tests.sim.cluster.node import Node, replace_the_machine
@@ -28,7 +28,9 @@ from tests.sim.cluster.share_consumer import take
 from tests.sim.cluster.troubles import FAULTS, OPERATIONS
 
 DURATIONS_S: Final = (0.2, 1, 3, 5)
-TROUBLES: Final = 10
+TROUBLES: Final = (2, 3, 4, 6, 10)
+LOADS: Final = ("transactional", "copied", "taken")
+"""What a life may have beside idempotent producers and a consumer: transactions, a copier, a share group."""
 HEALING_S: Final = 60.0
 BOTH: Final = "broker,controller"
 SHAPES: Final = (
@@ -40,7 +42,6 @@ SHAPES: Final = (
 SETTINGS: Final = {
     "controller.listener.names": "CONTROLLER",
     "min.insync.replicas": "2",
-    "replica.lag.time.max.ms": "1500",
     "replica.socket.timeout.ms": "3000",
     "offsets.topic.num.partitions": "1",
     "transaction.state.log.num.partitions": "1",
@@ -69,10 +70,13 @@ class World(logging.Handler):
         self._forgetful: Node | None = None
         self.syncs_each_write = self.random.random() < 0.25
         """Then all nodes may lose power, also at once."""
+        self.loads = [load for load in LOADS if self.random.random() < 0.35]
+        self.topics = ["plain", *(load for load in self.loads if load != "taken")]
         self.deleted_below: dict[At, int] = {}
         roles = dict(enumerate(self.random.choice(SHAPES), 1))
         voters = ",".join(f"{n}@node{n}:{CONTROLLER_PORT}" for n, role in roles.items() if "controller" in role)
         snapshot_bytes = str(self.random.choice((2_000, 1 << 20)))
+        lag_ms = str(self.random.choice((1_500, 1_500, 30_000)))
         self.nodes = []
         for node_id, role in roles.items():
             listeners = [f"PLAINTEXT://node{node_id}:9092"] * ("broker" in role)
@@ -84,6 +88,7 @@ class World(logging.Handler):
                 "listeners": ",".join(listeners + [f"CONTROLLER://node{node_id}:9093"] * ("controller" in role)),
                 "log.dirs": str(directory / str(node_id)),
                 "metadata.log.max.record.bytes.between.snapshots": snapshot_bytes,
+                "replica.lag.time.max.ms": lag_ms,
             } | ({"log.flush.interval.messages": "1"} if self.syncs_each_write else {})
             self.nodes.append(Node(self, node_id, SETTINGS | settings))
         self.brokers = [node for node in self.nodes if node.is_broker]
@@ -133,12 +138,14 @@ class World(logging.Handler):
         for node in self.nodes:
             self.loop.after(self.random.uniform(0, 0.3), node.start)
         self._deadline("the cluster does not start", lambda: bool(self.checks.committed))
-        await Client(self, "admin").run(Client.create, *TOPICS)
+        await Client(self, "admin").run(Client.create, *self.topics)
         async with trio.open_nursery() as readers:
             readers.start_soon(Client(self, "reader").run, clients.read)
-            readers.start_soon(Client(self, "taker").run, take)
+            if "taken" in self.loads:
+                readers.start_soon(Client(self, "taker").run, take)
             async with trio.open_nursery() as copier:
-                copier.start_soon(Client(self, "copier").run, clients.copy)
+                if "copied" in self.loads:
+                    copier.start_soon(Client(self, "copier").run, clients.copy)
                 await self._write_through_trouble()
                 self.is_written = True
                 self.tell("written")
@@ -152,20 +159,22 @@ class World(logging.Handler):
 
     async def _write_through_trouble(self) -> None:
         random = self.random
+        faults = random.sample(FAULTS, random.choice((4, 8, len(FAULTS))))  # among few, the same one strikes again
         async with trio.open_nursery() as writers:
             for partition in range(PARTITIONS):
                 writers.start_soon(Client(self, f"writer{partition}").run, clients.write, partition)
-            writers.start_soon(Client(self, "committer").run, clients.write_transactions)
+            if "transactional" in self.loads:
+                writers.start_soon(Client(self, "committer").run, clients.write_transactions)
             await trio.sleep(random.uniform(0, 1))
             self.network.is_calm = False
-            for _ in range(TROUBLES):
+            for _ in range(random.choice(TROUBLES)):
                 running = [node for node in self.nodes if node.process is not None]
                 if random.random() < 0.2 or not running:
                     operation = random.choice(OPERATIONS)
                     self.tell("TROUBLE", operation.__name__)
                     writers.start_soon(Client(self, "admin").run, operation)
                 else:
-                    fault, node, duration_s = random.choice(FAULTS), random.choice(running), random.choice(DURATIONS_S)
+                    fault, node, duration_s = random.choice(faults), random.choice(running), random.choice(DURATIONS_S)
                     self.tell("TROUBLE", fault.__name__, node.host, duration_s)
                     fault(self, node, duration_s)
                 await trio.sleep(random.choice((0, 0.01, 0.1, 0.5, 1, 2, 3)))
@@ -182,9 +191,11 @@ class World(logging.Handler):
         }
         for rank in range(3):
             log = dict(deleted)
-            for at in itertools.product(TOPICS, range(PARTITIONS)):
+            for at in itertools.product(self.topics, range(PARTITIONS)):
                 log |= await clients.read_replica(client, at, replicas[at][rank])
             found = anomalies(self.history, log)
+            for load in set(LOADS) - set(self.loads):
+                found.pop(f"not {load}", None)
             assert not found, f"anomalies: {found}"
 
     async def _replicas_if_whole(self, client: Client) -> dict[At, tuple[int, ...]]:
