@@ -44,7 +44,7 @@ def _wait(condition: Callable[[], object]) -> None:
         time.sleep(0.05)
 
 
-class _Load:
+class Load:
     """About 100 records a second. A record that fails ends the run.
 
     A light load is the harder case: a request in flight makes librdkafka ask for metadata more often.
@@ -107,35 +107,36 @@ class _Cluster:
         with Admin(self.servers) as admin:
             return self.local.nodes[admin.cluster.describe_quorum().leader_id]
 
-    def wait_whole(self, *, balanced: bool = True) -> None:
-        """Return when all replicas are in sync, and each broker leads its share."""
-        with Admin(self.servers) as admin:
 
-            def is_whole() -> bool:
-                partitions = admin.topics.describe(TOPIC)[0].partitions.values()
-                if any(len(partition.isr) < 3 for partition in partitions):
-                    return False
-                return not (balanced and admin.replicas.elect_leaders())
+def wait_whole(servers: str, *, balanced: bool = True) -> None:
+    """Return when all replicas are in sync, and each broker leads its share."""
+    with Admin(servers) as admin:
 
-            _wait(is_whole)
+        def is_whole() -> bool:
+            partitions = admin.topics.describe(TOPIC)[0].partitions.values()
+            if any(len(partition.isr) < 3 for partition in partitions):
+                return False
+            return not (balanced and admin.replicas.elect_leaders())
+
+        _wait(is_whole)
 
 
-def _kill(node: BrokerProcess, load: _Load) -> None:
+def _kill(node: BrokerProcess, load: Load) -> None:
     node.kill()
     load.wait_served()
     node.start()
 
 
-def _freeze(node: BrokerProcess, load: _Load) -> None:
+def _freeze(node: BrokerProcess, load: Load) -> None:
     node.send_signal(signal.SIGSTOP)
     load.wait_served()
     node.send_signal(signal.SIGCONT)
 
 
 def _gap_s(cluster: _Cluster, fault: str) -> float:
-    cluster.wait_whole()
+    wait_whole(cluster.servers)
     action, _, role = fault.partition("-")
-    load = _Load({"bootstrap.servers": cluster.servers, **PRODUCER, **(SHORT_TIMEOUTS if action == "freeze" else {})})
+    load = Load({"bootstrap.servers": cluster.servers, **PRODUCER, **(SHORT_TIMEOUTS if action == "freeze" else {})})
     victim = cluster.controller()
     if role == "leader":
         victim = random.choice([node for node in cluster.brokers if node is not victim])
@@ -145,10 +146,10 @@ def _gap_s(cluster: _Cluster, fault: str) -> float:
             for node in cluster.local.nodes.values():
                 node.terminate()
                 node.start()
-                cluster.wait_whole(balanced=False)
+                wait_whole(cluster.servers, balanced=False)
         else:
             {"kill": _kill, "freeze": _freeze}[action](victim, load)
-        cluster.wait_whole()
+        wait_whole(cluster.servers)
         load.wait_served()
     return load.longest_gap_s
 

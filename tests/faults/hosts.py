@@ -1,4 +1,4 @@
-"""Nodes on hosts of their own: each has a network namespace and a small disk. They need `run.isolated`."""
+"""Nodes on hosts of their own: each has a network namespace and a small disk. They need `isolated`."""
 
 from __future__ import annotations
 
@@ -13,6 +13,13 @@ from pathlib import Path
 from typing import Final
 
 OTTLA: Final = Path(sys.executable).with_name("ottla")
+
+
+def isolated() -> None:
+    """Go on in namespaces of our own: no packet leaves them, and all processes and mounts end with this one."""
+    if os.getpid() != 1:
+        unshare = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
+        os.execvp("unshare", [*unshare, sys.executable, *sys.orig_argv[1:]])
 
 
 def sh(script: str) -> None:
@@ -45,8 +52,7 @@ class Host:
             serve --node-id {node_id}
             --host {address(node_id)} --port 9092 --quorum-voters {quorum} --data-dir {self.disk}/data
             {"--controller-port 9093" if node_id <= voters else "--roles broker"}
-            --set min.insync.replicas=2 --set replica.lag.time.max.ms=5000
-            --set leader.imbalance.check.interval.seconds=5
+            --set min.insync.replicas=2 --set leader.imbalance.check.interval.seconds=5
         """.split()
         self.start()
 
@@ -54,6 +60,13 @@ class Host:
         with self.log.open("ab") as log:
             command = ["ip", "netns", "exec", f"n{self.node_id}", self.program, *self._arguments]
             self.process = subprocess.Popen(command, stdout=log, stderr=log)
+
+    @contextmanager
+    def unplugged(self) -> Iterator[None]:
+        """The switch passes nothing to or from this host, and tells nobody."""
+        sh(f"ip link set v{self.node_id} nomaster")
+        yield
+        sh(f"ip link set v{self.node_id} master switch")
 
     @contextmanager
     def full_disk(self) -> Iterator[None]:

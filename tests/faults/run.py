@@ -9,7 +9,6 @@ program of an earlier release, the nodes start with that and are upgraded one by
 from __future__ import annotations
 
 import argparse
-import os
 import signal
 import subprocess
 import sys
@@ -24,18 +23,22 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 
 from tests.faults.clients import PARTITIONS, TOPICS, records_of, settings
 from tests.faults.history import History, anomalies
-from tests.faults.hosts import OTTLA, Host, address, cut, start_hosts
+from tests.faults.hosts import OTTLA, Host, address, cut, isolated, start_hosts
 from tests.kit.waiting import wait_until
 
-FAULTS: Final = ("kill", "kill-two", "kill-all", "restart", "freeze", "isolate", "mute", "one-link", "full-disk")
+FAULTS: Final = (
+    "kill",
+    "kill-two",
+    "kill-all",
+    "restart",
+    "freeze",
+    "unplug",
+    "isolate",
+    "mute",
+    "one-link",
+    "full-disk",
+)
 JARS: Final = Path(__file__).parents[2] / ".tools/java/lib/*"
-
-
-def isolated() -> None:
-    """Go on in namespaces of our own: no packet leaves them, and all processes and mounts end with this one."""
-    if os.getpid() != 1:
-        unshare = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
-        os.execvp("unshare", [*unshare, sys.executable, "-m", __spec__.name, *sys.argv[1:]])
 
 
 def inflict(fault: str, hosts: list[Host], seconds: float) -> None:
@@ -55,6 +58,8 @@ def inflict(fault: str, hosts: list[Host], seconds: float) -> None:
             case "freeze":
                 victim.process.send_signal(signal.SIGSTOP)
                 healing.callback(victim.process.send_signal, signal.SIGCONT)
+            case "unplug":
+                healing.enter_context(victim.unplugged())
             case "isolate":
                 healing.enter_context(cut([victim], others))
                 healing.enter_context(cut(others, [victim]))

@@ -10,11 +10,16 @@ from typing import Any
 import pytest
 import trio
 
+from ottla.broker.metadata.messages import CONTROLLER, HELLO, Hello, decode_outcome
 from ottla.client import Consumer, Producer
 from ottla.client.admin import Admin
 from ottla.client.topics import NewTopic
+from ottla.errors import ErrorCode
+from ottla.protocol.messages.broker_heartbeat import BrokerHeartbeatRequest, BrokerHeartbeatResponse
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from ottla.testing.cluster import LocalCluster
+from ottla.transport.peer import Peer
+from ottla.transport.values import decode_value, encode_value
 from tests.kit.operating import PATIENT, create_topic, wait_formed
 from tests.kit.waiting import wait_until
 
@@ -92,6 +97,25 @@ def test_any_broker_takes_what_the_controller_decides(cluster: LocalCluster) -> 
             )
         )
     trio.run(write_and_read, cluster.nodes[1].bootstrap_servers, "made-by-3", 30)
+
+
+def test_the_controller_refuses_a_stale_broker_epoch(cluster: LocalCluster) -> None:
+    controller_id = active_controller(cluster)
+    port = int(cluster.nodes[controller_id].settings["listeners"].rpartition(":")[2])
+    peer = Peer(controller_id, lambda: ("127.0.0.1", port))
+    heartbeat = BrokerHeartbeatRequest(broker_id=1, broker_epoch=0, want_fence=True)
+
+    async def send() -> bytes:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(peer.run)
+            await peer.call(HELLO, encode_value(Hello(node_id=9, asks_for=controller_id)), timeout_s=30)
+            outcome = await peer.call(CONTROLLER, b"BrokerHeartbeatRequest\n" + encode_value(heartbeat), timeout_s=30)
+            nursery.cancel_scope.cancel()
+        return outcome
+
+    changed_offset, response = decode_outcome(trio.run(send))
+    assert decode_value(BrokerHeartbeatResponse, response).error_code is ErrorCode.STALE_BROKER_EPOCH
+    assert changed_offset == -1
 
 
 def test_the_cluster_goes_on_when_its_controller_is_killed(cluster: LocalCluster) -> None:

@@ -17,8 +17,8 @@ import pytest
 from ottla._native import DataPlane, build_batch, decode_batches
 from ottla.broker.replicas.data_dirs import open_data_dirs
 from ottla.errors import ErrorCode
-from ottla.protocol.codec import decode_response
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData
+from ottla.protocol.header import decode_response_frame, encode_request_frame
+from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData, ReplicaState
 from ottla.protocol.messages.produce import (
     PartitionProduceData,
     PartitionProduceResponse,
@@ -26,7 +26,7 @@ from ottla.protocol.messages.produce import (
     TopicProduceData,
 )
 from ottla.protocol.versions import ApiKey
-from tests.integration.test_native_sockets import frame
+from ottla.transport.frames import framed
 from tests.property.native_lab import now_ms, wall_ms
 
 SECONDS_MAX = 30.0
@@ -93,23 +93,23 @@ class Broker:
         assert all(epoch == 10 + node_id for node_id, epoch in isr)
         return [node_id for node_id, _ in isr]
 
-    def _ask(self, api: ApiKey, version: int, message: object) -> Any:
+    def ask(self, api: ApiKey, version: int, message: object) -> Any:
         with socket.create_connection(("127.0.0.1", self.port), timeout=SECONDS_MAX) as client:
-            client.sendall(frame(api, version, message))
+            client.sendall(framed(encode_request_frame(api, version, message, correlation_id=1)))
             size = int.from_bytes(client.recv(4, socket.MSG_WAITALL))
-            return decode_response(api, version, client.recv(size, socket.MSG_WAITALL)[4:])
+            return decode_response_frame(api, version, client.recv(size, socket.MSG_WAITALL)).message
 
     def produce(self, *values: bytes, acks: int = -1) -> PartitionProduceResponse:
         records = build_batch([(None, value, wall_ms(), []) for value in values])
         data = TopicProduceData(name=TOPIC, partition_data=(PartitionProduceData(index=0, records=records),))
         request = ProduceRequest(acks=acks, timeout_ms=60_000, topic_data=(data,))
-        answer: PartitionProduceResponse = self._ask(ApiKey.PRODUCE, 8, request).responses[0].partition_responses[0]
+        answer: PartitionProduceResponse = self.ask(ApiKey.PRODUCE, 8, request).responses[0].partition_responses[0]
         return answer
 
     def fetch(self, offset: int) -> PartitionData:
         wanted = FetchPartition(partition=0, fetch_offset=offset, partition_max_bytes=1 << 20)
         topic = FetchTopic(topic=TOPIC, partitions=(wanted,))
-        answer = self._ask(ApiKey.FETCH, 11, FetchRequest(max_wait_ms=100, min_bytes=1, topics=(topic,)))
+        answer = self.ask(ApiKey.FETCH, 11, FetchRequest(max_wait_ms=100, min_bytes=1, topics=(topic,)))
         data: PartitionData = answer.responses[0].partitions[0]
         return data
 
@@ -196,6 +196,34 @@ def test_a_deposed_leader_drops_what_nobody_else_has_and_joins_again(brokers: di
         follower.follow(1, 2, partition_epoch=3)
     assert brokers[1].produce(b"last").error_code is ErrorCode.NONE
     assert brokers[1].read() == [b"kept", b"new", b"for all", b"last"]
+
+
+def test_a_follower_learns_the_high_watermark_that_came_with_a_truncation(brokers: dict[int, Broker]) -> None:
+    """A fetch session tells each high watermark once."""
+    brokers[3].follow(2, 1, partition_epoch=1)
+    brokers[1].produce(b"committed by the next leader", acks=1)
+    wait_until(lambda: brokers[2].partition.offsets().log_end_offset == 1)
+    brokers[2].lead(1, [2, 3], partition_epoch=1)
+    brokers[1].produce(b"dropped", acks=1)
+    wait_until(lambda: brokers[2].partition.offsets().high_watermark == 1)
+    brokers[1].follow(2, 1, partition_epoch=1)
+    wait_until(lambda: brokers[1].partition.offsets().high_watermark == 1)
+    assert brokers[1].read() == [b"committed by the next leader"]
+
+
+def test_a_fetch_with_a_stale_broker_epoch_is_refused_and_commits_nothing(brokers: dict[int, Broker]) -> None:
+    brokers[3].close()
+    brokers[1].produce(b"x", acks=1)
+    wait_until(lambda: brokers[1].plane.replicas(TOPIC, 0)[0][1] == 1)
+
+    def fetch_as_3(broker_epoch: int) -> tuple[ErrorCode, int]:
+        topic = FetchTopic(topic_id=TOPIC_ID, partitions=(FetchPartition(partition=0, fetch_offset=1),))
+        request = FetchRequest(replica_state=ReplicaState(replica_id=3, replica_epoch=broker_epoch), topics=(topic,))
+        data = brokers[1].ask(ApiKey.FETCH, 15, request).responses[0].partitions[0]
+        return data.error_code, brokers[1].partition.offsets().high_watermark
+
+    assert fetch_as_3(brokers[3].broker_epoch - 1) == (ErrorCode.NOT_LEADER_OR_FOLLOWER, 0)
+    assert fetch_as_3(brokers[3].broker_epoch) == (ErrorCode.NONE, 1)
 
 
 @pytest.mark.parametrize("brokers", ["impatient"], indirect=True)

@@ -96,8 +96,9 @@ class Loop(trio.abc.Clock, trio.abc.Instrument):
         if self._runnable:
             return 0
         self._poll()
-        for process in [process for process in self.processes if process.step_at_s <= now_s]:
-            process.step_at_s = now_s + min(process.step(), REST_S_MAX)
+        if due := [process for process in self.processes if process.step_at_s <= now_s]:
+            for process in due:
+                process.step_at_s = now_s + min(process.step(), REST_S_MAX)
             self._poll()
         next_s = self._timers[0][0] if self._timers else math.inf
         for process in self.processes:

@@ -111,9 +111,10 @@ def test_a_leader_that_stays_unfenced_holds_responses_once(state: str) -> None:
 @pytest.mark.parametrize(
     ("two", "three", "disconnected_s"),
     [
-        ("silent", "silent", [3.0, 4.0, 5.5, 8.0]),
-        ("silent", "dead", [3.0, 4.0, 5.5, 8.0]),
-        ("up", "without 1", [2.5, 3.0, 4.0, 6.0]),
+        ("silent", "silent", [3.0, 3.88, 4.86, 5.97]),
+        ("silent", "dead", [3.0, 3.88, 4.86, 5.97]),
+        ("up", "without 1", [2.5, 2.81, 3.17, 3.56, 4.01, 4.51, 5.08, 5.72]),
+        ("silent", "without 1", [2.5, 2.81, 3.17, 3.56, 4.01, 4.51, 5.08, 5.72]),
         ("up", "silent", []),
         ("dead", "dead", []),
     ],
@@ -135,7 +136,7 @@ def test_a_broker_without_a_controller_disconnects_clients_only_if_others_may_le
     )
 
     async def main() -> None:
-        with trio.move_on_after(9):
+        with trio.move_on_after(6.2):
             await isolation.watch_isolation(lifecycle, metadata, peers, lambda: found.append(trio.current_time()))
 
     trio.run(main, clock=MockClock(autojump_threshold=0))

@@ -29,7 +29,8 @@ log = EventLog("isolation")
 ANSWER_S: Final = 0.5
 PAUSE_S_MIN: Final = 0.5
 PAUSE_S_MAX: Final = 30.0
-"""The pauses between disconnections double. A client may have asked before another broker led."""
+PAUSE_SHARE: Final = 0.125
+"""Of the silence so far, between two disconnections. A client may have asked before another broker led."""
 
 
 async def watch_isolation(
@@ -38,16 +39,15 @@ async def watch_isolation(
     """Call `disconnect_all` now and then while heartbeats get no answer and others may lead. Runs until cancelled."""
     session_s = metadata.config.integer("broker.session.timeout.ms") / 1000
     while True:
-        answered_s, pause_s = lifecycle.answered_s, PAUSE_S_MIN
+        answered_s = lifecycle.answered_s
         await trio.sleep_until(max(answered_s + session_s, trio.current_time() + PAUSE_S_MIN))
         while lifecycle.answered_s == answered_s:
             others = [b for b in metadata.image.brokers.values() if b.broker_id != lifecycle.node_id]
             if await may_be_replaced(lifecycle.node_id, others, peers) and lifecycle.answered_s == answered_s:
                 log.warning("cut_off", silent_s=round(trio.current_time() - answered_s, 1))
                 disconnect_all()
-            with trio.move_on_after(pause_s):
+            with trio.move_on_after(min(PAUSE_SHARE * (trio.current_time() - answered_s), PAUSE_S_MAX)):
                 await lifecycle.wait_answered()
-            pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
 
 async def may_be_replaced(node_id: int, others: list[BrokerRegistration], peers: BrokerPeers) -> bool:
@@ -67,6 +67,8 @@ async def may_be_replaced(node_id: int, others: list[BrokerRegistration], peers:
             answer: DescribeClusterResponse = await peers.request(broker.broker_id, ApiKey.DESCRIBE_CLUSTER, request)
             if answer.error_code is ErrorCode.NONE:
                 lists_this.append(any(listed.broker_id == node_id for listed in answer.brokers))
+                if not lists_this[-1]:
+                    nursery.cancel_scope.cancel()
 
     with trio.move_on_after(ANSWER_S):
         async with trio.open_nursery() as nursery:

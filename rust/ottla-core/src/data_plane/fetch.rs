@@ -311,6 +311,9 @@ impl DataPlane {
         if !limits.is_for_any_replica && !is_follower && !entry.partition.is_led_here() {
             return refuse(NOT_LEADER_OR_FOLLOWER);
         }
+        if is_follower && self.broker_epochs().is_stale(limits.replica_id, limits.replica_epoch) {
+            return refuse(NOT_LEADER_OR_FOLLOWER); // Kafka: `Replica.updateFetchStateOrThrow`
+        }
         let nearest = limits.rack.and_then(|rack| {
             let brokers = self.replication.brokers_of(rack);
             entry.partition.nearest_follower(brokers, wanted.fetch_offset)

@@ -25,6 +25,11 @@ impl BrokerEpochs {
         epochs.get(&node_id).copied().unwrap_or(UNKNOWN_BROKER_EPOCH)
     }
 
+    /// Whether the broker has registered anew since that epoch.
+    pub fn is_stale(&self, node_id: i32, broker_epoch: i64) -> bool {
+        broker_epoch != UNKNOWN_BROKER_EPOCH && broker_epoch < self.get(node_id)
+    }
+
     fn may_join_isr(&self, follower: &Follower) -> bool {
         let registered = self.get(follower.node_id);
         registered != UNKNOWN_BROKER_EPOCH && [UNKNOWN_BROKER_EPOCH, registered].contains(&follower.broker_epoch)

@@ -335,7 +335,9 @@ impl Fetcher {
                 is_all_taken = false;
                 continue;
             };
-            match take_in(followed, asked.fetch_offset, &answer, wall_ms) {
+            let taken = take_in(followed, asked.fetch_offset, &answer, wall_ms);
+            is_all_taken &= answer.error_code != 0 || matches!(taken, Ok(Some(_)));
+            match taken {
                 Ok(offsets) => {
                     followed.backoff = Backoff::default();
                     followed.is_behind = followed.partition.offsets().log_end_offset < answer.high_watermark;

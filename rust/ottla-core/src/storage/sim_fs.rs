@@ -262,7 +262,7 @@ impl LogFile for SimFile {
         let state = self.fs.state();
         state.check_up(self.run)?;
         let (mut state, met) = self.fs.meet_fault(state, &self.path, Operation::Write);
-        let bytes: Vec<u8> = buffers.iter().flat_map(|buffer| buffer.iter().copied()).collect();
+        let bytes = buffers.iter().map(|buffer| &**buffer).collect::<Vec<&[u8]>>().concat();
         let crashes = met.is_ok() && state.change();
         let mut len = bytes.len();
         let mut result = met.map(drop);
