@@ -327,7 +327,6 @@ class Server:
             ],
             rack=config.text("broker.rack"),
             heartbeat_interval_ms=config.integer("broker.heartbeat.interval.ms"),
-            previous_broker_epoch=-1 if cluster is None else await in_thread(cluster.last_registration.read),
         )
         others = None
         if cluster is not None:
@@ -495,13 +494,15 @@ class Server:
                 await in_thread(partial(set_strays_aside, plane, publisher.topic, held, identity.node_id))
                 services.start_soon(publisher.run)
                 await services.start(verifier.run)
-                await lifecycle.start()
+                last = None if cluster is None else cluster.last_registration
+                previous = await in_thread(partial(last.begin, incarnation_id, publisher.registration)) if last else -1
+                await lifecycle.start(previous_broker_epoch=previous)
                 if cluster is not None and others is not None:
                     from ottla.broker.metadata.isolation import watch_isolation
 
+                    cluster.last_registration.has_opened_logs = True
                     await services.start(others.run)
                     services.start_soon(watch_isolation, lifecycle, publisher, others.peers, network.close)
-                    await in_thread(partial(cluster.last_registration.write, lifecycle.broker_epoch, is_clean=False))
                 services.start_soon(lifecycle.run)
                 services.start_soon(assignments.run)
                 services.start_soon(log_moves.run)

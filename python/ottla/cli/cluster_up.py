@@ -160,6 +160,9 @@ def _table(cluster: LocalCluster, state: ClusterState) -> Table:
         table.add_row(str(node_id), str(node.port), f"up{is_controller}", *map(str, cells))
     if state.leaderless:
         table.caption = f"{state.leaderless} partitions without a leader"
+    elif state.brokers and not any(row.replicas for row in state.brokers.values()):
+        port, copies = cluster.nodes[1].port, min(3, len(cluster.nodes))
+        table.caption = f"try: ottla topics create demo -p 6 -r {copies} -b localhost:{port}"
     return table
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from dataclasses import fields
 from typing import Any, Final
 
 from ottla._native import DataPlane, Partition, decode_batches
@@ -17,6 +18,7 @@ from ottla.broker.metadata.node import ClusterNode
 from ottla.broker.metadata.publisher import MetadataPublisher
 from ottla.broker.metadata.quorum_runtime import CommittedBatch
 from ottla.errors import KafkaError
+from ottla.metadata.records import decode_record
 from ottla.replication.roles import Leader, Role
 from tests.sim.cluster.node import ServerProcess, current
 
@@ -39,7 +41,9 @@ def before(owner: type, name: str, listen: Callable[..., None]) -> None:
 
 
 class Checks:
-    def __init__(self, fail: Callable[[BaseException], None]) -> None:
+    def __init__(self, fail: Callable[[BaseException], None], tell: Callable[..., None] | None) -> None:
+        """Args: tell: Is told of each record of the metadata log that is committed."""
+        self._tell = tell
         self.committed: dict[tuple[str, int], dict[int, Entry]] = defaultdict(dict)
         """By topic and partition, by offset."""
         self._fail = fail
@@ -64,6 +68,11 @@ class Checks:
     def _on_metadata(self, batches: Sequence[CommittedBatch]) -> None:
         for batch in batches:
             entry = batch.epoch, batch.records
+            if self._tell is not None and batch.base_offset not in self._metadata:
+                for record in map(decode_record, batch.records):
+                    given = [(each.name, getattr(record, each.name), each.default) for each in fields(record)]
+                    shown = [f"{name}={value}" for name, value, default in given if value != default]
+                    self._tell("committed", type(record).__name__, " ".join(shown)[:200])
             for offset in range(batch.base_offset, batch.last_offset + 1):
                 agrees = self._metadata.setdefault(offset, entry) == entry
                 self.expect(agrees, f"committed logs differ: {current().host} has other metadata at {offset}")

@@ -64,7 +64,7 @@ class World(logging.Handler):
         self.is_writing, self.is_written, self.is_copied = True, False, False
         self.loop = Loop(self.random, self.fail)
         self.network = Network(self.loop, self._on_delivered)
-        self.checks = Checks(self.fail)
+        self.checks = Checks(self.fail, self.tell if is_verbose else None)
         self._end = end
         self._is_verbose = is_verbose
         self._forgetful: Node | None = None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import uuid
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -169,13 +170,30 @@ def test_share_states_come_together_from_their_coordinators() -> None:
 def test_a_broker_claims_to_have_lost_nothing_only_where_that_is_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert LastRegistration(str(tmp_path)).read() == -1
-    last = LastRegistration(str(tmp_path))
-    last.write(17, is_clean=False)
-    assert last.read() == 17, "killed, and the kernel kept what was written"
+    def start(run: int, *, registered_run: int) -> tuple[int, LastRegistration]:
+        """Each run that registers gets ten times its number as its epoch."""
+        registered: Any = SimpleNamespace(
+            incarnation_id=uuid.UUID(int=registered_run), broker_epoch=10 * registered_run
+        )
+        last = LastRegistration(str(tmp_path))
+        return last.begin(uuid.UUID(int=run), registered), last
+
+    assert start(2, registered_run=1)[0] == -1, "an empty disk"
+    assert start(3, registered_run=2)[0] == 20, "killed, if only before it learned its epoch"
+    assert start(4, registered_run=2)[0] == 20, "killed before it registered"
+    assert start(6, registered_run=5)[0] == -1, "another disk was in use meanwhile"
     monkeypatch.setattr(last_registration, "_boot_id", lambda: "another")
-    assert last.read() == -1, "the machine went down"
+    epoch, last = start(7, registered_run=6)
+    assert epoch == -1, "the machine went down"
     last.end()
-    assert last.read() == 17
+    monkeypatch.setattr(last_registration, "_boot_id", lambda: "a third")
+    epoch, last = start(8, registered_run=7)
+    assert epoch == -1, "a stop before the logs were open has synced nothing"
+    last.has_opened_logs = True
+    last.end()
+    monkeypatch.setattr(last_registration, "_boot_id", lambda: "a fourth")
+    assert start(9, registered_run=8)[0] == 80
+    (tmp_path / last_registration.FILE).write_text('{"broker_epoch": 90, "is_clean": true, "boot_id": ""}')
+    assert start(10, registered_run=9)[0] == 90, "of an earlier release"
     (tmp_path / last_registration.FILE).write_text("{")
-    assert last.read() == -1
+    assert start(11, registered_run=10)[0] == -1

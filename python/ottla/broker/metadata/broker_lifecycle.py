@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 import trio
@@ -63,9 +64,7 @@ class BrokerLifecycle:
         endpoints: Sequence[Endpoint],
         rack: str | None,
         heartbeat_interval_ms: int,
-        previous_broker_epoch: int = -1,
     ) -> None:
-        """Args: previous_broker_epoch: Of the last run, if all that it acknowledged is still here."""
         self.broker_epoch = -1
         self.answered_s = 0.0
         """When a controller last answered a heartbeat, by Trio's clock."""
@@ -93,14 +92,15 @@ class BrokerLifecycle:
             ),
             rack=rack,
             log_dirs=tuple(directory_ids),
-            previous_broker_epoch=previous_broker_epoch,
         )
 
-    async def start(self) -> None:
+    async def start(self, *, previous_broker_epoch: int = -1) -> None:
         """Register and return once the broker is unfenced and its partitions are served.
 
+        Args: previous_broker_epoch: Of the last run, if all that it acknowledged is still here.
         Raises: KafkaError, if the controller refuses what will not change by itself.
         """
+        self._registration = replace(self._registration, previous_broker_epoch=previous_broker_epoch)
         await self._register()
         while True:
             response = await self._heartbeat(is_starting=True)

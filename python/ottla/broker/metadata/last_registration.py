@@ -3,6 +3,9 @@
 A broker that ended in order says so when it registers: its replicas may lead again. So may those of a process that was
 killed, as long as the machine has run on: what is acknowledged was written to files before, and the kernel keeps that.
 Only a machine that went down takes it along, and then the broker says nothing.
+
+The file names incarnations, because a broker knows its incarnation before it registers. It may be killed before it
+learns its epoch.
 """
 
 from __future__ import annotations
@@ -10,34 +13,55 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import uuid
 from pathlib import Path
 from typing import Final
+
+from ottla.metadata.image import BrokerRegistration
 
 FILE: Final = "last-registration"
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 class LastRegistration:
-    """The broker epoch of the last run, in a file beside the metadata. Methods touch the disk."""
+    """The runs of which nothing is lost, in a file beside the metadata. Methods touch the disk."""
 
     def __init__(self, directory: str) -> None:
-        self.broker_epoch = -1
-        """Of this run, once `write` was told."""
+        self.has_opened_logs = False
+        """A stop syncs only logs that are open, and a killed run may have left others unsynced."""
+        self._incarnation_ids: list[str] = []
         self._path = Path(directory) / FILE
 
-    def read(self) -> int:
-        """Return the epoch if nothing was lost since; -1 otherwise."""
+    def begin(self, incarnation_id: uuid.UUID, registered: BrokerRegistration | None) -> int:
+        """Note a run before it registers. Returns the epoch of `registered` if nothing was lost since; -1 otherwise.
+
+        Args: registered: What the controller has of this broker.
+        """
+        self._incarnation_ids, previous_epoch = [str(incarnation_id)], -1
+        if registered is not None and self._has_all_of(registered):
+            self._incarnation_ids.append(str(registered.incarnation_id))  # this run may never register
+            previous_epoch = registered.broker_epoch
+        self._write(is_clean=False)
+        return previous_epoch
+
+    def end(self) -> None:
+        """The broker has stopped in order: everything is synced, and nothing will be written any more."""
+        if self.has_opened_logs:
+            self._write(is_clean=True)
+
+    def _has_all_of(self, registered: BrokerRegistration) -> bool:
         try:
             found = json.loads(self._path.read_text())
-            epoch, is_clean, boot_id = found["broker_epoch"], found["is_clean"], found["boot_id"]
+            if not (found["is_clean"] or (found["boot_id"] and found["boot_id"] == _boot_id())):
+                return False
+            if "broker_epoch" in found:  # as earlier releases wrote it
+                return bool(found["broker_epoch"] == registered.broker_epoch)
+            return str(registered.incarnation_id) in found["incarnation_ids"]
         except (OSError, ValueError, KeyError, TypeError):
-            return -1
-        return int(epoch) if is_clean or (boot_id and boot_id == _boot_id()) else -1
+            return False
 
-    def write(self, broker_epoch: int, *, is_clean: bool) -> None:
-        """Remember the epoch. Args: is_clean: Everything is synced, and nothing will be written any more."""
-        self.broker_epoch = broker_epoch
-        text = json.dumps({"broker_epoch": broker_epoch, "is_clean": is_clean, "boot_id": _boot_id()})
+    def _write(self, *, is_clean: bool) -> None:
+        text = json.dumps({"incarnation_ids": self._incarnation_ids, "is_clean": is_clean, "boot_id": _boot_id()})
         beside = self._path.with_suffix(".tmp")
         with contextlib.suppress(OSError):  # without it the broker has to fetch more when it comes back
             with beside.open("w") as file:
@@ -45,11 +69,6 @@ class LastRegistration:
                 file.flush()
                 os.fsync(file.fileno())
             beside.replace(self._path)
-
-    def end(self) -> None:
-        """The broker has stopped in order."""
-        if self.broker_epoch >= 0:
-            self.write(self.broker_epoch, is_clean=True)
 
 
 def _boot_id() -> str:

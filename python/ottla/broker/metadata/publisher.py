@@ -34,7 +34,7 @@ from ottla.common.config import BrokerConfig, LogConfig, ResourceType
 from ottla.common.frozen import frozen
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.delta import MetadataDelta
-from ottla.metadata.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration, TopicImage
+from ottla.metadata.image import EMPTY_IMAGE, BrokerRegistration, MetadataImage, PartitionRegistration, TopicImage
 from ottla.metadata.records import MetadataRecord
 from ottla.replication.roles import Leader, Role, role_of
 
@@ -174,6 +174,11 @@ class MetadataPublisher:
     def topic(self, name: str) -> TopicImage | None:
         """A topic of the metadata as far as it is known, published or not."""
         return self._delta.topic(name)
+
+    @property
+    def registration(self) -> BrokerRegistration | None:
+        """This broker's, as far as the metadata is known, published or not. It may be that of an earlier run."""
+        return self._delta.brokers.get(self._node_id)
 
     async def wait_published(self, offset: int) -> None:
         """Return when everything up to and including `offset` is applied here, and what the change at that offset asked
