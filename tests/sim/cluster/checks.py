@@ -46,6 +46,8 @@ class Checks:
         self._tell = tell
         self.committed: dict[tuple[str, int], dict[int, Entry]] = defaultdict(dict)
         """By topic and partition, by offset."""
+        self.deleted_below: dict[tuple[str, int], int] = {}
+        """What DeleteRecords has asked for."""
         self._fail = fail
         self._metadata: dict[int, tuple[int, Sequence[bytes]]] = {}
         self._leaders: dict[tuple[str, int, int], str] = {}
@@ -105,6 +107,8 @@ class Checks:
                 batches = decode_batches(partition.read_replica(offset))
             except KafkaError:
                 break  # the log is offline
+            if not batches and high_watermark <= self.deleted_below.get(at, 0):
+                break  # a replica that starts inside a batch has its high watermark there
             self.expect(bool(batches), f"{at} has nothing from {offset} to its high watermark on {host}")
             for batch in batches:
                 for record in batch.records:

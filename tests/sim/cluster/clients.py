@@ -319,10 +319,9 @@ async def read(client: Client) -> None:
 
 async def read_replica(client: Client, at: At, node_id: int) -> dict[Place, str]:
     """All that one replica gives a read_committed consumer."""
-    client.replica, offset, found = node_id, client.world.deleted_below.get(at, 0), {}
+    start_offset = client.world.checks.deleted_below.get(at, 0)
+    client.replica, offset, found = node_id, start_offset, {}
     while offset < len(client.world.checks.committed[at]):
         values, offset = await client.fetch(at, offset)
-        found |= {
-            (*at, place): value for place, value in values.items() if place >= client.world.deleted_below.get(at, 0)
-        }
+        found |= {(*at, place): value for place, value in values.items() if place >= start_offset}
     return found

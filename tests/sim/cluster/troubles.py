@@ -136,7 +136,8 @@ async def delete_records(client: Client) -> None:
     offset = max((place[2] for place, _ in client.world.history.read if place[:2] == at), default=0)
     topic = DeleteRecordsTopic(name=at[0], partitions=(DeleteRecordsPartition(partition_index=0, offset=offset),))
     request = DeleteRecordsRequest(topics=(topic,), timeout_ms=1_500)
-    client.world.deleted_below[at] = max(offset, client.world.deleted_below.get(at, 0))
+    deleted_below = client.world.checks.deleted_below
+    deleted_below[at] = max(offset, deleted_below.get(at, 0))
     # A new leader refuses an offset above its high watermark, as Kafka's does.
     await client.ask(at, ApiKey.DELETE_RECORDS, 2, request, lambda response: response)
 

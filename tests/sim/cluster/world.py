@@ -72,7 +72,6 @@ class World(logging.Handler):
         """Then all nodes may lose power, also at once."""
         self.loads = [load for load in LOADS if self.random.random() < 0.35]
         self.topics = ["plain", *(load for load in self.loads if load != "taken")]
-        self.deleted_below: dict[At, int] = {}
         roles = dict(enumerate(self.random.choice(SHAPES), 1))
         voters = ",".join(f"{n}@node{n}:{CONTROLLER_PORT}" for n, role in roles.items() if "controller" in role)
         snapshot_bytes = str(self.random.choice((2_000, 1 << 20)))
@@ -186,9 +185,8 @@ class World(logging.Handler):
         """Every replica gets in sync, and gives a reader what the clients were told."""
         while not (replicas := await self._replicas_if_whole(client)):
             await client.rest(0.4)
-        deleted = {
-            place: value for place, value in self.history.read if place[2] < self.deleted_below.get(place[:2], 0)
-        }
+        below = self.checks.deleted_below
+        deleted = {place: value for place, value in self.history.read if place[2] < below.get(place[:2], 0)}
         for rank in range(3):
             log = dict(deleted)
             for at in itertools.product(self.topics, range(PARTITIONS)):
