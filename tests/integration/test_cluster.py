@@ -143,6 +143,8 @@ def test_a_broker_without_a_controller_follows_and_a_stranger_is_refused(tmp_pat
         new = NewTopic(name="later", partitions=2, replication_factor=1)
         create_topic(pair.nodes[2].bootstrap_servers, new)
         pair.nodes[2].kill()
+        with pytest.raises(BrokerFailed, match="belongs to a broker of a cluster"):
+            BrokerProcess(pair.nodes[2].data_dir).start()
         with BrokerProcess(tmp_path / "other", settings={"node.id": "2"}):
             pass
         stranger = BrokerProcess(tmp_path / "other", settings=pair.nodes[2].settings)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import shutil
 import time
 import uuid
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -148,6 +150,19 @@ def test_a_leader_whose_log_fails_hands_over_and_comes_back(cluster: LocalCluste
     mend_disk(one.data_dir / "failing-0")
     wait_values(one, "failing", values)
     wait_until(lambda: partition(one, "failing").leader_id == 1)
+
+
+def test_every_broker_shows_a_lone_replica_on_a_lost_disk_as_offline(tmp_path: Path) -> None:
+    with LocalCluster(tmp_path, brokers=2, controllers=1, settings=PATIENT) as pair:
+        wait_formed(pair)
+        one, two = pair.nodes.values()
+        create(one, "single", [2], [b"a"])
+        two.kill()
+        shutil.rmtree(two.data_dir)
+        two.settings["min.insync.replicas"] = "2"
+        two.start()
+        assert (partition(one, "single").leader_id, metrics(one)["offline_partitions"]) == (-1, 1)
+        wait_until(lambda: "configuration_overridden key=min.insync.replicas" in two.output_path.read_text())
 
 
 def test_metrics_follow_a_failure_and_the_preferred_leader_returns(cluster: LocalCluster) -> None:

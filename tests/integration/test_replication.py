@@ -31,21 +31,28 @@ from tests.property.native_lab import now_ms, wall_ms
 
 SECONDS_MAX = 30.0
 TOPIC, TOPIC_ID = "t", uuid.UUID(int=7)
-OPTIONS = {"replica.lag.time.max.ms": "600000", "replica.fetch.backoff.ms": "100"}
+OPTIONS = {
+    "replica.lag.time.max.ms": "600000",
+    "broker.session.timeout.ms": "600000",
+    "replica.fetch.backoff.ms": "100",
+}
+KINDS = {
+    "": {},
+    "quiet": {"replica.fetch.wait.max.ms": "600000", "replica.socket.timeout.ms": "600000"},
+    "impatient": {"replica.lag.time.max.ms": "3000"},
+    "watchful": {"broker.session.timeout.ms": "2000", "replica.fetch.wait.max.ms": "100"},
+}
+"""In a quiet broker neither a tick nor the end of a follower's wait wakes the I/O thread."""
 
 
 class Broker:
     """A data plane behind a listener, served by a thread."""
 
-    def __init__(self, node_id: int, directory: Path, *, is_quiet: bool = False, is_impatient: bool = False) -> None:
-        """Args: is_quiet: Neither a tick nor the end of a follower's wait wakes the I/O thread."""
-        self._is_quiet = is_quiet
-        waits = {"replica.fetch.wait.max.ms": "600000", "replica.socket.timeout.ms": "600000"} if is_quiet else {}
-        if is_impatient:
-            waits["replica.lag.time.max.ms"] = "3000"
+    def __init__(self, node_id: int, directory: Path, kind: str) -> None:
+        self._is_quiet = kind == "quiet"
         self.node_id, self.broker_epoch = node_id, 10 + node_id
         open_data_dirs([str(directory)], node_id=node_id)
-        self.plane = DataPlane(broker_id=node_id, log_dirs=[str(directory)], options=OPTIONS | waits)
+        self.plane = DataPlane(broker_id=node_id, log_dirs=[str(directory)], options=OPTIONS | KINDS[kind])
         config = {"min.insync.replicas": "2"}
         self.partition = self.plane.create_partition(
             TOPIC, 0, topic_id=TOPIC_ID.bytes, config=config, wall_ms=wall_ms()
@@ -93,7 +100,7 @@ class Broker:
         assert all(epoch == 10 + node_id for node_id, epoch in isr)
         return [node_id for node_id, _ in isr]
 
-    def ask(self, api: ApiKey, version: int, message: object) -> Any:
+    def _ask(self, api: ApiKey, version: int, message: object) -> Any:
         with socket.create_connection(("127.0.0.1", self.port), timeout=SECONDS_MAX) as client:
             client.sendall(framed(encode_request_frame(api, version, message, correlation_id=1)))
             size = int.from_bytes(client.recv(4, socket.MSG_WAITALL))
@@ -103,14 +110,21 @@ class Broker:
         records = build_batch([(None, value, wall_ms(), []) for value in values])
         data = TopicProduceData(name=TOPIC, partition_data=(PartitionProduceData(index=0, records=records),))
         request = ProduceRequest(acks=acks, timeout_ms=60_000, topic_data=(data,))
-        answer: PartitionProduceResponse = self.ask(ApiKey.PRODUCE, 8, request).responses[0].partition_responses[0]
+        answer: PartitionProduceResponse = self._ask(ApiKey.PRODUCE, 8, request).responses[0].partition_responses[0]
         return answer
 
     def fetch(self, offset: int) -> PartitionData:
         wanted = FetchPartition(partition=0, fetch_offset=offset, partition_max_bytes=1 << 20)
         topic = FetchTopic(topic=TOPIC, partitions=(wanted,))
-        answer = self.ask(ApiKey.FETCH, 11, FetchRequest(max_wait_ms=100, min_bytes=1, topics=(topic,)))
+        answer = self._ask(ApiKey.FETCH, 11, FetchRequest(max_wait_ms=100, min_bytes=1, topics=(topic,)))
         data: PartitionData = answer.responses[0].partitions[0]
+        return data
+
+    def fetch_as(self, node_id: int, broker_epoch: int, offset: int) -> PartitionData:
+        wanted = FetchPartition(partition=0, fetch_offset=offset, partition_max_bytes=1 << 20)
+        follower = ReplicaState(replica_id=node_id, replica_epoch=broker_epoch)
+        request = FetchRequest(replica_state=follower, topics=(FetchTopic(topic_id=TOPIC_ID, partitions=(wanted,)),))
+        data: PartitionData = self._ask(ApiKey.FETCH, 15, request).responses[0].partitions[0]
         return data
 
     def read(self) -> list[bytes]:
@@ -131,9 +145,7 @@ def brokers(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[dict[int
     with ExitStack() as stack:
         brokers = {}
         for node_id in (1, 2, 3):
-            brokers[node_id] = Broker(
-                node_id, tmp_path / str(node_id), is_quiet=kind == "quiet", is_impatient=kind == "impatient"
-            )
+            brokers[node_id] = Broker(node_id, tmp_path / str(node_id), kind)
             stack.callback(brokers[node_id].close)
         for broker in brokers.values():
             broker.plane.set_peers({b.node_id: ("127.0.0.1", b.port, b.broker_epoch) for b in brokers.values()})
@@ -215,15 +227,19 @@ def test_a_fetch_with_a_stale_broker_epoch_is_refused_and_commits_nothing(broker
     brokers[3].close()
     brokers[1].produce(b"x", acks=1)
     wait_until(lambda: brokers[1].plane.replicas(TOPIC, 0)[0][1] == 1)
+    assert brokers[1].fetch_as(3, brokers[3].broker_epoch - 1, 1).error_code is ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert brokers[1].partition.offsets().high_watermark == 0
+    assert brokers[1].fetch_as(3, brokers[3].broker_epoch, 1).high_watermark == 1
 
-    def fetch_as_3(broker_epoch: int) -> tuple[ErrorCode, int]:
-        topic = FetchTopic(topic_id=TOPIC_ID, partitions=(FetchPartition(partition=0, fetch_offset=1),))
-        request = FetchRequest(replica_state=ReplicaState(replica_id=3, replica_epoch=broker_epoch), topics=(topic,))
-        data = brokers[1].ask(ApiKey.FETCH, 15, request).responses[0].partitions[0]
-        return data.error_code, brokers[1].partition.offsets().high_watermark
 
-    assert fetch_as_3(brokers[3].broker_epoch - 1) == (ErrorCode.NOT_LEADER_OR_FOLLOWER, 0)
-    assert fetch_as_3(brokers[3].broker_epoch) == (ErrorCode.NONE, 1)
+@pytest.mark.parametrize("brokers", ["watchful"], indirect=True)
+def test_a_silent_follower_leaves_the_isr_once_its_last_response_can_have_arrived(brokers: dict[int, Broker]) -> None:
+    brokers[1].produce(bytes(700_000))  # two seconds on a slow link
+    brokers[3].close()
+    began_s = time.monotonic()
+    assert brokers[1].fetch_as(3, brokers[3].broker_epoch, 0).records
+    assert brokers[1].isr_change() == [1, 2]
+    assert time.monotonic() - began_s > 4
 
 
 @pytest.mark.parametrize("brokers", ["impatient"], indirect=True)

@@ -8,9 +8,12 @@ from __future__ import annotations
 
 import re
 import socket
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Final
 
+from ottla.broker.metadata import last_registration
+from ottla.broker.observability.event_log import EventLog
 from ottla.broker.security.listener_security import (
     PLAINTEXT,
     PROTOCOLS,
@@ -24,6 +27,9 @@ from ottla.broker.security.listener_security import (
 from ottla.common.config import BrokerConfig, InvalidConfig
 from ottla.common.endpoints import Endpoint, parse_endpoints
 from ottla.common.frozen import frozen
+from ottla.common.topics import METADATA_PARTITION
+
+log = EventLog("roles")
 
 _VOTER: Final = re.compile(r"(?P<id>[0-9]{1,9})@(?P<host>\[[^]]+\]|[^:@]+):(?P<port>[0-9]{1,5})")
 
@@ -138,6 +144,25 @@ def membership(config: BrokerConfig, *, node_id: int) -> Membership | None:
     host, port = voters.get(node_id, (advertised.host, advertised.port))
     endpoint = Endpoint(name=listener.name, host=socket.getfqdn() if host in ("", "0.0.0.0", "::") else host, port=port)
     return Membership(node_id=node_id, is_broker=is_broker, voters=voters, listener=listener, endpoints=(endpoint,))
+
+
+def check_alone(config: BrokerConfig, node_id: int, directories: Sequence[str]) -> None:
+    """Check that a node may be its own controller. SLOW. Raises: InvalidConfig, InvalidEndpoint.
+
+    A cluster's broker has no metadata log. With a fresh one it would set all its partitions aside.
+    """
+    membership(config, node_id=node_id)
+    for directory in map(Path, directories):
+        has_metadata = any(file.suffix in (".log", ".checkpoint") for file in directory.glob(f"{METADATA_PARTITION}/*"))
+        if (directory / last_registration.FILE).exists() and not has_metadata:
+            raise InvalidConfig(
+                f"{directory} belongs to a broker of a cluster: start it with its --quorum-voters and --roles broker."
+            )
+    ours = {"localhost", "127.0.0.1", "[::1]", socket.gethostname()}
+    ours |= {endpoint.host for endpoint in (*_controller_listeners(config), *advertised_listeners(config).values())}
+    for address in config.names("controller.quorum.bootstrap.servers"):
+        if address.rpartition(":")[0] not in ours:
+            log.warning("serving_alone", ignored=address, remedy="controller.quorum.voters joins a cluster")
 
 
 def _voters(texts: Iterable[str]) -> dict[int, tuple[str, int]]:

@@ -58,7 +58,7 @@ from ottla.broker.replicas.log_moves import LogMoves
 from ottla.broker.replicas.plane_lifecycle import close_plane, drain_plane, open_plane
 from ottla.broker.replicas.replication_settings import configure_replication
 from ottla.broker.replicas.strays import set_strays_aside
-from ottla.broker.roles import Membership, advertised_listeners, client_listeners, membership
+from ottla.broker.roles import Membership, advertised_listeners, check_alone, client_listeners, membership
 from ottla.broker.security.access_control import AccessControl
 from ottla.broker.security.client_quotas import ClientQuotas
 from ottla.broker.security.entrances import Entrances
@@ -183,7 +183,7 @@ class Server:
         identity = await in_thread(partial(open_data_dirs, log_dirs, node_id=node_id, metadata_dir=metadata_dir))
         if metadata_dir not in log_dirs:
             resources.enter_context(await in_thread(partial(lock_directory, metadata_dir)))
-        membership(config, node_id=identity.node_id)
+        await in_thread(partial(check_alone, config, identity.node_id, [metadata_dir, *log_dirs]))
         await self._run_broker(identity, metadata_dir, sockets, listeners, advertised, resources, task_status, None)
 
     async def _run_in_cluster(
@@ -295,7 +295,7 @@ class Server:
         config = self.config
         found = plane.log_dirs()
         held = await in_thread(partial(HeldPartitions.look, found))
-        incarnation_id = uuid.uuid4()
+        incarnation_id, was_clean = uuid.uuid4(), all(log_dir["was_clean"] for log_dir in found)
         protocols = protocol_map(config)
         publisher = MetadataPublisher(
             plane,
@@ -304,7 +304,7 @@ class Server:
             config=config,
             held=held,
             offline=OfflineReplicas(identity.node_id, identity, held),
-            was_clean=all(log_dir["was_clean"] for log_dir in found),
+            was_clean=was_clean,
         )
         controller: ControllerRuntime | ClusterNode
         if cluster is None:
@@ -494,8 +494,8 @@ class Server:
                 await in_thread(partial(set_strays_aside, plane, publisher.topic, held, identity.node_id))
                 services.start_soon(publisher.run)
                 await services.start(verifier.run)
-                last = None if cluster is None else cluster.last_registration
-                previous = await in_thread(partial(last.begin, incarnation_id, publisher.registration)) if last else -1
+                run = incarnation_id, publisher.registration, was_clean
+                previous = -1 if cluster is None else await in_thread(partial(cluster.last_registration.begin, *run))
                 await lifecycle.start(previous_broker_epoch=previous)
                 if cluster is not None and others is not None:
                     from ottla.broker.metadata.isolation import watch_isolation

@@ -274,6 +274,11 @@ class MetadataImage:
         topic = self.topic(name)
         return None if topic is None else topic.partitions.get(index)
 
+    def is_online(self, partition: PartitionRegistration, replica: int) -> bool:
+        """Whether a replica's broker is unfenced and still has the log directory of that replica."""
+        broker = self.brokers.get(replica)
+        return broker is not None and not broker.fenced and broker.has_directory(partition.directory_of(replica))
+
     def config(self, resource_type: int, resource_name: str) -> Mapping[str, str]:
         """What was set on a resource; empty if nothing was."""
         return self.configs.get(ConfigResource(resource_type, resource_name), _EMPTY)

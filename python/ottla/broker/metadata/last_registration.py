@@ -32,13 +32,15 @@ class LastRegistration:
         self._incarnation_ids: list[str] = []
         self._path = Path(directory) / FILE
 
-    def begin(self, incarnation_id: uuid.UUID, registered: BrokerRegistration | None) -> int:
+    def begin(self, incarnation_id: uuid.UUID, registered: BrokerRegistration | None, were_logs_closed: bool) -> int:
         """Note a run before it registers. Returns the epoch of `registered` if nothing was lost since; -1 otherwise.
 
-        Args: registered: What the controller has of this broker.
+        Args:
+            registered: What the controller has of this broker.
+            were_logs_closed: Whether each log directory had the marker of a clean stop. One that hung has none.
         """
         self._incarnation_ids, previous_epoch = [str(incarnation_id)], -1
-        if registered is not None and self._has_all_of(registered):
+        if registered is not None and self._has_all_of(registered, were_logs_closed):
             self._incarnation_ids.append(str(registered.incarnation_id))  # this run may never register
             previous_epoch = registered.broker_epoch
         self._write(is_clean=False)
@@ -49,10 +51,10 @@ class LastRegistration:
         if self.has_opened_logs:
             self._write(is_clean=True)
 
-    def _has_all_of(self, registered: BrokerRegistration) -> bool:
+    def _has_all_of(self, registered: BrokerRegistration, were_logs_closed: bool) -> bool:
         try:
             found = json.loads(self._path.read_text())
-            if not (found["is_clean"] or (found["boot_id"] and found["boot_id"] == _boot_id())):
+            if not ((found["is_clean"] and were_logs_closed) or (found["boot_id"] and found["boot_id"] == _boot_id())):
                 return False
             if "broker_epoch" in found:  # as earlier releases wrote it
                 return bool(found["broker_epoch"] == registered.broker_epoch)

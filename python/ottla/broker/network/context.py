@@ -136,11 +136,11 @@ class RequestContext:
 
     def offline_replicas(self, partition: PartitionRegistration, *, is_away: bool) -> tuple[int, ...]:
         """The replicas that nobody reaches. Args: is_away: This broker's is in a log directory that is not online."""
-        own, brokers = self.broker.node_id, self.broker.metadata.image.brokers
+        own, image = self.broker.node_id, self.broker.metadata.image
         return tuple(
             replica
             for replica in partition.replicas
-            if (is_away if replica == own else (known := brokers.get(replica)) is None or known.fenced)
+            if (is_away if replica == own else not image.is_online(partition, replica))
         )
 
     def advertised_endpoint(self) -> tuple[str, int]:

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final
 from ottla.broker.observability.metrics import Family
 from ottla.common.config import TOPIC_KEYS, BrokerConfig, ResourceType, topic_setting
 from ottla.metadata.image import MetadataImage
-from ottla.metadata.records import NO_LEADER
 
 if TYPE_CHECKING:
     from ottla.broker.metadata.publisher import Published
@@ -56,7 +55,7 @@ def replication_families(
         overrides = image.config(ResourceType.TOPIC, topic.name)
         min_isr, _ = topic_setting(TOPIC_KEYS["min.insync.replicas"], overrides, config)
         for partition in topic.partitions.values():
-            found["offline_partitions"] += partition.leader == NO_LEADER
+            found["offline_partitions"] += not image.is_online(partition, partition.leader)
             found["preferred_replica_imbalance"] += partition.leader != partition.preferred_leader
             if partition.leader == node_id:
                 in_sync, replicas = len(partition.isr), len(partition.replicas)

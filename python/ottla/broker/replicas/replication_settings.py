@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
+from ottla.broker.observability.event_log import EventLog
 from ottla.common.config import ResourceType
 from ottla.metadata.image import MetadataImage
 
@@ -12,6 +13,9 @@ if TYPE_CHECKING:
     from ottla._native import DataPlane
     from ottla.broker.metadata.publisher import Published
 
+log = EventLog("replication")
+
+_MIN_ISR: Final = "min.insync.replicas"
 RACK_AWARE_SELECTOR: Final = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
 _THROTTLES: Final = (
     (True, "leader.replication.throttled.rate", "leader.replication.throttled.replicas"),
@@ -24,6 +28,11 @@ def configure_replication(plane: DataPlane, node_id: int, published: Published) 
     image, delta, config = published.image, published.delta, published.config
     if delta.changed_brokers and config.text("replica.selector.class") == RACK_AWARE_SELECTOR:
         plane.set_racks({i: broker.rack for i, broker in image.brokers.items() if broker.rack and broker.is_live})
+    if node_id in delta.changed_brokers and published.is_registered and image.brokers[node_id].is_live:
+        given, in_force = config.static.get(_MIN_ISR, "").strip(), config.text(_MIN_ISR)
+        if given and given != in_force:
+            remedy = f"the cluster keeps one value for all: ottla configs set broker '' {_MIN_ISR}={given}"
+            log.warning("configuration_overridden", key=_MIN_ISR, given=given, in_force=in_force, remedy=remedy)
     for is_leader, rate_key, replicas_key in _THROTTLES:
         rate = config.throttle(rate_key)
         replicas = [] if rate is None else list(throttled_replicas(image, replicas_key, node_id))

@@ -14,6 +14,9 @@ use crate::session::waiting::FetchLimits;
 use crate::storage::log_dir::PartitionId;
 use crate::types::TopicPartition;
 
+/// The slowest link that keeps a follower in sync by Kafka's defaults: a response of 10 MiB in 30 seconds.
+const SLOW_LINK_BYTES_A_MS: usize = 350;
+
 /// Called when there is something for `take_isr_changes`.
 type Waker = Arc<dyn Fn() + Send + Sync>;
 
@@ -24,7 +27,7 @@ pub(super) struct Replication {
     led: BTreeSet<PartitionId>,
     /// Those of them whose ISR should change.
     changing: BTreeSet<PartitionId>,
-    /// When each registered broker last fetched as a follower, in monotonic ms.
+    /// When each registered broker last fetched as a follower, in monotonic ms: see `Silence`.
     last_fetch_ms: BTreeMap<i32, i64>,
     waker: Option<Waker>,
     /// Brokers by rack, where consumers are sent to the nearest replica.
@@ -202,8 +205,12 @@ impl DataPlane {
             })
     }
 
-    /// Counts an answer to a follower against the quota.
-    pub(super) fn record_replicated(&self, fetch: &Fetch, read: &[PartitionResponse], replica_id: i32, now: Now) {
+    /// Counts an answer to a follower against the quota, and gives the follower the time to receive it.
+    pub(super) fn record_replicated(&mut self, fetch: &Fetch, read: &[PartitionResponse], replica_id: i32, now: Now) {
+        if let Some(last_fetch_ms) = self.replication.last_fetch_ms.get_mut(&replica_id) {
+            let bytes: usize = read.iter().map(PartitionResponse::records_bytes).sum();
+            *last_fetch_ms += (bytes / SLOW_LINK_BYTES_A_MS) as i64;
+        }
         let throttle = &self.replication.throttle;
         if replica_id < 0 || !throttle.is_on() {
             return;

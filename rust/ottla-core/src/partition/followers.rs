@@ -52,7 +52,7 @@ pub struct LeaderContext {
 pub struct Silence<'a> {
     /// A broker that has fetched nothing since then is silent, in monotonic ms.
     pub since_ms: i64,
-    /// When each broker last fetched any partition from this one.
+    /// When each broker last fetched any partition from this one; later by the time that it needs to receive the response.
     pub last_fetch_ms: &'a BTreeMap<i32, i64>,
 }
 
@@ -269,10 +269,11 @@ impl Followers {
         true
     }
 
-    /// End the lag time of silent followers at once, if enough others are in sync to go on without them.
+    /// End the lag time of silent followers at once, if enough others are in sync to go on without them. The leader
+    /// alone is never enough.
     pub fn give_up_on_silent(&mut self, silence: Silence<'_>, min_insync_replicas: i32) {
         let heard = self.all.iter().filter(|each| each.is_in_isr && !silence.covers(each));
-        if 1 + heard.count() >= self.required(min_insync_replicas) {
+        if 1 + heard.count() >= self.required(min_insync_replicas).max(2) {
             for follower in self.all.iter_mut().filter(|follower| silence.covers(follower)) {
                 follower.last_caught_up_ms = i64::MIN / 2;
             }
@@ -404,7 +405,7 @@ mod tests {
             since_ms: 1000,
             last_fetch_ms: &last_fetch_ms.iter().copied().collect(),
         };
-        followers.give_up_on_silent(silence, 2);
+        followers.give_up_on_silent(silence, 1);
         followers.consider_leaving(20, 4000);
         followers.proposal.map(|proposal| proposal.isr)
     }
