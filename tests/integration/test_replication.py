@@ -103,8 +103,8 @@ class Broker:
     def _ask(self, api: ApiKey, version: int, message: object) -> Any:
         with socket.create_connection(("127.0.0.1", self.port), timeout=SECONDS_MAX) as client:
             client.sendall(framed(encode_request_frame(api, version, message, correlation_id=1)))
-            size = int.from_bytes(client.recv(4, socket.MSG_WAITALL))
-            return decode_response_frame(api, version, client.recv(size, socket.MSG_WAITALL)).message
+            with client.makefile("rb") as stream:
+                return decode_response_frame(api, version, stream.read(int.from_bytes(stream.read(4)))).message
 
     def produce(self, *values: bytes, acks: int = -1) -> PartitionProduceResponse:
         records = build_batch([(None, value, wall_ms(), []) for value in values])
