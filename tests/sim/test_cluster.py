@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-SEED_S = 2
+SEED_S = 1
 """About how long a seed takes."""
 
 

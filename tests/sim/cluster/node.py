@@ -176,6 +176,8 @@ async def _run_sync(work: Callable[..., Any], *arguments: Any, limiter: Any = No
         await trio.sleep(node.world.random.choice((0, 0, 0.001, 0.004)))
         if monotonic() < node.disk_busy_until_s:
             await trio.sleep_until(node.disk_busy_until_s)
+        if process.is_dead:  # Trio had scheduled this step before the kill
+            await trio.sleep_forever()
         try:
             return work(*arguments)
         finally:
