@@ -10,7 +10,7 @@ from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.metadata.publisher import MetadataPublisher
 from ottla.broker.replicas.isr_changes import IsrChanges, Proposal
 from ottla.controller.partition_control import PartitionControl
-from tests.sim.cluster.checks import before
+from tests.sim.cluster.checks import PASSING_TOPIC, before
 from tests.sim.cluster.node import Node, current
 from tests.sim.cluster.world import World
 
@@ -23,15 +23,18 @@ def _replace(owner: type, name: str, change: Any) -> None:
 
 def early_watermark(_: World) -> None:
     """Once all replicas are in sync, a leader waits for none of them."""
-    hasty: dict[tuple[int, str, int], bool] = {}
+    hasty: dict[tuple[int, str, int], tuple[int, bool]] = {}
+    """By node and partition, with the latest partition epoch: the plane ignores a role that comes late."""
 
     def lead(lead: Any, plane: Any, topic: str, index: int, **role: Any) -> None:
         node_id = current().node.node_id
-        is_hasty = hasty[node_id, topic, index] = len(role["isr"]) == len(role["replicas"])
+        is_hasty = len(role["isr"]) == len(role["replicas"]) and topic != PASSING_TOPIC  # its epochs start again
+        latest = role["partition_epoch"], is_hasty
+        hasty[node_id, topic, index] = max(latest, hasty.get((node_id, topic, index), latest))
         lead(plane, topic, index, **role | {"isr": [node_id] if is_hasty else role["isr"]})
 
     def take_isr_changes(take: Any, plane: Any) -> list[Proposal]:
-        return [proposal for proposal in take(plane) if not hasty[current().node.node_id, *proposal[:2]]]
+        return [proposal for proposal in take(plane) if not hasty[current().node.node_id, *proposal[:2]][1]]
 
     _replace(ReplicatedPlane, "lead", lead)
     _replace(ReplicatedPlane, "take_isr_changes", take_isr_changes)
