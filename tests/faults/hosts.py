@@ -63,7 +63,7 @@ class Host:
 
     @contextmanager
     def unplugged(self) -> Iterator[None]:
-        """The switch passes nothing to or from this host, and tells nobody."""
+        """The switch passes nothing to or from this host. Its peers get no error."""
         sh(f"ip link set v{self.node_id} nomaster")
         yield
         sh(f"ip link set v{self.node_id} master switch")

@@ -32,7 +32,7 @@ class Process:
         """Its tasks do not run while this is above 0."""
         self.parked: list[trio.lowlevel.Task] = []
         self.step_at_s = 0.0
-        """When `step` is due. Whoever gives the process something to do sets this to 0."""
+        """When `step` is due. The run queue, a link or the data plane sets it to 0 when there is work."""
 
     def step(self) -> float:
         """Do a piece of what its native threads would. Returns the seconds until there is more."""
