@@ -10,6 +10,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 import trio
 import trio.testing
 
@@ -60,7 +61,7 @@ class NotedPlane:
             raise OSError("no space")
         self.calls.append(("create", topic, partition, leader_epoch, config["retention.ms"]))
         offsets = SimpleNamespace(leader_epoch=leader_epoch)
-        self.served[topic, partition] = SimpleNamespace(topic_id=topic_id, offsets=lambda: offsets)
+        self.served[topic, partition] = SimpleNamespace(topic=topic, topic_id=topic_id, offsets=lambda: offsets)
 
     def stall(self, topic: str) -> threading.Event:
         """The disk of a topic does not answer until the event is set."""
@@ -383,6 +384,52 @@ def test_a_disk_that_stalls_while_it_deletes_holds_up_its_namesake_only() -> Non
             assert plane.served.keys() == {("fast", 0)}
             disk.set()
         assert plane.served["t", 0].topic_id == NAMESAKE.bytes
+
+    run(scenario, patience_s=PATIENCE_S)
+
+
+@pytest.mark.parametrize("stalls_at", ["opening", "deleting"])
+def test_a_topic_waits_for_every_partition_of_its_namesake(stalls_at: str) -> None:
+    """The two have different partitions here, and the data plane holds one topic a name."""
+
+    async def scenario(publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
+        await commit(*topic("before", uuid.UUID(int=9)))
+        first = TopicRecord(name="t", topic_id=TOPIC), partition_record(0, leader=2), *map(partition_record, (1, 2))
+        async with trio.open_nursery() as nursery:
+            if stalls_at == "deleting":
+                await commit(*first)
+            disk = plane.stall("t")
+            if stalls_at == "opening":
+                Asking(nursery, commit, *first)
+                await trio.sleep(10)
+            Asking(nursery, commit, RemoveTopicRecord(topic_id=TOPIC))
+            await trio.sleep(10)
+            del plane.disks["t"]  # the new topic's disk answers
+            second = Asking(nursery, commit, *topic("t", NAMESAKE))
+            await trio.sleep(10)
+            has_waited = ("t", 0) not in plane.served and not second.is_answered
+            disk.set()
+        assert has_waited
+        assert plane.served.keys() == {("before", 0), ("t", 0)}
+        assert plane.calls[-1][:3] == ("create", "t", 0)
+
+    run(scenario, patience_s=PATIENCE_S)
+
+
+def test_a_replica_that_moves_back_before_a_stalled_disk_has_deleted_it_stays() -> None:
+    def move(index: int, to: int) -> PartitionChangeRecord:
+        return PartitionChangeRecord(partition_id=index, topic_id=TOPIC, replicas=(to,), isr=(to,), leader=to)
+
+    async def scenario(publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
+        await commit(*topic("t", TOPIC), partition_record(1))
+        disk = plane.stall("t")
+        async with trio.open_nursery() as nursery:
+            Asking(nursery, commit, move(0, 2), move(1, 2))
+            await trio.sleep(10)
+            Asking(nursery, commit, move(0, NODE), move(1, NODE))
+            await trio.sleep(10)
+            disk.set()
+        assert plane.served.keys() == {("t", 0), ("t", 1)}
 
     run(scenario, patience_s=PATIENCE_S)
 

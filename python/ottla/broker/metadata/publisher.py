@@ -12,6 +12,7 @@ Nothing else changes leadership in the data plane.
 
 from __future__ import annotations
 
+import contextlib
 import heapq
 import math
 import uuid
@@ -89,8 +90,11 @@ class _Opening:
 class _Work:
     """What one publication has to do on disks: delete partitions, then open others."""
 
-    doomed: Sequence[tuple[str, int]] = ()
+    doomed: list[tuple[str, int]] = field(default_factory=list)
+    """The worker takes them from the end. Until then a partition that is wanted again can be taken out."""
     openings: Sequence[_Opening] = ()
+    topics: set[tuple[str, bytes]] = field(default_factory=set)
+    """Names and ids of the topics that it may still have in the data plane, once it is late."""
     steps: int = 0
     """Partitions dealt with so far: a disk on which this grows is slow, and does not stall."""
     failed: list[_Opening] = field(default_factory=list)
@@ -259,6 +263,8 @@ class MetadataPublisher:
             return True
         partitions = [f"{topic}-{index}" for topic, index in self._busy if self._busy[topic, index] is work]
         log.error("disk_stalls", waiting_for=partitions[:10], count=len(partitions))
+        served = filter(None, (self._plane.partition(*at) for at in tuple(work.doomed)))
+        work.topics = {(p.topic, p.topic_id) for p in served} | {(o.topic, o.topic_id) for o in work.openings}
         self._late.append(work)
         return False
 
@@ -283,6 +289,7 @@ class MetadataPublisher:
             opened = [o for o in work.openings if self._is_served(o)]
             wanted = [o for o in opened if self._has_replica(o)]
             unwanted = [(o.topic, o.partition) for o in opened if o not in wanted]
+            unwanted = [at for at in unwanted if at not in self._busy]  # or other work deletes it
             for opening in wanted:
                 self._catch_up(opening)
             self._tell_unavailable()
@@ -329,8 +336,16 @@ class MetadataPublisher:
 
     def _is_in_the_way(self, opening: _Opening) -> bool:
         """Whether the partition, or one of the same name before it, is still to be taken in or removed."""
-        at = (opening.topic, opening.partition)
-        return at in self._busy or self._plane.partition(*at) is not None
+        return bool(self._awaited_by(opening)) or self._plane.partition(opening.topic, opening.partition) is not None
+
+    def _awaited_by(self, opening: _Opening) -> list[_Work]:
+        """Late work on this partition, or on an earlier topic of its name: the data plane holds one topic a name."""
+        return [
+            work
+            for work in self._late
+            if work is self._busy.get((opening.topic, opening.partition))
+            or any(name == opening.topic and topic_id != opening.topic_id for name, topic_id in work.topics)
+        ]
 
     async def _publish(self, image: MetadataImage, delta: MetadataDelta) -> None:
         config = self._config_of(image)
@@ -344,7 +359,7 @@ class MetadataPublisher:
         doomed += self._moved_away(image, delta)
         self._tell_peers(image, delta)
         openings = list(self._to_open(image, delta))
-        under_way = [o for o in openings if (o.topic, o.partition) in self._busy]
+        under_way = [o for o in openings if self._awaited_by(o)]
         self._unopened += under_way
         work = _Work(doomed=doomed, openings=[o for o in openings if o not in under_way])
         is_late = not await self._carry_out(work)
@@ -359,7 +374,7 @@ class MetadataPublisher:
         is_late_too = not await self._carry_out(deleting)
         self._tell_unavailable()
         late = [work] * is_late + [deleting] * is_late_too
-        late += {id(busy): busy for o in under_way if (busy := self._busy.get((o.topic, o.partition)))}.values()
+        late += dict.fromkeys(awaited for o in under_way for awaited in self._awaited_by(o))
         if late:
             self._held_up.append((self._published_offset + 1, image.offset, late))
         # Whoever waited may now rely on what it asked for: new partitions serve, deleted ones do not.
@@ -399,6 +414,8 @@ class MetadataPublisher:
                     continue
                 partition = self._plane.partition(topic.name, index)
                 if partition is not None and partition.topic_id == topic_id.bytes:
+                    with contextlib.suppress(KeyError, ValueError):  # it may have been on its way out
+                        self._busy[topic.name, index].doomed.remove((topic.name, index))
                     self._enter(topic.name, index, role)
                     continue
                 if self._offline is not None and self._offline.is_offline(topic, index):
@@ -566,7 +583,8 @@ class MetadataPublisher:
 
     def _delete_all(self, work: _Work) -> None:
         """Delete partitions. In a worker thread."""
-        for topic, index in work.doomed:
+        while work.doomed:
+            topic, index = work.doomed.pop()
             work.steps += 1
             try:
                 self._plane.delete_partition(topic, index, now_ms(), wall_ms())
