@@ -53,7 +53,9 @@ class ShareCoordinatorModel(RuleBasedStateMachine):
             assert answer.error_code is ErrorCode.FENCED_STATE_EPOCH
             return
         assert answer.error_code is ErrorCode.NONE
-        self.known[key] = Model(epoch, start)
+        is_repeated = start == -1 and key in self.known and self.known[key].state_epoch == epoch
+        if not is_repeated:
+            self.known[key] = Model(epoch, start)
         self.fence(key, 0, epoch)
 
     @rule(key=keys, leader=st.integers(-1, 5))
@@ -66,8 +68,7 @@ class ShareCoordinatorModel(RuleBasedStateMachine):
         else:
             self.check(key, answer)
             if leader != -1:
-                if leader != self.fences[key][0]:
-                    self.known[key] = replace(self.known[key], leader_epoch=leader)
+                self.known[key] = replace(self.known[key], leader_epoch=leader)
                 self.fence(key, leader, 0)
 
     @rule(

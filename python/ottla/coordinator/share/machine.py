@@ -144,6 +144,7 @@ class ShareCoordinatorMachine:
         """Begin a state, or begin it anew: without batches.
 
         Where it is to begin at an offset, it is a state of the partition's leader of that time; else of none.
+        A repeated request without an offset changes nothing: a late copy must not undo what the group has done since.
 
         The error may be FENCED_STATE_EPOCH or UNKNOWN_TOPIC_OR_PARTITION.
         """
@@ -156,6 +157,8 @@ class ShareCoordinatorMachine:
             topic = self._checked_topic(key)
         except KafkaError as error:
             return Outcome().reply(token, _refused(result, error))
+        if state is not None and (data.state_epoch, data.start_offset) == (state.state_epoch, NO_OFFSET):
+            return Outcome().write((), Reply(token, result))
         begun = ShareState(
             snapshot_epoch=0 if state is None else state.snapshot_epoch + 1,
             state_epoch=data.state_epoch,
@@ -187,7 +190,7 @@ class ShareCoordinatorMachine:
             start_offset=state.start_offset,
             state_batches=tuple(read_share_group_state.StateBatch(**batch._asdict()) for batch in state.batches),
         )
-        if data.leader_epoch in (NO_EPOCH, state.leader_epoch_max):
+        if data.leader_epoch in (NO_EPOCH, state.leader_epoch):
             return Outcome().write((), Reply(token, found))
         record = self._next_record(
             key,

@@ -100,6 +100,24 @@ def test_a_state_that_begins_at_an_offset_is_of_the_leader_of_that_time() -> Non
     assert len(lab.log) == written
 
 
+def test_a_late_copy_of_the_request_that_began_a_state_undoes_nothing() -> None:
+    lab = ShareLab()
+    lab.initialize(-1)
+    lab.read(leader_epoch=1)
+    lab.write(start_offset=141, leader_epoch=1)
+    assert lab.initialize(-1).error_code is ErrorCode.NONE
+    assert (lab.summary().start_offset, lab.summary().leader_epoch) == (141, 1)
+
+
+def test_a_state_that_was_begun_anew_is_of_the_leader_that_reads_it_again() -> None:
+    lab = ShareLab()
+    lab.initialize(-1)
+    lab.read(leader_epoch=1)
+    lab.initialize(-1, state_epoch=1)
+    lab.read(leader_epoch=1)
+    assert (lab.summary().start_offset, lab.summary().leader_epoch) == (-1, 1)
+
+
 def test_a_leader_that_has_been_succeeded_is_fenced() -> None:
     lab = ShareLab()
     lab.initialize()
