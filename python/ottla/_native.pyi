@@ -535,5 +535,5 @@ class Partition:
     def flush(self) -> int:
         """Sync everything appended so far; returns the offset below which all survives a power failure. SLOW."""
 
-    def reopen(self, wall_ms: int) -> None:
-        """Bring an offline log back through recovery. SLOW. Raises: KafkaError (damaged), OSError."""
+    def reopen(self, wall_ms: int, *, must_be_whole: bool) -> None:
+        """Recover an offline log. SLOW. Raises: KafkaError (damaged, or shorter than it must be), OSError."""

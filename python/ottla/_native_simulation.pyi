@@ -26,5 +26,8 @@ class SimulatedDisk:
     def fail(self, operation: Literal["write", "sync"], *, path_suffix: str, times: int, errno: int | None) -> None:
         """Fail the next calls on files with that suffix. Without an `errno` a sync succeeds and does nothing."""
 
+    def forget_at_sync(self, directory: str) -> None:
+        """Fail the next sync of each segment in a directory. The segment loses what a power failure would take."""
+
     def heal(self) -> None:
         """End all failures, and make room."""

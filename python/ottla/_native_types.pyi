@@ -22,6 +22,8 @@ class LogDirInfo(TypedDict):
     cluster_id: str
     was_clean: bool
     """Whether the last stop was clean, so that nothing had to be scanned."""
+    had_failed_logs: bool
+    """Whether the last run left logs that had failed, or that it could not open: they may have lost records."""
     tail_bytes: int
     """Bytes of appends taken and not yet written."""
     is_full: bool

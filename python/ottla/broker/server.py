@@ -494,7 +494,7 @@ class Server:
                 await in_thread(partial(set_strays_aside, plane, publisher.topic, held, identity.node_id))
                 services.start_soon(publisher.run)
                 await services.start(verifier.run)
-                run = incarnation_id, publisher.registration, was_clean
+                run = incarnation_id, publisher.registration, found
                 previous = -1 if cluster is None else await in_thread(partial(cluster.last_registration.begin, *run))
                 await lifecycle.start(previous_broker_epoch=previous)
                 if cluster is not None and others is not None:
@@ -517,7 +517,7 @@ class Server:
                     lambda: MaintenanceSettings.of(publisher.broker_config),
                     share_partitions.on_log_start,
                     on_high_watermark,
-                    assignments.set_failed,
+                    assignments,
                 )
                 page = metrics_page(broker, others, lambda: len(self.connections))
                 http = self._open_http(page, services, resources)

@@ -22,6 +22,7 @@ from ottla.errors import ErrorCode
 from ottla.metadata.delta import MetadataDelta
 from ottla.metadata.image import BrokerRegistration
 from ottla.metadata.records import (
+    DIRECTORY_FAILED,
     DIRECTORY_LOST,
     DIRECTORY_MIGRATING,
     DIRECTORY_UNASSIGNED,
@@ -32,7 +33,9 @@ from ottla.metadata.records import (
 from ottla.protocol.messages.broker_heartbeat import BrokerHeartbeatRequest
 from ottla.protocol.messages.broker_registration import BrokerRegistrationRequest
 
-RESERVED_DIRECTORIES: Final = frozenset({None, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, DIRECTORY_LOST})
+RESERVED_DIRECTORIES: Final = frozenset(
+    {None, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, DIRECTORY_LOST, DIRECTORY_FAILED}
+)
 """Ids that no directory can have; on the wire the all-zero one is null."""
 
 

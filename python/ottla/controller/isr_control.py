@@ -11,13 +11,13 @@ import uuid
 from collections.abc import Sequence
 
 from ottla.controller.cluster_control import ClusterControl
-from ottla.controller.partition_change import RECOVERED, RECOVERING, Target, change_partition
+from ottla.controller.partition_change import RECOVERED, RECOVERING, Target, change_partition, without
 from ottla.controller.partition_control import PartitionControl
 from ottla.controller.result import ControllerResult
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.delta import MetadataDelta
 from ottla.metadata.image import PartitionRegistration, TopicImage
-from ottla.metadata.records import NO_LEADER_CHANGE, PartitionChangeRecord
+from ottla.metadata.records import DIRECTORY_FAILED, DIRECTORY_LOST, NO_LEADER_CHANGE, PartitionChangeRecord
 from ottla.protocol.messages.alter_partition import (
     AlterPartitionRequest,
     AlterPartitionRequestPartitionData,
@@ -118,6 +118,10 @@ class IsrControl:
             return ErrorCode.INVALID_REQUEST
         if not all(map(self._may_be_in_sync, _new_isr(wanted))):
             return ErrorCode.INELIGIBLE_REPLICA
+        if any(
+            partition.directory_of(new) in (DIRECTORY_FAILED, DIRECTORY_LOST) for new in without(isr, partition.isr)
+        ):
+            return ErrorCode.INELIGIBLE_REPLICA  # its log may come back shorter than the leader last saw it
         return ErrorCode.NONE
 
     def _may_be_in_sync(self, replica: BrokerState) -> bool:

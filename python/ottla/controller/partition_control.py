@@ -17,7 +17,7 @@ from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.delta import MetadataDelta
 from ottla.metadata.features import ELR_VERSION_FEATURE
 from ottla.metadata.image import BrokerRegistration, PartitionRegistration, TopicImage
-from ottla.metadata.records import DIRECTORY_LOST, NO_LEADER, PartitionChangeRecord
+from ottla.metadata.records import DIRECTORY_FAILED, DIRECTORY_LOST, NO_LEADER, PartitionChangeRecord
 from ottla.protocol.messages.elect_leaders import (
     ElectLeadersRequest,
     ElectLeadersResponse,
@@ -26,6 +26,7 @@ from ottla.protocol.messages.elect_leaders import (
 )
 
 _ELECTIONS: Final = {0: Election.PREFERRED, 1: Election.UNCLEAN}
+_OFFLINE: Final = (DIRECTORY_FAILED, DIRECTORY_LOST)
 ELECTIONS_MAX: Final = 1000
 """Leaderships that move by themselves in one batch (Kafka: MAX_ELECTIONS_PER_IMBALANCE)."""
 
@@ -132,16 +133,18 @@ class PartitionControl:
     def on_broker_restarted(self, broker_id: int, *, was_clean: bool) -> list[PartitionChangeRecord]:
         """A broker has started anew, and is fenced so far.
 
-        A crash may have cost it records that it had acknowledged, so it is not eligible any more where others are. A
-        partition of which it has the only replica stays as it is until the broker is unfenced: nobody else could lead,
-        and its start costs one change a partition rather than two.
+        A crash may have cost it records that it had acknowledged, so it is not eligible any more where others are. The
+        same holds for a log that had failed: the new process cannot tell where that one should end.
+        A partition of which it has the only replica stays as it is until the broker is unfenced: no other broker could
+        lead, and its start costs one change a partition rather than two.
         """
 
         def target_of(partition: PartitionRegistration) -> Target | None:
             is_concerned = broker_id in partition.isr or broker_id in partition.eligible_leader_replicas
             if len(partition.replicas) == 1 or not (is_concerned or broker_id == partition.leader):
                 return None
-            return Target(isr=without(partition.isr, (broker_id,)), crashed=None if was_clean else broker_id)
+            has_all = was_clean and partition.directory_of(broker_id) != DIRECTORY_FAILED
+            return Target(isr=without(partition.isr, (broker_id,)), crashed=None if has_all else broker_id)
 
         return self._changes(target_of, goes=broker_id)
 
@@ -169,13 +172,17 @@ class PartitionControl:
         return self._changes(target_of, goes=broker_id)
 
     def on_replica_assigned(self, broker_id: int, assignment: PartitionChangeRecord) -> PartitionChangeRecord | None:
-        """A broker reports a replica as lost, or as back. The last replica in sync stays in the ISR."""
+        """A broker reports that a replica's log has failed, has lost records, or is back.
+
+        A log that has only failed may stay eligible: its broker reports a loss before it brings the log back shorter.
+        """
         topic, index = self._metadata.topics[assignment.topic_id], assignment.partition_id
         before = topic.partitions[index]
         after = before.merge(assignment)
-        if after.directory_of(broker_id) == DIRECTORY_LOST and (others := without(after.isr, (broker_id,))):
-            target = Target(isr=others, crashed=broker_id)
-        elif before.directory_of(broker_id) == DIRECTORY_LOST and after.leader == NO_LEADER:
+        if (directory := after.directory_of(broker_id)) in _OFFLINE and len(after.replicas) > 1:
+            crashed = broker_id if directory == DIRECTORY_LOST else None
+            target = Target(isr=without(after.isr, (broker_id,)), crashed=crashed)
+        elif before.directory_of(broker_id) in _OFFLINE and after.leader == NO_LEADER:
             target = Target()
         else:
             return None

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, TypeVar, cast
 from ottla.common.frozen import frozen
 from ottla.metadata.held_records import HeldRecord
 from ottla.metadata.records import (
+    DIRECTORY_FAILED,
     DIRECTORY_LOST,
     DIRECTORY_MIGRATING,
     DIRECTORY_UNASSIGNED,
@@ -190,7 +191,7 @@ class BrokerRegistration:
         """Whether a replica in this log directory is in reach. One that no directory is known of yet counts as such."""
         if directory in (DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING):
             return True
-        return directory != DIRECTORY_LOST and (not self.log_dirs or directory in self.log_dirs)
+        return directory not in (DIRECTORY_FAILED, DIRECTORY_LOST) and (not self.log_dirs or directory in self.log_dirs)
 
     @classmethod
     def of(cls, record: RegisterBrokerRecord) -> BrokerRegistration:

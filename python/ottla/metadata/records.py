@@ -43,6 +43,8 @@ DIRECTORY_MIGRATING: Final = uuid.UUID(int=0)
 DIRECTORY_UNASSIGNED: Final = uuid.UUID(int=1)
 DIRECTORY_LOST: Final = uuid.UUID(int=2)
 """Ids that are no directory's."""
+DIRECTORY_FAILED: Final = uuid.UUID(int=3)
+"""Ottla's own, among the ids that Kafka reserves: the replica's log is offline, and is not known to lack records."""
 
 
 class MalformedRecord(Exception):

@@ -99,7 +99,7 @@ fn check_frames(bytes: &[u8]) {
 
 fn recover(world: &mut World) {
     for id in world.plane.take_offline() {
-        let _ = world.partition(id).reopen(support::WALL_MS);
+        let _ = world.partition(id).reopen(true, support::WALL_MS);
     }
 }
 

@@ -91,6 +91,10 @@ struct State {
     reported_high_watermark: i64,
     /// What of the log was visible to followers then.
     reported_visible: i64,
+    /// Where a follower is cutting its log: recovery need not find what lay behind.
+    cutting_at: Option<i64>,
+    /// Below it, another program wrote the log: segments may have gaps between them.
+    foreign_end_offset: i64,
     /// Failed generations that `on_completion` has not told of.
     unreported_failure: bool,
     /// What of the log was lost since somebody last looked.
@@ -448,6 +452,14 @@ impl Partition {
                         ..state.told()
                     };
                 }
+            }
+            // A sync that was queued before a cut may fail after it.
+            Outcome::Failed { reason, .. } if state.status == Status::Online && state.check_synced().is_err() => {
+                state.status = Status::Offline(reason.clone());
+                return Progress {
+                    went_offline: true,
+                    ..state.told()
+                };
             }
             Outcome::Offline => {
                 return Progress {

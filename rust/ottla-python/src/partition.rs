@@ -368,8 +368,9 @@ impl Partition {
         py.detach(|| self.core.flush()).map_err(|error| into_py(py, &error))
     }
 
-    fn reopen(&self, py: Python<'_>, wall_ms: i64) -> PyResult<()> {
-        py.detach(|| self.core.reopen(wall_ms))
+    #[pyo3(signature = (wall_ms, *, must_be_whole))]
+    fn reopen(&self, py: Python<'_>, wall_ms: i64, must_be_whole: bool) -> PyResult<()> {
+        py.detach(|| self.core.reopen(must_be_whole, wall_ms))
             .map_err(|error| into_py(py, &error))
     }
 }

@@ -77,6 +77,19 @@ impl SimulatedDisk {
         Ok(())
     }
 
+    fn forget_at_sync(&self, directory: PathBuf) {
+        let is_segment = |path: &PathBuf| path.starts_with(&directory) && path.extension() == Some("log".as_ref());
+        for path in self.0.paths().into_iter().filter(is_segment) {
+            self.0.inject(Fault {
+                path_suffix: path.to_string_lossy().into_owned(),
+                operation: Operation::Sync,
+                effect: Effect::Forgets,
+                after: 0,
+                times: 1,
+            });
+        }
+    }
+
     fn heal(&self) {
         self.0.heal();
         self.0.set_capacity(None);

@@ -170,13 +170,14 @@ def test_share_states_come_together_from_their_coordinators() -> None:
 def test_a_broker_claims_to_have_lost_nothing_only_where_that_is_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def start(run: int, *, registered_run: int, were_logs_closed: bool = True) -> tuple[int, LastRegistration]:
+    def start(run: int, *, registered_run: int, **found: bool) -> tuple[int, LastRegistration]:
         """Each run that registers gets ten times its number as its epoch."""
         registered: Any = SimpleNamespace(
             incarnation_id=uuid.UUID(int=registered_run), broker_epoch=10 * registered_run
         )
         last = LastRegistration(str(tmp_path))
-        return last.begin(uuid.UUID(int=run), registered, were_logs_closed), last
+        log_dir: Any = {"was_clean": True, "had_failed_logs": False} | found
+        return last.begin(uuid.UUID(int=run), registered, [log_dir]), last
 
     assert start(2, registered_run=1)[0] == -1, "an empty disk"
     assert start(3, registered_run=2)[0] == 20, "killed, if only before it learned its epoch"
@@ -193,10 +194,11 @@ def test_a_broker_claims_to_have_lost_nothing_only_where_that_is_so(
     last.end()
     monkeypatch.setattr(last_registration, "_boot_id", lambda: "a fourth")
     stopped = (tmp_path / last_registration.FILE).read_text()
-    assert start(9, registered_run=8, were_logs_closed=False)[0] == -1, "a disk hung at the stop"
+    assert start(9, registered_run=8, was_clean=False)[0] == -1, "a disk hung at the stop"
     (tmp_path / last_registration.FILE).write_text(stopped)
     assert start(9, registered_run=8)[0] == 80
     (tmp_path / last_registration.FILE).write_text('{"broker_epoch": 90, "is_clean": true, "boot_id": ""}')
     assert start(10, registered_run=9)[0] == 90, "of an earlier release"
     (tmp_path / last_registration.FILE).write_text("{")
     assert start(11, registered_run=10)[0] == -1
+    assert start(12, registered_run=11, had_failed_logs=True)[0] == -1, "the kernel may have dropped pages"

@@ -21,6 +21,7 @@ from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.delta import MetadataDelta
 from ottla.metadata.image import EMPTY_IMAGE, MetadataImage, TopicImage
 from ottla.metadata.records import (
+    DIRECTORY_FAILED,
     DIRECTORY_LOST,
     DIRECTORY_UNASSIGNED,
     MetadataRecord,
@@ -206,3 +207,30 @@ def test_many_are_told_in_parts() -> None:
     found.run()
     assert [len(told) for told in found.told] == [ASSIGNMENTS_MAX, ASSIGNMENTS_MAX, 1]
     assert {index for told in found.told for _, index in told} == set(range(count))
+
+
+def test_a_failed_log_may_come_back_shorter_once_the_controller_knows_of_the_loss() -> None:
+    def is_counted_on(**change: Any) -> bool:
+        broker.publish(PartitionChangeRecord(partition_id=0, topic_id=TOPIC, **change))
+        return broker.assignments.is_counted_on("t", 0, TOPIC.bytes)
+
+    def report(how: uuid.UUID | None) -> None:
+        broker.assignments.set_failed("t", 0, TOPIC.bytes, how)
+
+    broker = Assigning()
+    broker.log_dirs["t", 0] = 0
+    broker.publish(TopicRecord(name="t", topic_id=TOPIC), placed(0, A))
+    assert not is_counted_on(), "a lone replica has the most that is left"
+    assert is_counted_on(replicas=(NODE, 2), directories=(A, B))
+    report(DIRECTORY_FAILED)
+    broker.run()
+    assert is_counted_on(leader=2, isr=(2,), directories=(DIRECTORY_FAILED, B)), "it may be eligible"
+    report(DIRECTORY_LOST)
+    report(DIRECTORY_FAILED)
+    broker.run()
+    assert is_counted_on(), "the metadata here does not have the loss yet"
+    assert not is_counted_on(directories=(DIRECTORY_LOST, B))
+    assert [told[TOPIC, 0] for told in broker.told] == [DIRECTORY_FAILED, DIRECTORY_LOST]
+    report(None)
+    report(DIRECTORY_LOST)
+    assert is_counted_on(), "the metadata shows an earlier loss"

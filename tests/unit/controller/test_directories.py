@@ -3,11 +3,18 @@
 from __future__ import annotations
 
 import uuid
+from collections.abc import Callable
 
 import pytest
 
 from ottla.errors import ErrorCode
-from ottla.metadata.records import DIRECTORY_LOST, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED
+from ottla.metadata.records import (
+    DIRECTORY_FAILED,
+    DIRECTORY_LOST,
+    DIRECTORY_MIGRATING,
+    DIRECTORY_UNASSIGNED,
+    NO_LEADER,
+)
 from ottla.protocol.messages.assign_replicas_to_dirs import (
     AssignReplicasToDirsRequest,
     AssignReplicasToDirsRequestDirectoryData,
@@ -15,8 +22,10 @@ from ottla.protocol.messages.assign_replicas_to_dirs import (
     AssignReplicasToDirsRequestTopicData,
     AssignReplicasToDirsResponse,
 )
+from tests.unit.controller import test_isr
 from tests.unit.controller.helpers import Cluster
 from tests.unit.controller.test_cluster import create
+from tests.unit.controller.test_isr import come_back, crash, summary
 
 FIRST, SECOND, THIRD = (uuid.UUID(int=500 + number) for number in range(3))
 UNKNOWN = uuid.UUID(int=999)
@@ -99,6 +108,68 @@ def test_what_was_not_told_of_is_lost_if_a_directory_is_away(
     assert cluster.partition("t") == now
     assert assign(cluster, 1, {(topic_id, 0): SECOND}) == [ErrorCode.NONE]
     assert cluster.partition("t").directory_of(1) == SECOND
+
+
+def fail_log(cluster: Cluster, broker_id: int, how: uuid.UUID = DIRECTORY_FAILED) -> Callable[[], object]:
+    """The broker reports its log of t-0 as failed. Returns what reports it as back."""
+    replica, directory = (cluster.image().topic_ids["t"], 0), cluster.partition("t").directory_of(broker_id)
+    assign(cluster, broker_id, {replica: how})
+    return lambda: assign(cluster, broker_id, {replica: directory})
+
+
+def test_a_failed_log_is_awaited_when_the_only_other_replica_in_sync_loses_power() -> None:
+    cluster = test_isr.started(3, 1, 2, min_isr=2, elr=True)
+    crash(cluster, 2)
+    bring_back = fail_log(cluster, 3)
+    assert summary(cluster.partition("t")) == (1, (1,), (3,), ())
+    crash(cluster, 1)
+    come_back(cluster, 1, clean=False)
+    assert summary(cluster.partition("t")) == (NO_LEADER, (), (3,), (1,))
+    bring_back()
+    assert summary(cluster.partition("t")) == (3, (3,), (), ())
+
+
+def test_an_eligible_replica_takes_over_from_the_last_one_in_sync_whose_log_fails() -> None:
+    cluster = test_isr.started(1, 2, min_isr=2, elr=True)
+    test_isr.propose(cluster, (1,))
+    fail_log(cluster, 1)
+    assert summary(cluster.partition("t")) == (2, (2,), (1,), ())
+
+
+def test_a_log_that_has_lost_records_is_neither_eligible_nor_in_sync_until_it_has_fetched_them() -> None:
+    cluster = test_isr.started(1, 2, min_isr=2, elr=True)
+    bring_back = fail_log(cluster, 2)
+    assert summary(cluster.partition("t")) == (1, (1,), (2,), ())
+    fail_log(cluster, 2, DIRECTORY_LOST)
+    assert summary(cluster.partition("t")) == (1, (1,), (), ())
+    assert test_isr.propose(cluster, (1, 2)).error_code is ErrorCode.INELIGIBLE_REPLICA
+    bring_back()
+    assert test_isr.propose(cluster, (1, 2)).isr == (1, 2)
+
+
+def test_a_restart_ends_the_eligibility_of_a_failed_log() -> None:
+    cluster = test_isr.started(1, 2, min_isr=2, elr=True)
+    crash(cluster, 2)
+    bring_back = fail_log(cluster, 1)
+    crash(cluster, 1)
+    come_back(cluster, 1, clean=True)
+    bring_back()
+    assert summary(cluster.partition("t")) == (NO_LEADER, (), (2,), (1,))
+
+
+@pytest.mark.parametrize("elr", [False, True])
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("how", [DIRECTORY_FAILED, DIRECTORY_LOST])
+def test_the_last_replica_in_sync_leads_again_when_its_log_is_back(elr: bool, restarts: bool, how: uuid.UUID) -> None:
+    cluster = test_isr.started(1, 2, elr=elr)
+    crash(cluster, 2)
+    bring_back = fail_log(cluster, 1, how)
+    if restarts:
+        crash(cluster, 1)
+        come_back(cluster, 1, clean=True)
+    assert cluster.partition("t").leader == NO_LEADER
+    bring_back()
+    assert summary(cluster.partition("t")) == (1, (1,), (), ())
 
 
 def test_what_is_known_makes_no_record() -> None:

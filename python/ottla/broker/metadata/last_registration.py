@@ -2,7 +2,7 @@
 
 A broker that ended in order says so when it registers: its replicas may lead again. So may those of a process that was
 killed, as long as the machine has run on: what is acknowledged was written to files before, and the kernel keeps that.
-Only a machine that went down takes it along, and then the broker says nothing.
+A machine that went down takes it along, and so may a sync that failed. After either the broker says nothing.
 
 The file names incarnations, because a broker knows its incarnation before it registers. It may be killed before it
 learns its epoch.
@@ -14,10 +14,14 @@ import contextlib
 import json
 import os
 import uuid
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ottla.metadata.image import BrokerRegistration
+
+if TYPE_CHECKING:
+    from ottla._native_types import LogDirInfo
 
 FILE: Final = "last-registration"
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
@@ -32,15 +36,17 @@ class LastRegistration:
         self._incarnation_ids: list[str] = []
         self._path = Path(directory) / FILE
 
-    def begin(self, incarnation_id: uuid.UUID, registered: BrokerRegistration | None, were_logs_closed: bool) -> int:
+    def begin(
+        self, incarnation_id: uuid.UUID, registered: BrokerRegistration | None, log_dirs: Sequence[LogDirInfo]
+    ) -> int:
         """Note a run before it registers. Returns the epoch of `registered` if nothing was lost since; -1 otherwise.
 
         Args:
             registered: What the controller has of this broker.
-            were_logs_closed: Whether each log directory had the marker of a clean stop. One that hung has none.
+            log_dirs: As the start found them. One that hung at the stop lacks the marker of a clean stop.
         """
         self._incarnation_ids, previous_epoch = [str(incarnation_id)], -1
-        if registered is not None and self._has_all_of(registered, were_logs_closed):
+        if registered is not None and self._has_all_of(registered, log_dirs):
             self._incarnation_ids.append(str(registered.incarnation_id))  # this run may never register
             previous_epoch = registered.broker_epoch
         self._write(is_clean=False)
@@ -51,7 +57,10 @@ class LastRegistration:
         if self.has_opened_logs:
             self._write(is_clean=True)
 
-    def _has_all_of(self, registered: BrokerRegistration, were_logs_closed: bool) -> bool:
+    def _has_all_of(self, registered: BrokerRegistration, log_dirs: Sequence[LogDirInfo]) -> bool:
+        if any(log_dir["had_failed_logs"] for log_dir in log_dirs):
+            return False
+        were_logs_closed = all(log_dir["was_clean"] for log_dir in log_dirs)
         try:
             found = json.loads(self._path.read_text())
             if not ((found["is_clean"] and were_logs_closed) or (found["boot_id"] and found["boot_id"] == _boot_id())):

@@ -19,7 +19,7 @@ from ottla.broker.observability.event_log import EventLog
 from ottla.broker.replicas.data_dirs import DataDirs
 from ottla.broker.replicas.held_partitions import HeldPartitions
 from ottla.errors import KafkaError
-from ottla.metadata.image import MetadataImage, PartitionRegistration, TopicImage
+from ottla.metadata.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration, TopicImage
 from ottla.metadata.records import DIRECTORY_LOST, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED
 from ottla.replication.roles import Replica
 
@@ -119,12 +119,13 @@ class DirectoryAssignments:
         self._assign = assign
         self._node_id = node_id
         self._directory_ids = tuple(directory_ids.values())
-        self._failed: set[Replica] = set()
+        self._image = EMPTY_IMAGE
+        self._failed: dict[Replica, uuid.UUID] = {}
         self._pending: dict[Replica, uuid.UUID] = {}
         self._woken = trio.Event()
 
     def on_published(self, published: Published) -> None:
-        image = published.image
+        self._image = image = published.image
         changed: Mapping[uuid.UUID, Collection[int]] = published.delta.changed_partitions
         if published.is_retry:
             changed = {topic.topic_id: topic.partitions.keys() for topic in image.topics.values()}
@@ -141,17 +142,33 @@ class DirectoryAssignments:
         """A replica may be in another log directory now."""
         if (partition := self._plane.partition(topic, index)) is not None:
             replica = uuid.UUID(bytes=partition.topic_id), index
-            self._pending[replica] = (
-                DIRECTORY_LOST if replica in self._failed else self._directory_ids[partition.log_dir]
-            )
+            self._pending[replica] = self._failed.get(replica) or self._directory_ids[partition.log_dir]
             self._woken.set()
 
-    def set_failed(self, topic: str, index: int, topic_id: bytes, has_failed: bool) -> None:
-        """A log cannot be recovered, or that is over. The controller lets another replica lead meanwhile."""
+    def set_failed(self, topic: str, index: int, topic_id: bytes, how: uuid.UUID | None) -> None:
+        """A log is offline, or that is over. The controller lets another replica lead meanwhile.
+
+        Args: how: DIRECTORY_FAILED; DIRECTORY_LOST once the log is known to lack records, which stays so; None.
+        """
         replica = uuid.UUID(bytes=topic_id), index
-        if has_failed != (replica in self._failed):
-            self._failed ^= {replica}
+        before = self._failed.pop(replica, None)
+        if how is not None:
+            self._failed[replica] = how = DIRECTORY_LOST if before == DIRECTORY_LOST else how
+        if how != before:
             self.on_moved(topic, index)
+
+    def is_counted_on(self, topic: str, index: int, topic_id: bytes) -> bool:
+        """Whether a failed log must not come back shorter: it could lead then, and the other replicas would follow it.
+
+        That ends when the controller has committed the report of the loss, and this broker has the role that follows.
+        """
+        replica, partition = (uuid.UUID(bytes=topic_id), index), self._image.partition(topic, index)
+        if partition is None or len(partition.replicas) == 1:
+            return False
+        is_told = self._failed.get(replica) == DIRECTORY_LOST and replica not in self._pending
+        return (
+            not is_told or partition.directory_of(self._node_id) != DIRECTORY_LOST or partition.leader == self._node_id
+        )
 
     def _moved_to(self, topic: TopicImage, index: int, registration: PartitionRegistration) -> uuid.UUID | None:
         """Where a partition is, unless the metadata knows."""

@@ -13,9 +13,11 @@ from ottla.broker.observability.event_log import EventLog
 from ottla.broker.worker import in_thread
 from ottla.common.frozen import frozen
 from ottla.errors import KafkaError
+from ottla.metadata.records import DIRECTORY_FAILED, DIRECTORY_LOST
 
 if TYPE_CHECKING:
     from ottla._native import DataPlane, LogMaintenance
+    from ottla.broker.replicas.directories import DirectoryAssignments
     from ottla.common.config import BrokerConfig
 
 log = EventLog("logs")
@@ -56,7 +58,7 @@ async def maintain_logs(
     settings: Callable[[], MaintenanceSettings],
     on_log_start: Callable[[str, int], None],
     on_log_back: Callable[[str, int, int], None],
-    set_failed: Callable[[str, int, bytes, bool], None],
+    assignments: DirectoryAssignments,
 ) -> None:
     """Look after the logs of all partitions, until cancelled.
 
@@ -66,12 +68,12 @@ async def maintain_logs(
         settings: As they are now; asked again for every round.
         on_log_start: Told of partitions that have lost their beginning to retention.
         on_log_back: Told of partitions that were offline and may have lost their end, with the high watermark.
-        set_failed: Told (topic, partition, topic id, True) when a recovery fails, and False when that is over.
+        assignments: Told of logs that are offline, and when they are back.
     """
     from ottla._native import LogMaintenance
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_tick, plane, nursery, partial(_bring_back, plane, on_log_back, set_failed))
+        nursery.start_soon(_tick, plane, nursery, partial(_bring_back, plane, on_log_back, assignments))
         for log_dir in range(len(plane.log_dirs())):
             maintenance = LogMaintenance(plane, log_dir, dedupe_buffer_bytes=settings().cleaner_dedupe_buffer_bytes)
             nursery.start_soon(_write_checkpoints, plane, log_dir)
@@ -119,7 +121,7 @@ async def _tick(plane: DataPlane, nursery: trio.Nursery, bring_back: Callable[[s
 async def _bring_back(
     plane: DataPlane,
     on_log_back: Callable[[str, int, int], None],
-    set_failed: Callable[[str, int, bytes, bool], None],
+    assignments: DirectoryAssignments,
     topic: str,
     partition: int,
 ) -> None:
@@ -127,17 +129,20 @@ async def _bring_back(
     topic_id = bytes(16)
     while (offline := plane.partition(topic, partition)) is not None:
         topic_id = offline.topic_id
+        if must_be_whole := assignments.is_counted_on(topic, partition, topic_id):
+            assignments.set_failed(topic, partition, topic_id, DIRECTORY_FAILED)  # first: the recovery may hang
         try:
-            await in_thread(partial(offline.reopen, wall_ms()))
+            await in_thread(partial(offline.reopen, wall_ms(), must_be_whole=must_be_whole))
         except (KafkaError, OSError) as error:
             log.error("log_not_recovered", topic=topic, partition=partition, reason=str(error))
-            set_failed(topic, partition, topic_id, True)
+            is_lost = isinstance(error, KafkaError)  # the disk answers, but the files are short or damaged
+            assignments.set_failed(topic, partition, topic_id, DIRECTORY_LOST if is_lost else DIRECTORY_FAILED)
             await trio.sleep(RECOVERY_RETRY_S)
         else:
             log.info("log_back", topic=topic, partition=partition)
             on_log_back(topic, partition, offline.offsets().high_watermark)
             break
-    set_failed(topic, partition, topic_id, False)
+    assignments.set_failed(topic, partition, topic_id, None)
 
 
 async def _write_checkpoints(plane: DataPlane, log_dir: int) -> None:

@@ -232,6 +232,7 @@ impl Partition {
             let mut state = lock(&self.state);
             self.check_follower(&state, leader_epoch)?;
             state.status = Status::Truncating;
+            state.cutting_at = Some(0);
             (Arc::clone(&state.log.io), Arc::clone(&state.log.config))
         };
         self.dir.wait_written(&io);

@@ -7,15 +7,28 @@ use std::sync::{Arc, Mutex};
 use super::{Leadership, Partition, PartitionOptions, Replaceable, State, Status};
 use crate::error::{Error, Result};
 use crate::storage::cache::lock;
+use crate::storage::config::LogConfig;
 use crate::storage::log::{Log, LogParts, LogPosition};
 use crate::storage::log_dir::{Completion, LastStop, LogDir, Outcome};
 use crate::storage::meta::{self, PARTITION_METADATA};
-use crate::storage::recovery::{self, LoadContext};
+use crate::storage::recovery::{self, LoadContext, RecoveryReport};
 use crate::storage::repair;
 use crate::storage::segment::find_offset;
 use crate::storage::walk::Reach;
 use crate::storage::writer::LogIo;
 use crate::types::TopicId;
+
+impl State {
+    /// Fails from a failed sync until the log is recovered.
+    pub(super) fn check_synced(&self) -> Result<()> {
+        if self.log.io.cell.has_sync_failed.load(Ordering::Acquire) {
+            return Err(Error::storage("syncing a log")(std::io::Error::other(
+                "an earlier sync failed",
+            )));
+        }
+        Ok(())
+    }
+}
 
 impl Partition {
     /// Open the partition's directory below `dir`, creating it if absent and recovering it if the last stop was not
@@ -72,6 +85,7 @@ impl Partition {
         }
         lower_recovery_point(dir, &io, parts.next_offset)?;
         dir.note_opened(&topic_partition)?;
+        let foreign_end_offset = if context.may_have_gaps { parts.next_offset } else { 0 };
         let mut log = make_log(dir, &topic_partition, &path, Arc::new(config), parts, io);
         if log.config.flush_messages <= 1 && log.synced_offset < log.next_offset {
             // Nobody may see what a power failure could still take away.
@@ -104,6 +118,8 @@ impl Partition {
             high_watermark,
             log,
             status: Status::Online,
+            cutting_at: None,
+            foreign_end_offset,
             unreported_failure: false,
             cut: None,
             unsynced_since_ms: None,
@@ -146,11 +162,15 @@ impl Partition {
     }
 
     /// Bring an offline log back through recovery. Data that was not synced is written once more: after a failed sync the
-    /// system counts it as written whether or not it is. SLOW.
+    /// system counts it as written whether or not it is. The system may also have dropped it, so all of it is checked as
+    /// after a power failure. SLOW.
+    ///
+    /// `must_be_whole`: the log stays offline if it ends before what it has acknowledged. Other replicas would cut those
+    /// records off too.
     ///
     /// # Errors
-    /// `Storage` and `Damaged`: it stays offline. `LogClosed`.
-    pub fn reopen(&self, wall_ms: i64) -> Result<()> {
+    /// `Storage`, `Damaged` and `LogOffline`: it stays offline. `LogClosed`.
+    pub fn reopen(&self, must_be_whole: bool, wall_ms: i64) -> Result<()> {
         let _maintenance = lock(&self.maintenance);
         let (io, config, log_start_offset) = {
             let state = lock(&self.state);
@@ -170,8 +190,33 @@ impl Partition {
             )
         };
         self.dir.wait_written(&io);
+        // For a start that comes first. A disk that cannot take the note does not keep the log from its recovery.
+        let _ = self.dir.note_refused(&self.topic_partition);
+        io.on_cut();
+        io.cell.has_sync_failed.store(false, Ordering::Release);
         repair::rewrite_unsynced(&self.dir.files, &self.path, io.cell.recovery_point())?;
-        self.go_online_after(|| self.reload(&io, &config, log_start_offset, wall_ms))
+        self.go_online_after(|| {
+            let recovered = self.recover(&io, &config, log_start_offset, LastStop::PowerFailed, wall_ms)?;
+            if must_be_whole {
+                self.check_whole(recovered.0.next_offset)?;
+            }
+            self.take_recovered(&io, recovered);
+            Ok(())
+        })?;
+        let _ = self.dir.note_opened(&self.topic_partition);
+        Ok(())
+    }
+
+    fn check_whole(&self, end_offset: i64) -> Result<()> {
+        let state = lock(&self.state);
+        let acknowledged = state.log.visible.offset.min(state.cutting_at.unwrap_or(i64::MAX));
+        if end_offset >= acknowledged {
+            return Ok(());
+        }
+        Err(Error::LogOffline {
+            topic_partition: self.topic_partition.clone(),
+            reason: format!("the disk has lost offsets {end_offset} to {}", acknowledged - 1),
+        })
     }
 
     /// Cut the log so that it ends at `offset`. The caller appends nothing meanwhile (followers do this before they fetch).
@@ -206,6 +251,7 @@ impl Partition {
             }
             // Nobody appends or reads while the files are cut.
             state.status = Status::Truncating;
+            state.cutting_at = Some(offset);
             state.log.flush_for_close();
             (
                 Arc::clone(&state.log.io),
@@ -239,6 +285,7 @@ impl Partition {
     fn go_online_after(&self, change: impl FnOnce() -> Result<()>) -> Result<()> {
         let changed = change();
         let mut state = lock(&self.state);
+        let changed = changed.and_then(|()| state.check_synced());
         state.status = match &changed {
             Ok(()) => Status::Online,
             Err(error) => Status::Offline(error.to_string()),
@@ -250,21 +297,41 @@ impl Partition {
     pub(super) fn reload(
         &self,
         io: &Arc<LogIo>,
-        config: &Arc<crate::storage::config::LogConfig>,
+        config: &LogConfig,
         log_start_offset: i64,
         wall_ms: i64,
     ) -> Result<()> {
+        let recovered = self.recover(io, config, log_start_offset, LastStop::ProcessDied, wall_ms)?;
+        // `reopen` compares the files with what this life of the log has acknowledged, so that must stay known.
+        lock(&self.state).check_synced()?;
+        if lock(&self.state).cutting_at.is_none() {
+            self.check_whole(recovered.0.next_offset)?;
+        }
+        self.take_recovered(io, recovered);
+        Ok(())
+    }
+
+    /// Mend the files, and read what they hold.
+    fn recover(
+        &self,
+        io: &LogIo,
+        config: &LogConfig,
+        log_start_offset: i64,
+        last_stop: LastStop,
+        wall_ms: i64,
+    ) -> Result<(LogParts, RecoveryReport)> {
         // Recovery carries a swap to its end by the names of the files.
         lock(&self.unfinished_swap).take();
+        let foreign_end_offset = lock(&self.state).foreign_end_offset;
         let (parts, report) = recovery::load(&LoadContext {
             files: &self.dir.files,
             dir: &self.path,
             topic_partition: &self.topic_partition,
             config,
-            last_stop: LastStop::ProcessDied,
+            last_stop,
             log_start_offset,
             recovery_point: io.cell.recovery_point(),
-            may_have_gaps: false,
+            may_have_gaps: io.cell.recovery_point() < foreign_end_offset,
             wall_ms,
             recoveries: &self.dir.recoveries,
         })?;
@@ -272,7 +339,12 @@ impl Partition {
             self.dir.complain(&format!("{}: {line}", self.topic_partition));
         }
         lower_recovery_point(&self.dir, io, parts.next_offset)?;
+        Ok((parts, report))
+    }
+
+    fn take_recovered(&self, io: &LogIo, (parts, report): (LogParts, RecoveryReport)) {
         let mut state = lock(&self.state);
+        state.cutting_at = None;
         let generation = state.log.generation + 1;
         let io = LogIo::new(self.id, self.is_internal, generation, Arc::clone(&io.cell));
         state.log.reload(parts, io);
@@ -293,7 +365,6 @@ impl Partition {
         if state.leader.is_leader {
             state.log.begin_epoch(leader_epoch);
         }
-        Ok(())
     }
 
     /// Write out what is pending, the final index entries and the producer snapshot; nothing can be appended after. SLOW.
@@ -326,6 +397,7 @@ impl Partition {
         }
         // The completions may be drained after this, or never; what they say is known.
         let mut state = lock(&self.state);
+        state.check_synced()?;
         state.log.on_written(next_offset);
         state.advance_high_watermark();
         io.cell.closed_at.store(next_offset, Ordering::Release);

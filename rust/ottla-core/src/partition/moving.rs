@@ -16,6 +16,7 @@ use crate::storage::cache::lock;
 use crate::storage::fs::OpenMode;
 use crate::storage::log_dir::{CheckpointCell, LogDir};
 use crate::storage::meta::PARTITION_METADATA;
+use crate::storage::recovery::GAPS_FILE;
 use crate::storage::segment::Segment;
 use crate::storage::writer::LogIo;
 
@@ -245,7 +246,7 @@ impl LogMove {
                 "log" => segment.is_some(),
                 "index" | "timeindex" | "txnindex" => segment.is_some() && (is_paused || base_offset != Some(active)),
                 "snapshot" => is_paused,
-                _ => is_paused && [PARTITION_METADATA, "leader-epoch-checkpoint"].contains(&name.as_str()),
+                _ => is_paused && [PARTITION_METADATA, GAPS_FILE, "leader-epoch-checkpoint"].contains(&name.as_str()),
             };
             if is_wanted && moved < bytes_max {
                 moved += self.copy_file(name, segment, bytes_max - moved)?;

@@ -118,6 +118,8 @@ pub(crate) struct Log {
     epochs_changed: bool,
     /// The last index entries of rolled segments may have been dropped with the generation that wrote them.
     requeues_indexes: bool,
+    /// The generation in which `GAPS_FILE` was last queued: the jobs of one that ends are dropped.
+    gaps_noted_in: Option<u32>,
     /// The cleaner is exchanging files: none may be removed before it is done.
     pub is_swapping: bool,
     /// Where appends above the high watermark end: it may stop at each of them while other replicas have less than this
@@ -163,6 +165,7 @@ impl Log {
             last_snapshot: parts.last_snapshot,
             epochs_changed: false,
             requeues_indexes: false,
+            gaps_noted_in: None,
             is_swapping: false,
             ends: None,
         }
@@ -191,6 +194,10 @@ impl Log {
             self.producers.check(info, batch.checks, &self.topic_partition)?;
         }
         self.requeue_indexes();
+        if batch.base_offset > base_offset && self.gaps_noted_in.replace(self.generation) != Some(self.generation) {
+            let (path, content) = (self.dir.join(super::recovery::GAPS_FILE), Vec::new());
+            self.submit(Work::Overwrite { path, content });
+        }
         // Before the producer moves: a roll writes down where all producers stand.
         let rolled = self
             .should_roll(size_bytes, batch.last_offset, batch.max_timestamp, wall_ms)

@@ -77,7 +77,7 @@ pub struct LogDir {
     path: PathBuf,
     meta: LogDirMeta,
     last_stop: LastStop,
-    /// Partitions that no run in this boot could open.
+    /// Partitions that no run in this boot could open, or bring back after a failed write or sync.
     suspect: BTreeSet<TopicPartition>,
     /// Another program wrote to it last (Apache Kafka leaves no boot id).
     is_foreign: bool,
@@ -374,18 +374,17 @@ impl LogDir {
         let fs = &self.files.fs;
         let all_closed = {
             let state = lock(&self.state);
-            state.unopened.is_empty()
-                && state
-                    .cells
-                    .values()
-                    .all(|cell| cell.closed_at.load(Ordering::Acquire) >= 0)
+            state.unopened.is_empty() && state.cells.values().all(|cell| cell.is_closed_whole())
         };
         if all_closed {
             fs.sync_all(&self.path)
+                .inspect_err(|_| self.note_failed(|_| true))
                 .map_err(Error::storage("syncing the log directory"))?;
             for cell in lock(&self.state).cells.values() {
                 cell.advance_recovery_point(cell.closed_at.load(Ordering::Acquire));
             }
+        } else {
+            self.note_failed(|cell| !cell.is_closed_whole());
         }
         self.write_checkpoints()?;
         if all_closed {

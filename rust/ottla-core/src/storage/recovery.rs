@@ -36,6 +36,9 @@ use progress::Progress;
 pub(crate) use progress::Recoveries;
 pub use progress::Recovering;
 
+/// In the directory of a replica that has copied gaps: its topic was compacted once, whatever the policy is now.
+pub(crate) const GAPS_FILE: &str = ".has-gaps";
+
 /// What is known before a look into the directory.
 pub(crate) struct LoadContext<'a> {
     pub files: &'a Files,
@@ -109,6 +112,7 @@ pub(crate) fn load(context: &LoadContext<'_>) -> Result<(LogParts, RecoveryRepor
         context,
         report: RecoveryReport::default(),
         has_removed: false,
+        has_copied_gaps: false,
         is_after_power_failure: false,
         progress: None,
     };
@@ -149,6 +153,8 @@ struct Loader<'a> {
     report: RecoveryReport,
     /// Files were removed since the directory was listed.
     has_removed: bool,
+    /// The directory has `GAPS_FILE`.
+    has_copied_gaps: bool,
     /// What was not synced may be missing, so everything from the recovery point on was checked.
     is_after_power_failure: bool,
     /// Once there is something to look at.
@@ -170,6 +176,7 @@ impl Loader<'_> {
             ..
         } = *self.context;
         let names = leftovers::clear(files, dir, &mut self.report.notes).map_err(reading)?;
+        self.has_copied_gaps = names.iter().any(|name| name == GAPS_FILE);
         let mut segments = self.list_segments(&names).map_err(reading)?;
         let mut is_unsure = self.context.last_stop != LastStop::Clean;
         let mut tail = None;
@@ -358,7 +365,8 @@ impl Loader<'_> {
             }
         };
         let mut walk = Walk::new(&*file, position, size_bytes);
-        let may_have_gaps = self.context.config.cleanup_policy.compact || self.context.may_have_gaps;
+        let may_have_gaps =
+            self.context.config.cleanup_policy.compact || self.context.may_have_gaps || self.has_copied_gaps;
         let (bad_at, reason, is_whole) = loop {
             match walk.next_batch() {
                 Ok(None) => {

@@ -183,6 +183,12 @@ impl SimFs {
             match state.fault(path, operation) {
                 None => return (state, Ok(false)),
                 Some(Effect::Fails(errno)) => return (state, Err(io::Error::from_raw_os_error(errno))),
+                Some(Effect::Forgets) => {
+                    if let Ok(number) = find_file(&state, path) {
+                        state.forget_unsynced(number);
+                    }
+                    return (state, Err(io::Error::from_raw_os_error(libc::EIO)));
+                }
                 Some(Effect::IsLost) => return (state, Ok(true)),
                 Some(Effect::Stalls) => {
                     state.stalled += 1;
@@ -442,6 +448,13 @@ impl LogFs for SimFs {
         let mut state = self.state();
         let run = state.run;
         state.check_up(run)?;
+        if state.faults.iter().any(|fault| fault.effect == Effect::Forgets) {
+            for path in state.names.keys().cloned().collect::<Vec<_>>() {
+                let met;
+                (state, met) = self.meet_fault(state, &path, Operation::Sync);
+                met?;
+            }
+        }
         let crashes = state.change();
         if !crashes || state.random(2) == 0 {
             let inodes: Vec<u64> = state.inodes.keys().copied().collect();

@@ -399,6 +399,7 @@ impl WriteQueue {
             Err(error) => {
                 // A failed sync says nothing about what is on the disk, and the next one would succeed without
                 // having written it (fsync(2), "errors are reported once"): never repeated, always recovered from.
+                log.cell.has_sync_failed.store(true, Ordering::Release);
                 state.failed = Some(generation);
                 batch.completions.push(failure(log, generation, false, &error));
             }

@@ -115,7 +115,10 @@ fn an_io_error_answers_everything_that_waits_for_the_partition_and_only_that() {
     world.send(client, &produce(3, "bad", &one_record(b"c")));
     assert_eq!(world.produced(client).expect("at once").1, KAFKA_STORAGE_ERROR);
     world.fs.heal();
-    world.partition(id).reopen(WALL_MS).expect("the disk is well again");
+    world
+        .partition(id)
+        .reopen(true, WALL_MS)
+        .expect("the disk is well again");
     world.send(client, &produce(4, "bad", &one_record(b"d")));
     world.settle();
     assert_eq!(world.produced(client).expect("served again").1, 0);
@@ -222,7 +225,10 @@ fn a_producer_repeats_what_was_written_before_the_disk_stalled_and_failed() {
     assert!(codes(&mut world).iter().all(|(code, _)| *code == REQUEST_TIMED_OUT));
     world.settle();
     assert_eq!(world.plane.take_offline(), [id]);
-    world.partition(id).reopen(WALL_MS).expect("the disk is well again");
+    world
+        .partition(id)
+        .reopen(true, WALL_MS)
+        .expect("the disk is well again");
     world.send(client, &requests.concat());
     world.settle();
     assert_eq!(codes(&mut world), [(0, 1), (0, 2), (0, 3), (0, 4)]);

@@ -349,7 +349,8 @@ impl Storm {
         self.world.fs.set_capacity(None);
         self.offline.extend(self.world.plane.take_offline());
         let world = &self.world;
-        self.offline.retain(|id| world.partition(*id).reopen(WALL_MS).is_err());
+        self.offline
+            .retain(|id| world.partition(*id).reopen(true, WALL_MS).is_err());
     }
 
     /// All disks are well: everybody gets what he waits for.

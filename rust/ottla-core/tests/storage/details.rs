@@ -4,8 +4,8 @@ use std::path::Path;
 
 use ottla_core::error::Error;
 use ottla_core::partition::{
-    AppendState, EARLIEST_TIMESTAMP, EpochEndOffset, LATEST_TIERED_TIMESTAMP, LATEST_TIMESTAMP, LogEnd, MAX_TIMESTAMP,
-    Partition,
+    AppendState, EARLIEST_TIMESTAMP, EpochEndOffset, FollowerRole, LATEST_TIERED_TIMESTAMP, LATEST_TIMESTAMP, LogEnd,
+    MAX_TIMESTAMP, Partition,
 };
 use ottla_core::storage::config::{CleanupPolicy, LogConfig};
 use ottla_core::storage::fs::LogFs;
@@ -464,4 +464,29 @@ fn readers_do_not_touch_the_indexes_of_a_segment_that_is_still_being_written() {
             assert_eq!(content, quiet.read(&path).unwrap(), "{path:?}");
         }
     }
+}
+
+#[test]
+fn a_replica_keeps_the_gaps_that_it_copied_of_a_topic_that_is_compacted_no_more() {
+    let fs = SimFs::new(1);
+    let dir = open_dir(&fs);
+    let partition = open(&dir, "t", LogConfig::default());
+    let role = FollowerRole {
+        leader_id: 2,
+        leader_epoch: 2,
+        partition_epoch: 2,
+    };
+    partition.follow(role).unwrap();
+    for (fetch_offset, base_offset) in [(0, 0), (1, 7), (8, 20)] {
+        let mut copied = batch(&[b"a"], WALL_MS, None);
+        copied.stamp(base_offset, 2);
+        let records = copied.into_bytes().freeze();
+        partition
+            .append_as_follower(&records, fetch_offset, 2, WALL_MS)
+            .unwrap();
+    }
+    settle(&dir, &[&partition]);
+    fs.restart(Crash::ProcessDies);
+    let partition = open_as_leader(&open_dir(&fs), "t", LogConfig::default(), 3).unwrap();
+    assert_eq!(partition.offsets().log_end_offset, 21);
 }

@@ -17,7 +17,7 @@ fn open_dir(fs: &SimFs) -> Arc<LogDir> {
     LogDir::open(&dir_options(Arc::new(fs.clone()), Path::new("/log"))).unwrap()
 }
 
-fn small_segments() -> LogConfig {
+pub fn small_segments() -> LogConfig {
     LogConfig {
         segment_bytes: 700,
         index_interval_bytes: 150,
@@ -25,7 +25,7 @@ fn small_segments() -> LogConfig {
     }
 }
 
-fn fault(path_suffix: &str, operation: Operation, effect: Effect) -> Fault {
+pub fn fault(path_suffix: &str, operation: Operation, effect: Effect) -> Fault {
     Fault {
         path_suffix: path_suffix.to_owned(),
         operation,
@@ -40,7 +40,7 @@ fn value(offset: i64) -> Vec<u8> {
 }
 
 /// One record whose value names its offset, from an idempotent producer whose sequence is the offset.
-fn send(partition: &Partition) -> Result<ottla_core::partition::Appended, Error> {
+pub fn send(partition: &Partition) -> Result<ottla_core::partition::Appended, Error> {
     let offset = partition.offsets().log_end_offset;
     let producer = Producer {
         id: 3,
@@ -54,7 +54,7 @@ fn send(partition: &Partition) -> Result<ottla_core::partition::Appended, Error>
     )
 }
 
-fn check_prefix(partition: &Partition) {
+pub fn check_prefix(partition: &Partition) {
     let end = partition.offsets().high_watermark;
     let expected: Vec<(i64, Vec<u8>)> = (0..end).map(|offset| (offset, value(offset))).collect();
     assert_eq!(consume(partition, 0, 400), expected);
@@ -213,7 +213,7 @@ fn an_error_of_the_disk_takes_the_log_offline_until_it_is_recovered() {
             // Others in the directory go on.
             commit(&dir, &other, &append(&other, &[b"a"], WALL_MS));
             let syncs = fs.changes();
-            partition.reopen(WALL_MS).unwrap();
+            partition.reopen(true, WALL_MS).unwrap();
             assert!(fs.changes() > syncs, "what was not synced is written once more");
             let end = partition.offsets().high_watermark;
             assert!((7..=9).contains(&end), "{end}");
@@ -241,10 +241,10 @@ fn a_log_that_cannot_be_recovered_stays_offline() {
     fs.inject(broken);
     send(&partition).unwrap();
     settle(&dir, &[&partition]);
-    assert!(partition.reopen(WALL_MS).is_err());
+    assert!(partition.reopen(true, WALL_MS).is_err());
     assert!(partition.offline_reason().is_some());
     fs.heal();
-    partition.reopen(WALL_MS).unwrap();
+    partition.reopen(true, WALL_MS).unwrap();
     check_prefix(&partition);
 }
 
@@ -463,7 +463,7 @@ fn whoever_rests_on_the_log_appends_nothing_before_he_has_heard_what_it_lost() {
         if is_reloaded {
             assert!(matches!(append(), Err(Error::LogOffline { .. })));
             assert_eq!(partition.take_lost_tail(), None, "nobody knows yet");
-            partition.reopen(WALL_MS).unwrap();
+            partition.reopen(true, WALL_MS).unwrap();
         }
         assert!(matches!(append(), Err(Error::LogCut { .. })));
         let of_a_client = partition.append_as_leader(batch(&[b"v"], WALL_MS, None), None, WALL_MS);

@@ -168,7 +168,7 @@ fn an_error_in_the_background_takes_the_log_offline_too() {
     while dir.step_background() {}
     settle(&dir, &[&partition]);
     assert!(partition.offline_reason().is_some());
-    partition.reopen(WALL_MS).unwrap();
+    partition.reopen(true, WALL_MS).unwrap();
     assert_eq!(consume(&partition, 0, 300).len(), 10);
     while dir.step_background() {}
     assert_eq!(partition.flush().unwrap(), 10);

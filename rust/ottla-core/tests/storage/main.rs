@@ -11,6 +11,7 @@ mod crashes;
 mod damage;
 mod deleted_records;
 mod details;
+mod failed_syncs;
 mod faults;
 mod history;
 mod kafka;

@@ -105,7 +105,7 @@ fn a_partition_serves_on_after_any_failure_of_its_move() {
             fail_once(&fs, operation, after);
             let moved = moving.finish(WALL_MS);
             fs.heal();
-            partition.reopen(WALL_MS).unwrap();
+            partition.reopen(true, WALL_MS).unwrap();
             write(&partition, b"later", 1);
             expected.push((16, b"later".to_vec()));
             assert_eq!(
@@ -143,7 +143,7 @@ fn a_failed_truncation_asks_for_recovery() {
             .iter()
             .any(|completion| partition.on_completion(completion).went_offline)
     );
-    partition.reopen(WALL_MS).unwrap();
+    partition.reopen(true, WALL_MS).unwrap();
     partition.truncate_to(2, WALL_MS).unwrap();
     assert_eq!(consume(&partition, 0, 1000).len(), 2);
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
 
 use super::LogDir;
 use crate::error::{Error, Result};
@@ -24,6 +24,8 @@ pub(crate) struct CheckpointCell {
     pub rolls_outstanding: AtomicU32,
     /// The log end offset at which the log was closed in order; -1 while it is open.
     pub closed_at: AtomicI64,
+    /// A sync failed, and the log was not recovered since. Later syncs succeed without writing what that one dropped.
+    pub has_sync_failed: AtomicBool,
 }
 
 impl Default for CheckpointCell {
@@ -35,6 +37,7 @@ impl Default for CheckpointCell {
             clean_offset: AtomicI64::new(-1),
             rolls_outstanding: AtomicU32::new(0),
             closed_at: AtomicI64::new(-1),
+            has_sync_failed: AtomicBool::new(false),
         }
     }
 }
@@ -49,7 +52,14 @@ impl CheckpointCell {
     }
 
     pub fn advance_recovery_point(&self, offset: i64) {
-        self.recovery_point.fetch_max(offset, Ordering::AcqRel);
+        if !self.has_sync_failed.load(Ordering::Acquire) {
+            self.recovery_point.fetch_max(offset, Ordering::AcqRel);
+        }
+    }
+
+    /// The log was closed in order, and no sync has failed since either.
+    pub fn is_closed_whole(&self) -> bool {
+        self.closed_at.load(Ordering::Acquire) >= 0 && !self.has_sync_failed.load(Ordering::Acquire)
     }
 
     /// Below it, the log was compacted.

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::{LogDir, parse_dir_name};
+use super::{CheckpointCell, LogDir, parse_dir_name};
 use crate::error::{Error, Result};
 use crate::storage::cache::lock;
 use crate::storage::fs::LogFs;
@@ -16,7 +16,7 @@ use crate::types::TopicPartition;
 /// Left by a stop in order.
 pub(super) const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
 /// The boot of the machine in which every log of the directory was last known to be whole, and on further lines those that
-/// were not: they could not be opened.
+/// were not: they could not be opened, or had failed.
 pub(super) const BOOT_ID_FILE: &str = ".boot-id";
 
 /// How the last run ended, and so what a start must check.
@@ -48,6 +48,11 @@ impl LogDir {
         self.last_stop == LastStop::Clean
     }
 
+    /// Whether the last run left logs that had failed, or that it could not open.
+    pub fn had_failed_logs(&self) -> bool {
+        !self.suspect.is_empty()
+    }
+
     /// A partition was opened (and recovered) or is gone.
     pub(crate) fn note_opened(&self, topic_partition: &TopicPartition) -> Result<()> {
         let has_changed = {
@@ -66,6 +71,16 @@ impl LogDir {
             state.refused.insert(topic_partition.clone())
         };
         if has_changed { self.note_whole() } else { Ok(()) }
+    }
+
+    /// The system may have dropped what these logs had not synced. A disk that fails may not take the note either.
+    pub(super) fn note_failed(&self, has_failed: impl Fn(&CheckpointCell) -> bool) {
+        {
+            let state = &mut *lock(&self.state);
+            let failed = state.cells.iter().filter(|(_, cell)| has_failed(cell));
+            state.refused.extend(failed.map(|(named, _)| named.clone()));
+        }
+        let _ = self.note_whole();
     }
 
     /// Once no partition is left that might be torn, note the boot of the machine: if only the process dies from now on,

@@ -33,6 +33,8 @@ pub enum Operation {
 pub enum Effect {
     /// The call fails with this `errno`; of a write, any prefix may have been made.
     Fails(i32),
+    /// A sync fails with `EIO`, and the system drops the pages: the file is as after a power failure.
+    Forgets,
     /// A sync says that it succeeded and did nothing.
     IsLost,
     /// The call does not return until `release_stalled`.

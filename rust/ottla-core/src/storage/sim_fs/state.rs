@@ -173,10 +173,14 @@ impl State {
         self.synced_names = names;
         let inodes: Vec<u64> = self.inodes.keys().copied().collect();
         for number in inodes {
-            if let Some(mut inode) = self.inodes.remove(&number) {
-                self.tear(&mut inode);
-                self.inodes.insert(number, inode);
-            }
+            self.forget_unsynced(number);
+        }
+    }
+
+    pub fn forget_unsynced(&mut self, number: u64) {
+        if let Some(mut inode) = self.inodes.remove(&number) {
+            self.tear(&mut inode);
+            self.inodes.insert(number, inode);
         }
     }
 

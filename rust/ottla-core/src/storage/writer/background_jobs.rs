@@ -118,6 +118,7 @@ impl WriteQueue {
                         return false;
                     }
                     Err(error) => {
+                        log.cell.has_sync_failed.store(true, Ordering::Release);
                         // Whoever reopens the log queues it again.
                         log.cell.rolls_outstanding.fetch_sub(1, Ordering::AcqRel);
                         let mut batch = Batch::default();

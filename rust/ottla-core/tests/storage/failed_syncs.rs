@@ -1,0 +1,103 @@
+//! A sync fails, and the system drops the pages that it could not write.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use ottla_core::error::Error;
+use ottla_core::partition::Partition;
+use ottla_core::storage::config::LogConfig;
+use ottla_core::storage::fs::LogFs;
+use ottla_core::storage::log_dir::LogDir;
+use ottla_core::storage::sim_fs::{Crash, Effect, Operation, SimFs};
+
+use super::faults::{check_prefix, fault, send, small_segments};
+use super::support::{WALL_MS, commit, open, open_dir, settle};
+
+const RECORDS: i64 = 30;
+
+/// Logs of several segments. The first segment has just lost records in its sync, and the later ones were synced after it.
+fn logs_that_forgot() -> Vec<(SimFs, Arc<LogDir>, Arc<Partition>)> {
+    let first = Path::new("/log/t-0/00000000000000000000.log");
+    let forget = |fs: SimFs| {
+        let dir = open_dir(&fs);
+        let partition = open(&dir, "t", small_segments());
+        for _ in 0..RECORDS {
+            commit(&dir, &partition, &send(&partition).unwrap());
+        }
+        let size_bytes = fs.file_size_bytes(first).unwrap();
+        fs.inject(fault(first.to_str().unwrap(), Operation::Sync, Effect::Forgets));
+        while dir.step_background() {}
+        (fs.file_size_bytes(first).unwrap() < size_bytes).then_some((fs, dir, partition))
+    };
+    let logs: Vec<_> = (0..20).map(SimFs::new).filter_map(forget).collect();
+    assert!(logs.len() > 5);
+    logs
+}
+
+fn expect_refusal(partition: &Partition, last_offset: i64) {
+    let refusal = partition.reopen(true, WALL_MS).unwrap_err().to_string();
+    assert!(refusal.contains("the disk has lost offsets"), "{refusal}");
+    assert!(refusal.ends_with(&format!("to {last_offset}")), "{refusal}");
+    assert!(matches!(send(partition), Err(Error::LogOffline { .. })));
+}
+
+#[test]
+fn a_log_that_forgot_acknowledged_records_comes_back_only_if_it_may() {
+    for (_, dir, partition) in logs_that_forgot() {
+        settle(&dir, &[&partition]);
+        expect_refusal(&partition, RECORDS - 1);
+        expect_refusal(&partition, RECORDS - 1);
+        partition.reopen(false, WALL_MS).unwrap();
+        assert!(partition.offsets().high_watermark < RECORDS);
+        commit(&dir, &partition, &send(&partition).unwrap());
+        check_prefix(&partition);
+    }
+}
+
+#[test]
+fn a_truncation_does_not_hide_a_sync_that_failed_meanwhile() {
+    for (_, dir, partition) in logs_that_forgot() {
+        partition.truncate_to(RECORDS - 2, WALL_MS).unwrap_err();
+        settle(&dir, &[&partition]);
+        expect_refusal(&partition, RECORDS - 3);
+    }
+}
+
+#[test]
+fn a_start_checks_all_of_a_log_that_was_not_recovered() {
+    for is_stopped in [false, true] {
+        for (fs, dir, partition) in logs_that_forgot() {
+            settle(&dir, &[&partition]);
+            if is_stopped {
+                partition.close().unwrap_err();
+                dir.close().unwrap();
+            } else {
+                fs.inject(fault(".log", Operation::Write, Effect::Fails(libc::EIO)));
+                partition.reopen(true, WALL_MS).unwrap_err();
+            }
+            fs.restart(Crash::ProcessDies);
+            let dir = open_dir(&fs);
+            assert!(dir.had_failed_logs());
+            check_prefix(&open(&dir, "t", small_segments()));
+            fs.restart(Crash::ProcessDies);
+            assert!(!open_dir(&fs).had_failed_logs());
+        }
+    }
+}
+
+#[test]
+fn a_start_checks_all_logs_after_a_stop_whose_sync_failed() {
+    for fs in (0..20).map(SimFs::new) {
+        let dir = open_dir(&fs);
+        let partition = open(&dir, "t", LogConfig::default());
+        for _ in 0..200 {
+            commit(&dir, &partition, &send(&partition).unwrap());
+        }
+        fs.inject(fault(".log", Operation::Sync, Effect::Forgets));
+        partition.close().unwrap();
+        dir.close().unwrap_err();
+        let dir = open_dir(&fs);
+        assert!(dir.had_failed_logs());
+        check_prefix(&open(&dir, "t", LogConfig::default()));
+    }
+}
