@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import fields
 from typing import Any, Final
 
@@ -93,22 +93,27 @@ class Checks:
             if partition is None:
                 del self._replicas[process][at]
             elif (high_watermark := partition.offsets().high_watermark) > compared[0]:
-                compared[0] = self._compare(process.host, partition, compared[0], high_watermark)
+                compared[0] = self._compare(process, partition, compared[0], high_watermark)
             elif high_watermark < compared[0]:
                 went_back = f"the high watermark of {at} went back from {compared[0]} on {process.host}"
                 self.expect(process.node.may_fail, went_back)  # a log that failed starts again from its checkpoint
                 compared[0] = high_watermark
 
-    def _compare(self, host: str, partition: Partition, offset: int, high_watermark: int) -> int:
-        at = partition.topic, partition.partition
+    def _compare(self, process: ServerProcess, partition: Partition, offset: int, high_watermark: int) -> int:
+        at, host = (partition.topic, partition.partition), process.host
         offset = max(offset, partition.offsets().log_start_offset)
         while offset < high_watermark:
             try:
                 batches = decode_batches(partition.read_replica(offset))
             except KafkaError:
                 break  # the log is offline
+            except OSError:
+                self.expect(process.node.drops_pages, f"{at} cannot be read at {offset} on {host}")
+                break
             if not batches and high_watermark <= self.deleted_below.get(at, 0):
                 break  # a replica that starts inside a batch has its high watermark there
+            if not batches and process.node.world.compacts:
+                break  # the high watermark may lie in a gap; the last read of each replica shows what is missing
             self.expect(bool(batches), f"{at} has nothing from {offset} to its high watermark on {host}")
             for batch in batches:
                 for record in batch.records:
@@ -124,6 +129,15 @@ class Checks:
         """A client has had a record acknowledged, or has read it."""
         entry = self.committed[at].get(offset)
         self.expect(entry is not None and entry[2] == value, f"{value!r} was {what} at {offset} of {at}: {entry}")
+
+    def expect_kept(self, processes: Collection[ServerProcess]) -> None:
+        """Some replica reaches the end of each committed log. Args: processes: Of all nodes, with their logs open."""
+        for at, committed in self.committed.items():
+            replicas = filter(None, (process.plane.partition(*at) for process in processes if process.plane))
+            end_offset = max((replica.offsets().log_end_offset for replica in replicas), default=0)
+            self.expect(
+                end_offset > max(committed, default=-1), f"{at} has lost committed records from {end_offset} on"
+            )
 
     def has_all(self, process: ServerProcess, at: tuple[str, int]) -> bool:
         """Whether a replica was compared up to the end of the committed log."""

@@ -34,7 +34,10 @@ At = tuple[str, int]
 Target = tuple[str | int, str | int] | None
 """Whom a request is for: (topic, partition), (key type, key) of a coordinator, or any broker."""
 
+SEGMENT_MS: Final = 3_000
 PARTITIONS: Final = 2
+FILLER: Final = "filler"
+"""The one key that comes again, so that the cleaner removes records. Readers skip it."""
 TIMEOUT_S: Final = 2.0
 GROUP, TRANSACTION = 0, 1
 ENDS_A_TRANSACTION: Final = frozenset(
@@ -139,7 +142,7 @@ class Client:
         await trio.sleep(self.world.random.uniform(0, seconds_max))
 
     async def create(self, *names: str) -> None:
-        configs = (CreatableTopicConfig(name="segment.ms", value="3000"),)
+        configs = () if self.world.compacts else (CreatableTopicConfig(name="segment.ms", value=str(SEGMENT_MS)),)
         for name in names:
             topic = CreatableTopic(name=name, num_partitions=PARTITIONS, replication_factor=3, configs=configs)
             request = CreateTopicsRequest(topics=(topic,), timeout_ms=1_500)
@@ -170,7 +173,7 @@ class Client:
         sequence = self._sequences.get(at, 0)
         self._sequences[at] = sequence + len(values)
         batch = build_batch(
-            [(None, value.encode(), wall_ms(), ()) for value in values],
+            [(value.encode(), value.encode(), wall_ms(), ()) for value in values],
             producer_id=self._producer_id,
             producer_epoch=self._epoch,
             base_sequence=sequence,
@@ -236,7 +239,8 @@ class Client:
                 aborting.discard(batch.producer_id)
             for record in [] if batch.control or batch.producer_id in aborting else batch.records:
                 self.world.checks.on_told("read", at, record[0], record[3])
-                values[record[0]] = (record[3] or b"").decode()
+                if (value := (record[3] or b"").decode()) != FILLER:
+                    values[record[0]] = value
             offset = batch.last_offset + 1
         return values, offset
 
@@ -250,6 +254,8 @@ async def write(client: Client, partition: int) -> None:
         size = history.sizes[group] = client.world.random.randint(1, 20)
         await client.produce(("plain", partition), [f"{group}/{index}" for index in range(size)])
         history.committed.add(group)
+        if client.world.compacts and client.world.random.random() < 0.5:
+            await client.produce(("plain", partition), [FILLER] * size)
         await client.rest(0.4)
 
 
@@ -288,10 +294,12 @@ async def copy(client: Client) -> None:
                 is_done = client.world.is_written
                 for partition in range(PARTITIONS):
                     at = "plain", partition
-                    values, offset = await client.fetch(at, await client.committed_offset(at))
+                    first_offset = await client.committed_offset(at)
+                    values, offset = await client.fetch(at, first_offset)
                     is_done &= offset >= len(client.world.checks.committed[at])
                     if values:
                         await client.produce(("copied", partition), list(values.values()))
+                    if offset > first_offset:
                         await client.send_offset(at, offset)
                         await client.end_transaction(commit=True)
                 if is_done:

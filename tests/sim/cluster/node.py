@@ -19,6 +19,7 @@ from ottla.broker import clock, server
 from ottla.broker.metadata import last_registration, quorum_runtime
 from ottla.broker.replicas import plane_lifecycle
 from ottla.broker.security.node_credentials import connect_fetchers
+from ottla.errors import ErrorCode, KafkaError
 from tests.sim.cluster.loop import PROCESS, Process
 
 if TYPE_CHECKING:
@@ -41,6 +42,8 @@ class Node:
         """Its disk was told to fail, so the process may end by itself."""
         self.loses_power = False
         """What the next death is."""
+        self.drops_pages = False
+        """Then a kill is a power failure: a process that is killed at once cannot note that its sync has failed."""
         self.process: ServerProcess | None = None
         self._mend: list[Callable[[], None]] = []
 
@@ -64,6 +67,7 @@ class Node:
         process, self.process, world = self.process, None, self.world
         if process is None:
             return
+        self.loses_power |= self.drops_pages
         world.tell("power failure" if self.loses_power else "end", self.host)
         process.is_dead = True
         process.forget_plane()
@@ -73,7 +77,7 @@ class Node:
         if self.loses_power:
             self.boots += 1
             self._mend += [world.network.cut(self.host, other) for other in world.hosts]
-        self.loses_power = False
+        self.loses_power = self.drops_pages = False
         world.on_death(self)
 
 
@@ -95,11 +99,12 @@ class ServerProcess(Process):
             async with trio.open_nursery() as self._nursery:
                 await self._nursery.start(self._serve)
                 self.is_ready = True
-        except Exception as error:
-            if not self.node.may_fail:
+        except BaseException as error:
+            if not (self.node.may_fail and _is_of_the_disk(error)):
                 self.node.world.fail(server.the_error(error))
             self.node.world.tell("failed", self.host, repr(server.the_error(error)))
         if not self.is_dead:
+            self.node.drops_pages = False
             self.node.kill()
 
     async def _serve(self, task_status: trio.TaskStatus[Any]) -> None:
@@ -162,6 +167,12 @@ class ServerProcess(Process):
         if is_due:
             node.world.checks.on_step(self, plane)
         return min(wait_s, self._plane_due_s - now_s)
+
+
+def _is_of_the_disk(error: BaseException) -> bool:
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_of_the_disk, error.exceptions))
+    return isinstance(error, OSError) or (isinstance(error, KafkaError) and error.code is ErrorCode.KAFKA_STORAGE_ERROR)
 
 
 def current() -> ServerProcess:

@@ -11,7 +11,7 @@ from ottla.protocol.messages import incremental_alter_configs as configs
 from ottla.protocol.messages.share_fetch import AcknowledgementBatch, FetchPartition, FetchTopic, ShareFetchRequest
 from ottla.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
 from ottla.protocol.versions import ApiKey
-from tests.sim.cluster.clients import GROUP, PARTITIONS, Client
+from tests.sim.cluster.clients import FILLER, GROUP, PARTITIONS, Client
 
 ACCEPT: Final = 1
 GROUP_RESOURCE: Final = 32
@@ -26,7 +26,9 @@ async def take(client: Client) -> None:
     heartbeat = ShareGroupHeartbeatRequest(group_id=client.name, member_id="member", subscribed_topic_names=("plain",))
     accepted: set[tuple[int, int]] = set()
     while not world.is_written or len(world.history.taken) < sum(
-        len(world.checks.committed["plain", index]) for index in range(PARTITIONS)
+        entry[2] != FILLER.encode()
+        for index in range(PARTITIONS)
+        for entry in world.checks.committed["plain", index].values()
     ):
         assignment = (await client.ask((GROUP, client.name), ApiKey.SHARE_GROUP_HEARTBEAT, 1, heartbeat)).assignment
         for topic in assignment.topic_partitions if assignment else ():
@@ -66,8 +68,9 @@ async def _take_once(client: Client, topic_id: uuid.UUID, partition: int, accept
     offsets = [offset for run in data.acquired_records for offset in range(run.first_offset, run.last_offset + 1)]
     for offset in offsets:
         assert (partition, offset) not in accepted, f"{at} delivers {offset} again, which was accepted"
-        client.world.checks.on_told("taken", at, offset, values[offset])
-        client.world.history.taken.add(values[offset].decode())
+        value = values.get(offset, FILLER.encode())  # what the cleaner has removed was a filler
+        client.world.checks.on_told("taken", at, offset, value)
+        client.world.history.taken |= {value.decode()} - {FILLER}
     runs = [
         AcknowledgementBatch(first_offset=run.first_offset, last_offset=run.last_offset, acknowledge_types=(ACCEPT,))
         for run in data.acquired_records

@@ -9,16 +9,18 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
+from ottla.common.config import ResourceType
 from ottla.errors import ErrorCode
 from ottla.protocol.messages import add_raft_voter, describe_quorum
 from ottla.protocol.messages import alter_partition_reassignments as reassignments
+from ottla.protocol.messages import incremental_alter_configs as configs
 from ottla.protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
 from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
-from ottla.protocol.messages.elect_leaders import ElectLeadersRequest
+from ottla.protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
 from ottla.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
 from ottla.protocol.versions import ApiKey
 from tests.sim.cluster.checks import PASSING_TOPIC
-from tests.sim.cluster.clients import Client
+from tests.sim.cluster.clients import SEGMENT_MS, At, Client
 from tests.sim.cluster.network import CONTROLLER_PORT
 from tests.sim.cluster.node import Node
 
@@ -101,19 +103,43 @@ def stall_disk(world: World, node: Node, duration_s: float) -> None:
 
 
 def fail_disk(world: World, node: Node, duration_s: float) -> None:
-    node.may_fail = True
-    node.disk.fail(world.random.choice(("write", "sync")), path_suffix=".log", times=2, errno=errno.EIO)
-    world.loop.after(duration_s, node.disk.heal)
+    """The controller counts a failed log as lost if its broker restarts before the log is back."""
+    if world.syncs_each_write or world.may_forget(node):
+        node.may_fail = True
+        node.disk.fail(world.random.choice(("write", "sync")), path_suffix=".log", times=2, errno=errno.EIO)
+        world.loop.after(duration_s, node.disk.heal)
+
+
+def forget_at_sync(world: World, node: Node, duration_s: float) -> None:
+    """A partition's next sync fails, at a roll or at a stop, and the system drops what it did not write."""
+    if world.syncs_each_write or world.may_forget(node):
+        node.may_fail = node.drops_pages = True
+        node.disk.forget_at_sync(f"{node.settings['log.dirs']}/{world.random.choice(world.topics)}-0")
+        world.loop.after(max(duration_s, SEGMENT_MS / 1000), node.disk.heal)
 
 
 async def elect_preferred_leaders(client: Client) -> None:
     await client.ask(None, ApiKey.ELECT_LEADERS, 2, ElectLeadersRequest(topic_partitions=None, timeout_ms=1_500))
 
 
+async def elect_uncleanly(client: Client, at: At) -> None:
+    wanted = (TopicPartitions(topic=at[0], partitions=(at[1],)),)
+    request = ElectLeadersRequest(election_type=1, topic_partitions=wanted, timeout_ms=1_500)
+    await client.ask(None, ApiKey.ELECT_LEADERS, 2, request)
+
+
 async def make_a_topic_again(client: Client) -> None:
     await client.create(PASSING_TOPIC)
     await client.ask(None, ApiKey.DELETE_TOPICS, 5, DeleteTopicsRequest(topic_names=(PASSING_TOPIC,), timeout_ms=1_500))
     await client.create(PASSING_TOPIC)
+
+
+async def end_compaction(client: Client) -> None:
+    """The gaps stay, and replicas still copy them."""
+    policy = configs.AlterableConfig(name="cleanup.policy", value="delete")
+    topic = configs.AlterConfigsResource(resource_type=ResourceType.TOPIC, resource_name="plain", configs=(policy,))
+    request = configs.IncrementalAlterConfigsRequest(resources=(topic,))
+    await client.ask(None, ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request, lambda all: all.responses[0])
 
 
 async def reassign(client: Client) -> None:
@@ -162,7 +188,14 @@ async def remove_and_add_a_voter(client: Client) -> None:
 FAULTS: Final[tuple[Callable[[World, Node, float], None], ...]] = (
     *(kill, kill, kill_while_writing, kill_all, fail_power, fail_power, replace_disk, stop, stop),
     *(freeze, keep_python_busy, keep_python_busy, isolate, isolate, cut_one_link, cut_one_link, reset_connections),
-    *(fill_disk, stall_disk, fail_disk),
+    *(fill_disk, stall_disk, fail_disk, forget_at_sync),
 )
 """Each takes the node that it hits, and the seconds that it lasts."""
-OPERATIONS: Final = (elect_preferred_leaders, make_a_topic_again, reassign, delete_records, remove_and_add_a_voter)
+OPERATIONS: Final = (
+    elect_preferred_leaders,
+    make_a_topic_again,
+    end_compaction,
+    reassign,
+    delete_records,
+    remove_and_add_a_voter,
+)

@@ -25,7 +25,7 @@ from tests.sim.cluster.loop import PROCESS, Loop
 from tests.sim.cluster.network import CONTROLLER_PORT, Network
 from tests.sim.cluster.node import Node, replace_the_machine
 from tests.sim.cluster.share_consumer import take
-from tests.sim.cluster.troubles import FAULTS, OPERATIONS
+from tests.sim.cluster.troubles import FAULTS, OPERATIONS, elect_uncleanly
 
 DURATIONS_S: Final = (0.2, 1, 3, 5)
 TROUBLES: Final = (2, 3, 4, 6, 10)
@@ -50,6 +50,14 @@ SETTINGS: Final = {
     "group.share.record.lock.duration.ms": "2000",
     "group.share.delivery.count.limit": "10",
 }
+COMPACTING: Final = {
+    "log.cleanup.policy": "compact,delete",
+    "log.roll.ms": "1000",
+    "log.cleaner.backoff.ms": "700",
+    "log.cleaner.min.cleanable.ratio": "0.01",
+    "log.cleaner.dedupe.buffer.size": str(1 << 20),
+}
+"""In some lives the cleaner works on all topics, so replicas copy logs with gaps, and coordinators load them."""
 
 
 class World(logging.Handler):
@@ -70,6 +78,7 @@ class World(logging.Handler):
         self._forgetful: Node | None = None
         self.syncs_each_write = self.random.random() < 0.25
         """Then all nodes may lose power, also at once."""
+        self.compacts = self.random.random() < 0.3
         self.loads = [load for load in LOADS if self.random.random() < 0.35]
         self.topics = ["plain", *(load for load in self.loads if load != "taken")]
         roles = dict(enumerate(self.random.choice(SHAPES), 1))
@@ -89,7 +98,7 @@ class World(logging.Handler):
                 "metadata.log.max.record.bytes.between.snapshots": snapshot_bytes,
                 "replica.lag.time.max.ms": lag_ms,
             } | ({"log.flush.interval.messages": "1"} if self.syncs_each_write else {})
-            self.nodes.append(Node(self, node_id, SETTINGS | settings))
+            self.nodes.append(Node(self, node_id, SETTINGS | settings | (COMPACTING if self.compacts else {})))
         self.brokers = [node for node in self.nodes if node.is_broker]
         self.hosts = ["client", *(node.host for node in self.nodes)]
         replace_the_machine(self)
@@ -200,10 +209,14 @@ class World(logging.Handler):
         """The replicas of all partitions, if all nodes serve and each replica is in sync with the committed log."""
         metadata = await client.ask(None, ApiKey.METADATA, 9, MetadataRequest(topics=None))
         processes = {node.node_id: node.process for node in self.nodes if node.process and node.process.is_ready}
+        if len(processes) == len(self.nodes):
+            self.checks.expect_kept(processes.values())
         replicas = {}
         for topic in metadata.topics:
             for partition in topic.partitions:
                 at = topic.name, partition.partition_index
+                if topic.name == PASSING_TOPIC and not partition.isr_nodes and partition.offline_replicas:
+                    await elect_uncleanly(client, at)  # it was made with one live replica, whose disk was replaced
                 if (
                     len(processes) < len(self.nodes)
                     or not len(partition.replica_nodes) == len(partition.isr_nodes) == 3
