@@ -433,8 +433,12 @@ impl LogFs for SimFs {
         let crashes = state.change();
         if !crashes || state.random(2) == 0 {
             let changes = std::mem::take(&mut state.unsynced_names);
-            for (dir, change) in changes {
-                if dir == path {
+            // Names are kept by their paths: an earlier directory of this name must go first, or it takes these files along.
+            let replaced = changes.iter().rposition(
+                |(_, change)| matches!(change, NameChange::Rename(gone, _) | NameChange::Unlink(gone) if gone == path),
+            );
+            for (place, (dir, change)) in changes.into_iter().enumerate() {
+                if dir == path || (Some(place) <= replaced && Some(&*dir) == path.parent()) {
                     State::apply(&mut state.synced_names, &change);
                 } else {
                     state.unsynced_names.push((dir, change));
