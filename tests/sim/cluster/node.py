@@ -170,8 +170,9 @@ class ServerProcess(Process):
 
 
 def _is_of_the_disk(error: BaseException) -> bool:
-    if isinstance(error, BaseExceptionGroup):
-        return all(map(_is_of_the_disk, error.exceptions))
+    """Other tasks may fail of the same cause. A group with a panic of Rust in it is no ExceptionGroup."""
+    if isinstance(error, ExceptionGroup):
+        return any(map(_is_of_the_disk, error.exceptions))
     return isinstance(error, OSError) or (isinstance(error, KafkaError) and error.code is ErrorCode.KAFKA_STORAGE_ERROR)
 
 
