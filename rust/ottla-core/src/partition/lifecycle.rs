@@ -85,7 +85,7 @@ impl Partition {
         }
         lower_recovery_point(dir, &io, parts.next_offset)?;
         dir.note_opened(&topic_partition)?;
-        let foreign_end_offset = if context.may_have_gaps { parts.next_offset } else { 0 };
+        let foreign_end_offset = context.may_have_gaps.then(|| parts.active.base_offset());
         let mut log = make_log(dir, &topic_partition, &path, Arc::new(config), parts, io);
         if log.config.flush_messages <= 1 && log.synced_offset < log.next_offset {
             // Nobody may see what a power failure could still take away.
@@ -331,7 +331,7 @@ impl Partition {
             last_stop,
             log_start_offset,
             recovery_point: io.cell.recovery_point(),
-            may_have_gaps: io.cell.recovery_point() < foreign_end_offset,
+            may_have_gaps: foreign_end_offset.is_some_and(|offset| io.cell.recovery_point() < offset),
             wall_ms,
             recoveries: &self.dir.recoveries,
         })?;
