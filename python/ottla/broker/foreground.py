@@ -16,11 +16,11 @@ from typing import Final, NoReturn
 
 import trio
 
-from ottla._native import QuorumDamagedError, keep_freed_memory
+from ottla._native import QuorumDamagedError, QuorumNotLeaderError, keep_freed_memory
 from ottla.broker.observability.event_log import EventLog, configure_logging
 from ottla.broker.observability.output import finish_output, speak_without_waiting
 from ottla.broker.replicas.data_dirs import InvalidDataDirectory
-from ottla.broker.server import SWITCH_INTERVAL_S, Ready, Server, the_error
+from ottla.broker.server import SWITCH_INTERVAL_S, Ready, Server
 from ottla.broker.worker import has_left_threads, not_closed
 from ottla.common.config import BrokerConfig, InvalidConfig
 from ottla.common.endpoints import InvalidEndpoint
@@ -102,12 +102,26 @@ async def serve(settings: Mapping[str, str], on_started: Callable[[], None] = la
             await server.wait_stopped()
             nursery.cancel_scope.cancel()
     except BaseException as raised:
-        error = the_error(raised)
-        if not isinstance(error, _EXPLAINED):
+        if (reason := explain(raised)) is None:
             raise
-        print(f"{'failed' if is_started else 'cannot start'}: {error}", file=sys.stderr)
+        print(f"{'failed' if is_started else 'cannot start'}: {reason}", file=sys.stderr)
         return 1
     return 0 if is_started and not not_closed() else 1
+
+
+def explain(raised: BaseException) -> str | None:
+    """Say in one line what ended a server's tasks; None if a bug is among the errors."""
+    # A quorum whose disk has failed refuses the tasks that still ask it. They add nothing to the reason.
+    errors = [error for error in _leaves(raised) if not isinstance(error, QuorumNotLeaderError)]
+    if not errors or not all(isinstance(error, _EXPLAINED) for error in errors):
+        return None
+    return "; ".join(dict.fromkeys(map(str, errors)))
+
+
+def _leaves(error: BaseException) -> list[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        return [leaf for inner in error.exceptions for leaf in _leaves(inner)]
+    return [error]
 
 
 def _die_of(number: signal.Signals) -> None:

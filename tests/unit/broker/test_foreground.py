@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 import trio
 
+from ottla._native import QuorumNotLeaderError
 from ottla.broker import foreground
 from ottla.broker.server import Ready
 from ottla.broker.worker import close_in_thread
@@ -89,6 +90,14 @@ def test_a_start_that_fails(monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
 def test_a_stop_that_fails(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     assert serve(monkeypatch, close=fail) == 1
     assert capsys.readouterr().err == "failed: the disk is broken\n"
+
+
+def test_a_disk_that_fails_several_tasks_is_told_in_one_line() -> None:
+    refused = ExceptionGroup("peer", [QuorumNotLeaderError("the quorum is not running")])
+    broken = ExceptionGroup("node", [refused, OSError("writing failed"), OSError("writing failed"), OSError("no sync")])
+    assert foreground.explain(broken) == "writing failed; no sync"
+    assert foreground.explain(refused) is None
+    assert foreground.explain(ExceptionGroup("server", [broken, KeyError("a bug")])) is None
 
 
 def test_a_start_that_does_not_end(monkeypatch: pytest.MonkeyPatch) -> None:
