@@ -93,8 +93,6 @@ struct State {
     reported_visible: i64,
     /// Where a follower is cutting its log: recovery need not find what lay behind.
     cutting_at: Option<i64>,
-    /// Below it, the segments that the start found may have gaps between them. Later rolls leave none.
-    foreign_end_offset: Option<i64>,
     /// Failed generations that `on_completion` has not told of.
     unreported_failure: bool,
     /// What of the log was lost since somebody last looked.

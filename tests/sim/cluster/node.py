@@ -16,6 +16,7 @@ import trio
 
 from ottla._native import DataPlane, Quorum, SimulatedDisk
 from ottla.broker import clock, server
+from ottla.broker.foreground import explain
 from ottla.broker.metadata import last_registration, quorum_runtime
 from ottla.broker.replicas import plane_lifecycle
 from ottla.broker.security.node_credentials import connect_fetchers
@@ -43,7 +44,7 @@ class Node:
         self.loses_power = False
         """What the next death is."""
         self.drops_pages = False
-        """Then a kill is a power failure: a process that is killed at once cannot note that its sync has failed."""
+        """Then a kill in mid-write is a power failure: it may come between a failed sync and the note of it."""
         self.process: ServerProcess | None = None
         self._mend: list[Callable[[], None]] = []
 
@@ -67,7 +68,7 @@ class Node:
         process, self.process, world = self.process, None, self.world
         if process is None:
             return
-        self.loses_power |= self.drops_pages
+        self.loses_power |= self.drops_pages and self.disk.is_down
         world.tell("power failure" if self.loses_power else "end", self.host)
         process.is_dead = True
         process.forget_plane()
@@ -100,7 +101,7 @@ class ServerProcess(Process):
                 await self._nursery.start(self._serve)
                 self.is_ready = True
         except BaseException as error:
-            if not (self.node.may_fail and _is_of_the_disk(error)):
+            if not (self.node.may_fail and _is_of_the_disk(error) and explain(error)):
                 self.node.world.fail(server.the_error(error))
             self.node.world.tell("failed", self.host, repr(server.the_error(error)))
         if not self.is_dead:

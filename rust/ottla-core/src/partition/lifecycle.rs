@@ -46,9 +46,9 @@ impl Partition {
         let path: Arc<Path> = dir.path().join(topic_partition.to_string()).into();
         let is_new = !dir.contains(&topic_partition);
         if is_new {
-            dir.forget_checkpoints(&topic_partition)?;
+            dir.inventory.forget_checkpoints(&topic_partition)?;
         }
-        let cell = dir.cell(&topic_partition);
+        let cell = dir.inventory.cell(&topic_partition);
         let is_internal = topic_partition.topic.starts_with("__");
         let io = LogIo::new(id, is_internal, 0, cell);
         let topic_id = prepare(dir, &path, topic_id, is_new)?;
@@ -64,19 +64,19 @@ impl Partition {
             },
             log_start_offset: io.cell.log_start_offset.load(Ordering::Relaxed),
             recovery_point: io.cell.recovery_point(),
-            may_have_gaps: dir.may_have_gaps(&topic_partition, config.cleanup_policy.compact),
+            may_have_gaps: dir.may_have_gaps(&io.cell, config.cleanup_policy.compact),
             wall_ms,
             recoveries: &dir.recoveries,
         };
         let loaded = if is_new {
             Ok(recovery::empty(&context))
         } else {
-            recovery::load(&context)
+            recovery::load(&context).and_then(|loaded| take_over(dir, &context, &io, &loaded.0).map(|()| loaded))
         };
         let (parts, report) = match loaded {
             Ok(loaded) => loaded,
             Err(error) => {
-                dir.note_refused(&topic_partition)?;
+                dir.inventory.note_refused(&topic_partition)?;
                 return Err(error);
             }
         };
@@ -84,8 +84,7 @@ impl Partition {
             dir.complain(&format!("{topic_partition}: {line}"));
         }
         lower_recovery_point(dir, &io, parts.next_offset)?;
-        dir.note_opened(&topic_partition)?;
-        let foreign_end_offset = context.may_have_gaps.then(|| parts.active.base_offset());
+        dir.inventory.note_opened(&topic_partition)?;
         let mut log = make_log(dir, &topic_partition, &path, Arc::new(config), parts, io);
         if log.config.flush_messages <= 1 && log.synced_offset < log.next_offset {
             // Nobody may see what a power failure could still take away.
@@ -119,7 +118,6 @@ impl Partition {
             log,
             status: Status::Online,
             cutting_at: None,
-            foreign_end_offset,
             unreported_failure: false,
             cut: None,
             unsynced_since_ms: None,
@@ -191,7 +189,7 @@ impl Partition {
         };
         self.dir.wait_written(&io);
         // For a start that comes first. A disk that cannot take the note does not keep the log from its recovery.
-        let _ = self.dir.note_refused(&self.topic_partition);
+        let _ = self.dir.inventory.note_refused(&self.topic_partition);
         io.on_cut();
         io.cell.has_sync_failed.store(false, Ordering::Release);
         repair::rewrite_unsynced(&self.dir.files, &self.path, io.cell.recovery_point())?;
@@ -203,7 +201,7 @@ impl Partition {
             self.take_recovered(&io, recovered);
             Ok(())
         })?;
-        let _ = self.dir.note_opened(&self.topic_partition);
+        let _ = self.dir.inventory.note_opened(&self.topic_partition);
         Ok(())
     }
 
@@ -322,7 +320,6 @@ impl Partition {
     ) -> Result<(LogParts, RecoveryReport)> {
         // Recovery carries a swap to its end by the names of the files.
         lock(&self.unfinished_swap).take();
-        let foreign_end_offset = lock(&self.state).foreign_end_offset;
         let (parts, report) = recovery::load(&LoadContext {
             files: &self.dir.files,
             dir: &self.path,
@@ -331,7 +328,7 @@ impl Partition {
             last_stop,
             log_start_offset,
             recovery_point: io.cell.recovery_point(),
-            may_have_gaps: foreign_end_offset.is_some_and(|offset| io.cell.recovery_point() < offset),
+            may_have_gaps: false,
             wall_ms,
             recoveries: &self.dir.recoveries,
         })?;
@@ -420,6 +417,21 @@ impl Partition {
     }
 }
 
+/// Bring the gaps between a foreign log's segments below its recovery point. Any gap above that is a loss from now on.
+fn take_over(dir: &LogDir, context: &LoadContext<'_>, io: &LogIo, parts: &LogParts) -> Result<()> {
+    let (closed, end_offset) = (&parts.closed, parts.active.base_offset());
+    if !context.may_have_gaps || closed.is_empty() || context.recovery_point >= end_offset {
+        return Ok(());
+    }
+    let after = closed.partition_point(|closed| closed.segment.base_offset() <= context.recovery_point);
+    for closed in &closed[after.saturating_sub(1)..] {
+        let synced = dir.queue.sync_segment(&closed.segment);
+        synced.map_err(Error::storage("syncing a log"))?;
+    }
+    dir.inventory.on_taken_over(&io.cell, end_offset);
+    Ok(())
+}
+
 /// The disk has lost what was synced: what is written in its place is not, and must not count as such.
 fn lower_recovery_point(dir: &LogDir, io: &LogIo, next_offset: i64) -> Result<()> {
     if io.cell.recovery_point() > next_offset {
@@ -438,6 +450,7 @@ fn make_log(
     io: Arc<LogIo>,
 ) -> Log {
     io.cell.closed_at.store(-1, Ordering::Release);
+    io.cell.advance_recovery_point(0);
     io.cell
         .log_start_offset
         .store(parts.log_start_offset, Ordering::Relaxed);

@@ -5,24 +5,25 @@
 
 mod checkpoints;
 mod completion;
+mod inventory;
 mod last_stop;
 mod moves;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 pub(crate) use checkpoints::CheckpointCell;
-use checkpoints::read_checkpoint;
 pub use completion::{Completion, Outcome, PartitionId};
+use inventory::DirState;
+pub(crate) use inventory::Inventory;
 pub use last_stop::LastStop;
 use last_stop::{BOOT_ID_FILE, CLEAN_SHUTDOWN_FILE, take_last_stop};
 
 use super::ballast;
 use super::cache::{Cache, lock};
-use super::checkpoint::{self, OffsetCheckpoint};
 use super::fs::LogFs;
 use super::meta::{self, META_PROPERTIES};
 use super::readers::Readers;
@@ -85,10 +86,7 @@ pub struct LogDir {
     pub(crate) queue: Arc<WriteQueue>,
     readers: Arc<Readers>,
     pub(crate) recoveries: Recoveries,
-    state: Mutex<DirState>,
-    /// Held while small files of the directory are written anew, from when their content is decided: several threads ask
-    /// for that, and what one found out earlier must not replace what another found out later.
-    replacing: Mutex<()>,
+    pub(crate) inventory: Arc<Inventory>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     has_threads: bool,
     lock: Mutex<Option<FileLock>>,
@@ -100,18 +98,6 @@ impl std::fmt::Debug for FileLock {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("FileLock")
     }
-}
-
-#[derive(Debug, Default)]
-struct DirState {
-    found: BTreeSet<TopicPartition>,
-    /// Found and not opened yet; when none is left, the directory is known to be whole in this boot.
-    unopened: BTreeSet<TopicPartition>,
-    /// Found, and could not be opened in this boot: looked at in full by each start until they can.
-    refused: BTreeSet<TopicPartition>,
-    cells: BTreeMap<TopicPartition, Arc<CheckpointCell>>,
-    checkpoints: BTreeMap<&'static str, OffsetCheckpoint>,
-    removals: u64,
 }
 
 /// Take the exclusive lock of a directory.
@@ -155,7 +141,7 @@ impl LogDir {
         let LogDirOptions { fs, path, .. } = options;
         fs.create_dir_all(path)
             .map_err(Error::storage("creating the log directory"))?;
-        let lock = take_lock(&**fs, path)?;
+        let file_lock = take_lock(&**fs, path)?;
         let is_relieved = options.reserved_bytes > 0
             && ballast::release_if_full(&**fs, path).map_err(Error::storage("making room on a full disk"))?;
         let meta = match meta::read(&**fs, path)? {
@@ -187,8 +173,10 @@ impl LogDir {
             open,
             indexes: Cache::new(options.index_cache_bytes),
         });
+        let inventory = Inventory::new(Arc::clone(&files.fs), path);
         let queue = WriteQueue::new(
             Arc::clone(&files),
+            Arc::clone(&inventory),
             path.clone(),
             options.reserved_bytes,
             Arc::clone(&options.waker),
@@ -210,27 +198,8 @@ impl LogDir {
             }
         }
         state.unopened.clone_from(&state.found);
-        for name in [
-            checkpoint::RECOVERY_POINT,
-            checkpoint::LOG_START_OFFSET,
-            checkpoint::HIGH_WATERMARK,
-            checkpoint::CLEANER_OFFSET,
-        ] {
-            let rows = read_checkpoint(&**fs, &path.join(name), &queue);
-            for (topic_partition, &offset) in &rows {
-                let cell = state.cells.entry(topic_partition.clone()).or_default();
-                match name {
-                    checkpoint::RECOVERY_POINT => cell.set_recovery_point(offset),
-                    checkpoint::LOG_START_OFFSET => cell.log_start_offset.store(offset, Ordering::Relaxed),
-                    checkpoint::CLEANER_OFFSET => cell.set_clean_offset(offset),
-                    _ => cell.high_watermark.store(offset, Ordering::Relaxed),
-                }
-            }
-            state.checkpoints.insert(name, rows);
-        }
-        state
-            .cells
-            .retain(|topic_partition, _| state.found.contains(topic_partition));
+        *lock(&inventory.state) = state;
+        inventory.read_checkpoints(&queue);
         let dir = Arc::new(Self {
             path: path.clone(),
             meta,
@@ -241,13 +210,12 @@ impl LogDir {
             queue,
             readers: Readers::new(options.threads),
             recoveries: Recoveries::default(),
-            state: Mutex::new(state),
-            replacing: Mutex::default(),
+            inventory,
             threads: Mutex::default(),
             has_threads: options.threads,
-            lock: Mutex::new(Some(FileLock(lock))),
+            lock: Mutex::new(Some(FileLock(file_lock))),
         });
-        dir.note_whole()?;
+        dir.inventory.note_whole()?;
         if options.threads {
             dir.start_threads()?;
         }
@@ -286,7 +254,7 @@ impl LogDir {
 
     /// Partitions found in the directory when it was opened, in order of name.
     pub fn partitions(&self) -> Vec<TopicPartition> {
-        lock(&self.state).found.iter().cloned().collect()
+        lock(&self.inventory.state).found.iter().cloned().collect()
     }
 
     /// How the last run ended.
@@ -373,18 +341,18 @@ impl LogDir {
     fn mark_clean(&self) -> Result<()> {
         let fs = &self.files.fs;
         let all_closed = {
-            let state = lock(&self.state);
+            let state = lock(&self.inventory.state);
             state.unopened.is_empty() && state.cells.values().all(|cell| cell.is_closed_whole())
         };
         if all_closed {
             fs.sync_all(&self.path)
-                .inspect_err(|_| self.note_failed(|_| true))
+                .inspect_err(|_| self.inventory.note_failed(|_| true))
                 .map_err(Error::storage("syncing the log directory"))?;
-            for cell in lock(&self.state).cells.values() {
+            for cell in lock(&self.inventory.state).cells.values() {
                 cell.advance_recovery_point(cell.closed_at.load(Ordering::Acquire));
             }
         } else {
-            self.note_failed(|cell| !cell.is_closed_whole());
+            self.inventory.note_failed(|cell| !cell.is_closed_whole());
         }
         self.write_checkpoints()?;
         if all_closed {
@@ -402,7 +370,7 @@ impl LogDir {
         if let Some(renamed) = self.move_away(topic_partition, DELETED_SUFFIX)? {
             self.queue.background_job(BackgroundJob::RemoveDir(renamed));
         }
-        self.note_opened(topic_partition)
+        self.inventory.note_opened(topic_partition)
     }
 
     /// Keep a partition that the metadata does not know, under a name that is nobody's; returns that. SLOW.
@@ -411,14 +379,14 @@ impl LogDir {
     /// `Storage`.
     pub fn set_aside(&self, topic_partition: &TopicPartition) -> Result<Option<PathBuf>> {
         let renamed = self.move_away(topic_partition, STRAY_SUFFIX)?;
-        self.note_opened(topic_partition)?;
+        self.inventory.note_opened(topic_partition)?;
         Ok(renamed)
     }
 
     /// Forget a partition and rename its directory; None if that was never made.
     fn move_away(&self, topic_partition: &TopicPartition, suffix: &str) -> Result<Option<PathBuf>> {
         let number = {
-            let mut state = lock(&self.state);
+            let mut state = lock(&self.inventory.state);
             state.cells.remove(topic_partition);
             state.found.remove(topic_partition);
             state.refused.remove(topic_partition);
@@ -448,18 +416,15 @@ impl LogDir {
         }
     }
 
-    /// Whether that partition's log may lack offsets above its recovery point: another program wrote the directory, or, as
-    /// far as that tells, this partition, which is compacted.
-    pub(crate) fn may_have_gaps(&self, topic_partition: &TopicPartition, is_compacted: bool) -> bool {
-        let state = lock(&self.state);
-        let has_row = |rows: &OffsetCheckpoint| rows.contains_key(topic_partition);
-        let is_known = state.checkpoints.get(checkpoint::RECOVERY_POINT).is_some_and(has_row);
-        self.is_foreign || (is_compacted && !is_known)
+    /// Whether a log that is not open yet may lack offsets above its recovery point. It may if another program wrote the
+    /// directory. It may too if it is compacted and has no recovery point: a log that was rolled here has one.
+    pub(crate) fn may_have_gaps(&self, cell: &CheckpointCell, is_compacted: bool) -> bool {
+        self.is_foreign || (is_compacted && !cell.has_recovery_point())
     }
 
     /// Whether the directory holds that partition: it did when it was opened, or something was left there since. QUICK.
     pub fn contains(&self, topic_partition: &TopicPartition) -> bool {
-        lock(&self.state).found.contains(topic_partition)
+        lock(&self.inventory.state).found.contains(topic_partition)
     }
 
     /// Make the directory of a partition that no log directory holds; `false` if it stands there already, and is held
@@ -475,7 +440,7 @@ impl LogDir {
         let path = self.path.join(topic_partition.to_string());
         match fs.read_dir(&path) {
             Ok(_) => {
-                lock(&self.state).found.insert(topic_partition.clone());
+                lock(&self.inventory.state).found.insert(topic_partition.clone());
                 Ok(false)
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -493,7 +458,7 @@ impl LogDir {
         let path = self.path.join(topic_partition.to_string());
         let removed = self.files.fs.remove_dir_all(&path);
         let is_gone = removed.map_or_else(|error| error.kind() == std::io::ErrorKind::NotFound, |()| true);
-        let mut state = lock(&self.state);
+        let mut state = lock(&self.inventory.state);
         if is_gone {
             state.found.remove(topic_partition);
             state.cells.remove(topic_partition);

@@ -17,7 +17,7 @@ use super::ballast::BALLAST_BYTES;
 use super::cache::lock;
 use super::fs::OpenMode;
 use super::leftovers;
-use super::log_dir::{Completion, Outcome};
+use super::log_dir::{Completion, Inventory, Outcome};
 use super::relief::is_out_of_files;
 use super::segment::{Files, Segment, overwrite, remove_if_there};
 use super::txn_index::AbortedTxnRow;
@@ -39,6 +39,7 @@ pub(crate) const PROBE_FILE: &str = ".room-probe";
 /// The queue, what comes out of it, and what the writer needs.
 pub(crate) struct WriteQueue {
     pub files: Arc<Files>,
+    inventory: Arc<Inventory>,
     dir: PathBuf,
     reserved_bytes: u64,
     /// What may be written before the room is looked at again.
@@ -73,9 +74,16 @@ pub(crate) fn is_no_space(error: &io::Error) -> bool {
 }
 
 impl WriteQueue {
-    pub fn new(files: Arc<Files>, dir: PathBuf, reserved_bytes: u64, waker: Arc<dyn Fn() + Send + Sync>) -> Arc<Self> {
+    pub fn new(
+        files: Arc<Files>,
+        inventory: Arc<Inventory>,
+        dir: PathBuf,
+        reserved_bytes: u64,
+        waker: Arc<dyn Fn() + Send + Sync>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             files,
+            inventory,
             dir,
             reserved_bytes,
             unchecked_bytes: AtomicU64::new(0),
@@ -232,11 +240,12 @@ impl WriteQueue {
                     self.remove(path);
                     Ok(())
                 }
-                Work::Settle(segment) => {
+                Work::Settle(topic_partition, segment) => {
+                    let named = self.inventory.write_first_checkpoint(topic_partition);
                     if log.cell.recovery_point() >= state.written_offset {
-                        self.sync_indexes(segment)
+                        named.and_then(|()| self.sync_indexes(segment))
                     } else {
-                        Ok(())
+                        named
                     }
                 }
                 Work::Sync => {
@@ -399,7 +408,7 @@ impl WriteQueue {
             Err(error) => {
                 // A failed sync says nothing about what is on the disk, and the next one would succeed without
                 // having written it (fsync(2), "errors are reported once"): never repeated, always recovered from.
-                log.cell.has_sync_failed.store(true, Ordering::Release);
+                self.inventory.on_sync_failed(&log.cell);
                 state.failed = Some(generation);
                 batch.completions.push(failure(log, generation, false, &error));
             }

@@ -101,3 +101,13 @@ fn a_start_checks_all_logs_after_a_stop_whose_sync_failed() {
         check_prefix(&open(&dir, "t", LogConfig::default()));
     }
 }
+
+#[test]
+fn a_start_knows_of_a_failed_sync_that_the_owner_never_heard_of() {
+    for (fs, _dir, _partition) in logs_that_forgot() {
+        fs.restart(Crash::ProcessDies);
+        let dir = open_dir(&fs);
+        assert!(dir.had_failed_logs());
+        check_prefix(&open(&dir, "t", small_segments()));
+    }
+}

@@ -13,6 +13,7 @@ mod deleted_records;
 mod details;
 mod failed_syncs;
 mod faults;
+mod gaps;
 mod history;
 mod kafka;
 mod latest;

@@ -32,7 +32,10 @@ impl Log {
             };
             self.closed.push(closed);
             self.io.cell.rolls_outstanding.fetch_add(1, Ordering::AcqRel);
-            self.submit(Work::Settle(Arc::clone(&self.active.segment)));
+            self.submit(Work::Settle(
+                self.topic_partition.clone(),
+                Arc::clone(&self.active.segment),
+            ));
             self.to_sync
                 .push_back((Arc::clone(&self.active.segment), self.next_offset));
         }
@@ -126,7 +129,7 @@ impl Log {
                         closing: true,
                     });
                 }
-                self.submit(Work::Settle(Arc::clone(segment)));
+                self.submit(Work::Settle(self.topic_partition.clone(), Arc::clone(segment)));
             }
         }
     }

@@ -1,20 +1,26 @@
 //! The checkpoints of a log directory: recovery points, log start offsets, high watermarks, how far logs are compacted.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
 
-use super::LogDir;
+use super::{Inventory, LogDir};
 use crate::error::{Error, Result};
 use crate::storage::cache::lock;
-use crate::storage::checkpoint::{self, OffsetCheckpoint};
+use crate::storage::checkpoint::{
+    self, CLEANER_OFFSET, HIGH_WATERMARK, LOG_START_OFFSET, OffsetCheckpoint, RECOVERY_POINT,
+};
 use crate::storage::fs::LogFs;
 use crate::storage::writer::WriteQueue;
 use crate::types::TopicPartition;
 
+const NAMES: [&str; 4] = [RECOVERY_POINT, LOG_START_OFFSET, HIGH_WATERMARK, CLEANER_OFFSET];
+
 /// What the directory's checkpoints say of one log.
 #[derive(Debug)]
 pub(crate) struct CheckpointCell {
+    /// -1 until a checkpoint names the log, or the log is opened.
     recovery_point: AtomicI64,
     pub log_start_offset: AtomicI64,
     pub high_watermark: AtomicI64,
@@ -31,7 +37,7 @@ pub(crate) struct CheckpointCell {
 impl Default for CheckpointCell {
     fn default() -> Self {
         Self {
-            recovery_point: AtomicI64::new(0),
+            recovery_point: AtomicI64::new(-1),
             log_start_offset: AtomicI64::new(0),
             high_watermark: AtomicI64::new(0),
             clean_offset: AtomicI64::new(-1),
@@ -44,7 +50,11 @@ impl Default for CheckpointCell {
 
 impl CheckpointCell {
     pub fn recovery_point(&self) -> i64 {
-        self.recovery_point.load(Ordering::Acquire)
+        self.recovery_point.load(Ordering::Acquire).max(0)
+    }
+
+    pub fn has_recovery_point(&self) -> bool {
+        self.recovery_point.load(Ordering::Acquire) >= 0
     }
 
     pub fn set_recovery_point(&self, offset: i64) {
@@ -70,7 +80,18 @@ impl CheckpointCell {
     pub fn set_clean_offset(&self, offset: i64) {
         self.clean_offset.store(offset, Ordering::Release);
     }
+
+    /// What the checkpoint of that name is to say of the log, if anything.
+    fn row(&self, name: &str) -> Option<i64> {
+        match name {
+            RECOVERY_POINT => self.has_recovery_point().then(|| self.recovery_point()),
+            LOG_START_OFFSET => Some(self.log_start_offset.load(Ordering::Relaxed)).filter(|offset| *offset > 0),
+            CLEANER_OFFSET => self.clean_offset(),
+            _ => Some(self.high_watermark.load(Ordering::Relaxed)),
+        }
+    }
 }
+
 impl LogDir {
     /// Write the recovery-point, log-start-offset, replication-offset and cleaner-offset checkpoints that changed. SLOW; call
     /// every few seconds.
@@ -78,44 +99,63 @@ impl LogDir {
     /// # Errors
     /// `Storage`; the old checkpoints stay.
     pub fn write_checkpoints(&self) -> Result<()> {
+        self.inventory.write_checkpoints()
+    }
+}
+
+impl Inventory {
+    /// Take in what the files say of the partitions that were found.
+    pub(super) fn read_checkpoints(&self, queue: &WriteQueue) {
+        for name in NAMES {
+            let rows = read_checkpoint(&*self.fs, &self.path.join(name), queue);
+            let state = &mut *lock(&self.state);
+            for (topic_partition, &offset) in rows.iter().filter(|(named, _)| state.found.contains(named)) {
+                let cell = state.cells.entry(topic_partition.clone()).or_default();
+                match name {
+                    RECOVERY_POINT => cell.set_recovery_point(offset),
+                    LOG_START_OFFSET => cell.log_start_offset.store(offset, Ordering::Relaxed),
+                    CLEANER_OFFSET => cell.set_clean_offset(offset),
+                    _ => cell.high_watermark.store(offset, Ordering::Relaxed),
+                }
+            }
+            state.checkpoints.insert(name, rows);
+        }
+    }
+
+    pub(crate) fn write_checkpoints(&self) -> Result<()> {
         let _replacing = lock(&self.replacing);
         self.write_changed()
     }
 
+    /// Write the recovery points unless their checkpoint names that log. It names all open logs then, so few calls write.
+    pub(crate) fn write_first_checkpoint(&self, topic_partition: &TopicPartition) -> io::Result<()> {
+        let _replacing = lock(&self.replacing);
+        if lock(&self.state).checkpoints[RECOVERY_POINT].contains_key(topic_partition) {
+            return Ok(());
+        }
+        self.write_if_changed(RECOVERY_POINT)
+    }
+
     /// Of the checkpoints, those that changed. The caller holds `replacing`.
-    fn write_changed(&self) -> Result<()> {
-        let (mut recovery_points, mut log_start_offsets, mut high_watermarks, mut clean_offsets) = (
-            OffsetCheckpoint::new(),
-            OffsetCheckpoint::new(),
-            OffsetCheckpoint::new(),
-            OffsetCheckpoint::new(),
-        );
-        for (topic_partition, cell) in &lock(&self.state).cells {
-            recovery_points.insert(topic_partition.clone(), cell.recovery_point());
-            let log_start_offset = cell.log_start_offset.load(Ordering::Relaxed);
-            if log_start_offset > 0 {
-                log_start_offsets.insert(topic_partition.clone(), log_start_offset);
-            }
-            high_watermarks.insert(topic_partition.clone(), cell.high_watermark.load(Ordering::Relaxed));
-            if let Some(clean_offset) = cell.clean_offset() {
-                clean_offsets.insert(topic_partition.clone(), clean_offset);
-            }
+    pub(super) fn write_changed(&self) -> Result<()> {
+        let written = NAMES.into_iter().try_for_each(|name| self.write_if_changed(name));
+        written.map_err(Error::storage("writing a checkpoint"))
+    }
+
+    fn write_if_changed(&self, name: &'static str) -> io::Result<()> {
+        let state = lock(&self.state);
+        let cells = state.cells.iter();
+        let rows: OffsetCheckpoint = cells
+            .filter_map(|(topic_partition, cell)| Some((cell.row(name)?, topic_partition)))
+            .map(|(offset, topic_partition)| (topic_partition.clone(), offset))
+            .collect();
+        if state.checkpoints[name] == rows {
+            return Ok(());
         }
-        for (name, rows) in [
-            (checkpoint::RECOVERY_POINT, recovery_points),
-            (checkpoint::LOG_START_OFFSET, log_start_offsets),
-            (checkpoint::HIGH_WATERMARK, high_watermarks),
-            (checkpoint::CLEANER_OFFSET, clean_offsets),
-        ] {
-            if lock(&self.state).checkpoints.get(name) != Some(&rows) {
-                let text = checkpoint::encode_offsets(&rows);
-                self.files
-                    .fs
-                    .replace(&self.path.join(name), text.as_bytes(), true)
-                    .map_err(Error::storage("writing a checkpoint"))?;
-                lock(&self.state).checkpoints.insert(name, rows);
-            }
-        }
+        drop(state);
+        let text = checkpoint::encode_offsets(&rows);
+        self.fs.replace(&self.path.join(name), text.as_bytes(), true)?;
+        lock(&self.state).checkpoints.insert(name, rows);
         Ok(())
     }
 
@@ -142,9 +182,9 @@ impl LogDir {
 }
 
 /// A checkpoint that is missing or malformed counts as empty: recovery then looks at more, and loses nothing.
-pub(super) fn read_checkpoint(fs: &dyn LogFs, path: &Path, queue: &WriteQueue) -> OffsetCheckpoint {
+fn read_checkpoint(fs: &dyn LogFs, path: &Path, queue: &WriteQueue) -> OffsetCheckpoint {
     match fs.read(path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => OffsetCheckpoint::new(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => OffsetCheckpoint::new(),
         Err(error) => {
             queue.complain(&format!("{} was not read: {error}", path.display()));
             OffsetCheckpoint::new()

@@ -6,8 +6,9 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
-use super::{CheckpointCell, LogDir, parse_dir_name};
+use super::{CheckpointCell, Inventory, LogDir, parse_dir_name};
 use crate::error::{Error, Result};
 use crate::storage::cache::lock;
 use crate::storage::fs::LogFs;
@@ -52,7 +53,9 @@ impl LogDir {
     pub fn had_failed_logs(&self) -> bool {
         !self.suspect.is_empty()
     }
+}
 
+impl Inventory {
     /// A partition was opened (and recovered) or is gone.
     pub(crate) fn note_opened(&self, topic_partition: &TopicPartition) -> Result<()> {
         let has_changed = {
@@ -83,20 +86,40 @@ impl LogDir {
         let _ = self.note_whole();
     }
 
+    /// A foreign log is synced up to that offset. The checkpoints say so before the boot id makes the directory ours.
+    pub(crate) fn on_taken_over(&self, cell: &CheckpointCell, offset: i64) {
+        cell.advance_recovery_point(offset);
+        lock(&self.state).has_taken_over = true;
+    }
+
+    /// A log's sync has just failed. The next start learns of it here, even if the process dies before its owner does.
+    pub(crate) fn on_sync_failed(&self, cell: &CheckpointCell) {
+        cell.has_sync_failed.store(true, Ordering::Release);
+        let _ = self.note_whole();
+    }
+
     /// Once no partition is left that might be torn, note the boot of the machine: if only the process dies from now on,
-    /// only the tails need a look. Those that could not be opened are named with it.
+    /// only the tails need a look. Those that could not be opened or synced are named with it.
     pub(super) fn note_whole(&self) -> Result<()> {
         // None is ever added, so the last one to be opened gets past this. Thousands are before it.
         if !lock(&self.state).unopened.is_empty() {
             return Ok(());
         }
         let _replacing = lock(&self.replacing);
-        let fs = &self.files.fs;
+        if lock(&self.state).has_taken_over {
+            self.write_changed()?;
+            lock(&self.state).has_taken_over = false;
+        }
+        let fs = &self.fs;
         let mut noted = fs.boot_id().map_err(Error::storage("reading the boot id"))?;
-        for topic_partition in &lock(&self.state).refused {
+        let state = lock(&self.state);
+        let cells = state.cells.iter();
+        let failed = cells.filter(|(_, cell)| cell.has_sync_failed.load(Ordering::Acquire));
+        for topic_partition in state.refused.iter().chain(failed.map(|(named, _)| named)) {
             noted.push('\n');
             noted.push_str(&topic_partition.to_string());
         }
+        drop(state);
         fs.replace(&self.path.join(BOOT_ID_FILE), noted.as_bytes(), false)
             .map_err(Error::storage("writing the boot id"))
     }

@@ -19,7 +19,7 @@ impl LogDir {
         original: &CheckpointCell,
         end_offset: i64,
     ) -> Result<Arc<CheckpointCell>> {
-        let cell = self.cell(topic_partition);
+        let cell = self.inventory.cell(topic_partition);
         cell.set_recovery_point(end_offset);
         cell.set_clean_offset(original.clean_offset().unwrap_or(-1));
         cell.log_start_offset
@@ -31,16 +31,16 @@ impl LogDir {
         fs.rename(copy, &self.path.join(topic_partition.to_string()))
             .and_then(|()| fs.sync_dir(&self.path))
             .map_err(Error::storage("renaming the copy of a partition"))?;
-        lock(&self.state).found.insert(topic_partition.clone());
+        lock(&self.inventory.state).found.insert(topic_partition.clone());
         Ok(cell)
     }
 
     /// Takes the original's name away durably, then has its files removed. After an error the partition is still here,
     /// unless `contains` denies it.
     pub(crate) fn move_out(&self, topic_partition: &TopicPartition) -> Result<()> {
-        let cell = self.cell(topic_partition);
+        let cell = self.inventory.cell(topic_partition);
         let renamed = self.move_away(topic_partition, DELETED_SUFFIX).inspect_err(|_| {
-            let mut state = lock(&self.state);
+            let mut state = lock(&self.inventory.state);
             state.found.insert(topic_partition.clone());
             state.cells.insert(topic_partition.clone(), cell);
         })?;

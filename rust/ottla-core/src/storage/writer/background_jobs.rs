@@ -118,7 +118,7 @@ impl WriteQueue {
                         return false;
                     }
                     Err(error) => {
-                        log.cell.has_sync_failed.store(true, Ordering::Release);
+                        self.inventory.on_sync_failed(&log.cell);
                         // Whoever reopens the log queues it again.
                         log.cell.rolls_outstanding.fetch_sub(1, Ordering::AcqRel);
                         let mut batch = Batch::default();
@@ -149,7 +149,7 @@ impl WriteQueue {
     }
 
     /// Log and what stands beside it: below the recovery point nothing is scanned.
-    fn sync_segment(&self, segment: &Arc<Segment>) -> io::Result<()> {
+    pub fn sync_segment(&self, segment: &Arc<Segment>) -> io::Result<()> {
         match segment.file(&self.files, false) {
             Ok(file) => file.sync_data()?,
             // Removed meanwhile by retention: that it is gone has to last.

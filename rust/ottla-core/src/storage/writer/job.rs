@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::storage::cache::lock;
 use crate::storage::log_dir::{CheckpointCell, PartitionId};
 use crate::storage::segment::Segment;
+use crate::types::TopicPartition;
 
 /// One life of a log, as its writer knows it. A log that is reopened gets a new one.
 #[derive(Debug)]
@@ -111,7 +112,8 @@ pub(crate) enum Work {
     Retire(Vec<PathBuf>),
     /// A segment was rolled, and its last index entries are queued before this. If the recovery point stands at its end
     /// already, a start after a power failure would not look at it: then its indexes are synced before the next one exists.
-    Settle(Arc<Segment>),
+    /// The log's first roll also writes its checkpoint: a start takes gaps in a log without one for compaction's.
+    Settle(TopicPartition, Arc<Segment>),
     /// Sync everything written so far.
     Sync,
     /// Tell that everything queued before is done.

@@ -1,0 +1,48 @@
+//! What a log directory knows of its partitions and writes down for the next start.
+//!
+//! The directory and its writer share it. `checkpoints` writes the offsets; `last_stop` writes which logs are whole.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use super::CheckpointCell;
+use crate::storage::checkpoint::OffsetCheckpoint;
+use crate::storage::fs::LogFs;
+use crate::types::TopicPartition;
+
+#[derive(Debug)]
+pub(crate) struct Inventory {
+    pub(super) fs: Arc<dyn LogFs>,
+    pub(super) path: PathBuf,
+    pub(super) state: Mutex<DirState>,
+    /// Held while small files of the directory are written anew, from when their content is decided: several threads ask
+    /// for that, and what one found out earlier must not replace what another found out later.
+    pub(super) replacing: Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct DirState {
+    pub found: BTreeSet<TopicPartition>,
+    /// Found and not opened yet; when none is left, the directory is known to be whole in this boot.
+    pub unopened: BTreeSet<TopicPartition>,
+    /// Found, and could not be opened in this boot: looked at in full by each start until they can.
+    pub refused: BTreeSet<TopicPartition>,
+    pub cells: BTreeMap<TopicPartition, Arc<CheckpointCell>>,
+    /// As the files have them, by file name.
+    pub checkpoints: BTreeMap<&'static str, OffsetCheckpoint>,
+    /// A foreign log has a recovery point that no checkpoint has yet.
+    pub has_taken_over: bool,
+    pub removals: u64,
+}
+
+impl Inventory {
+    pub(super) fn new(fs: Arc<dyn LogFs>, path: &Path) -> Arc<Self> {
+        Arc::new(Self {
+            fs,
+            path: path.to_owned(),
+            state: Mutex::default(),
+            replacing: Mutex::default(),
+        })
+    }
+}
