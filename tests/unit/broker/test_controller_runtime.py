@@ -13,6 +13,7 @@ import pytest
 import trio
 import trio.testing
 
+from ottla._native import QuorumNotLeaderError
 from ottla.broker.metadata.controller_runtime import ControllerRuntime
 from ottla.broker.metadata.quorum_runtime import CommittedBatch, QuorumSettings
 from ottla.common.config import BrokerConfig
@@ -236,6 +237,28 @@ def test_a_broker_that_is_not_heard_from_is_fenced(tmp_path: Path) -> None:
         assert follower.delta.brokers[1].fenced
 
     with_runtime(make_runtime(tmp_path, follower), work)
+
+
+def test_a_controller_that_hears_late_of_its_deposition_does_not_spin(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The quorum refuses at once, but tells of the resignation only when its disk has stored the new epoch."""
+    refusals = []
+
+    async def refuse(offset: int, _epoch: int) -> None:
+        refusals.append(offset)
+        assert len(refusals) < 100
+        raise QuorumNotLeaderError("deposed")
+
+    async def work(runtime: ControllerRuntime) -> None:
+        await start_broker(runtime)
+        await trio.testing.wait_all_tasks_blocked()
+        monkeypatch.setattr(runtime.quorum, "wait_committed", refuse)
+        jump(10)
+        await trio.testing.wait_all_tasks_blocked()
+        assert len(refusals) == 1
+
+    with_runtime(make_runtime(tmp_path, Follower()), work)
 
 
 def test_a_node_that_was_held_up_itself_gives_its_brokers_another_session(tmp_path: Path) -> None:

@@ -54,6 +54,8 @@ log = EventLog("controller")
 
 HELD_UP_MS: Final = 1_000
 """An expired session that is noticed later than this says more of this node than of the broker."""
+RESIGNING_S: Final = 0.25
+"""Between two tries of a controller that was deposed. A stalled disk may keep that news from it for long."""
 
 
 class MetadataFollower(Protocol):
@@ -269,7 +271,7 @@ class ControllerRuntime:
                     self._decide(controller, controller.on_tick(self._monotonic_ms()))
             except QuorumNotLeaderError:
                 log.info("fencing_left_to_the_next_leader")
-                await trio.lowlevel.checkpoint()
+                await trio.sleep(RESIGNING_S)
 
     async def _balance_leaders(self) -> None:
         """Give leadership back to preferred replicas, every now and then."""
