@@ -21,7 +21,7 @@ use crate::types::TopicId;
 impl State {
     /// Fails from a failed sync until the log is recovered.
     pub(super) fn check_synced(&self) -> Result<()> {
-        if self.log.io.cell.has_sync_failed.load(Ordering::Acquire) {
+        if self.log.io.cell.has_sync_failed() {
             return Err(Error::storage("syncing a log")(std::io::Error::other(
                 "an earlier sync failed",
             )));
@@ -52,33 +52,29 @@ impl Partition {
         let is_internal = topic_partition.topic.starts_with("__");
         let io = LogIo::new(id, is_internal, 0, cell);
         let topic_id = prepare(dir, &path, topic_id, is_new)?;
+        let is_foreign = dir.inventory.is_foreign(&topic_partition);
+        let is_refused = dir.inventory.is_refused(&topic_partition);
         let context = LoadContext {
             files: &dir.files,
             dir: &path,
             topic_partition: &topic_partition,
             config: &config,
-            last_stop: if is_new {
-                LastStop::Clean
+            last_stop: if is_refused {
+                LastStop::PowerFailed
             } else {
-                dir.last_stop_of(&topic_partition)
+                dir.last_stop()
             },
             log_start_offset: io.cell.log_start_offset.load(Ordering::Relaxed),
             recovery_point: io.cell.recovery_point(),
-            may_have_gaps: dir.may_have_gaps(&io.cell, config.cleanup_policy.compact),
+            // A log that was rolled here has a recovery point.
+            may_have_gaps: is_foreign || (config.cleanup_policy.compact && !io.cell.has_recovery_point()),
             wall_ms,
             recoveries: &dir.recoveries,
         };
-        let loaded = if is_new {
-            Ok(recovery::empty(&context))
+        let (parts, report) = if is_new {
+            recovery::empty(&context)
         } else {
-            recovery::load(&context).and_then(|loaded| take_over(dir, &context, &io, &loaded.0).map(|()| loaded))
-        };
-        let (parts, report) = match loaded {
-            Ok(loaded) => loaded,
-            Err(error) => {
-                dir.inventory.note_refused(&topic_partition)?;
-                return Err(error);
-            }
+            load_found(dir, &context, &io).inspect_err(|_| dir.inventory.note_refused(&topic_partition))?
         };
         for line in report.lines() {
             dir.complain(&format!("{topic_partition}: {line}"));
@@ -188,8 +184,8 @@ impl Partition {
             )
         };
         self.dir.wait_written(&io);
-        // For a start that comes first. A disk that cannot take the note does not keep the log from its recovery.
-        let _ = self.dir.inventory.note_refused(&self.topic_partition);
+        // For a start that comes first.
+        self.dir.inventory.note_refused(&self.topic_partition);
         io.on_cut();
         io.cell.has_sync_failed.store(false, Ordering::Release);
         repair::rewrite_unsynced(&self.dir.files, &self.path, io.cell.recovery_point())?;
@@ -276,6 +272,7 @@ impl Partition {
                 partition: self.id,
                 outcome: Outcome::Offline,
             });
+            self.dir.inventory.note_refused(&self.topic_partition);
         })
     }
 
@@ -417,19 +414,26 @@ impl Partition {
     }
 }
 
-/// Bring the gaps between a foreign log's segments below its recovery point. Any gap above that is a loss from now on.
-fn take_over(dir: &LogDir, context: &LoadContext<'_>, io: &LogIo, parts: &LogParts) -> Result<()> {
-    let (closed, end_offset) = (&parts.closed, parts.active.base_offset());
-    if !context.may_have_gaps || closed.is_empty() || context.recovery_point >= end_offset {
-        return Ok(());
+/// Recover a log that the start found. One that may have gaps is synced to its end: any later gap is a loss.
+fn load_found(dir: &LogDir, context: &LoadContext<'_>, io: &LogIo) -> Result<(LogParts, RecoveryReport)> {
+    if dir.inventory.is_refused(context.topic_partition) {
+        repair::rewrite_unsynced(&dir.files, context.dir, context.recovery_point)?;
     }
-    let after = closed.partition_point(|closed| closed.segment.base_offset() <= context.recovery_point);
-    for closed in &closed[after.saturating_sub(1)..] {
-        let synced = dir.queue.sync_segment(&closed.segment);
-        synced.map_err(Error::storage("syncing a log"))?;
+    let (parts, report) = recovery::load(context)?;
+    let is_young = parts.closed.is_empty() && !dir.inventory.is_foreign(context.topic_partition);
+    if context.may_have_gaps && !is_young && context.recovery_point < parts.next_offset {
+        let closed = parts.closed.iter().map(|closed| &closed.segment);
+        for segment in closed.chain([&parts.active.segment]).rev() {
+            dir.queue
+                .sync_segment(segment)
+                .map_err(Error::storage("syncing a log"))?;
+            if segment.base_offset() <= context.recovery_point {
+                break;
+            }
+        }
+        io.cell.advance_recovery_point(parts.next_offset);
     }
-    dir.inventory.on_taken_over(&io.cell, end_offset);
-    Ok(())
+    Ok((parts, report))
 }
 
 /// The disk has lost what was synced: what is written in its place is not, and must not count as such.

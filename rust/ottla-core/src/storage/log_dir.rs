@@ -9,7 +9,6 @@ mod inventory;
 mod last_stop;
 mod moves;
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -19,8 +18,8 @@ pub(crate) use checkpoints::CheckpointCell;
 pub use completion::{Completion, Outcome, PartitionId};
 use inventory::DirState;
 pub(crate) use inventory::Inventory;
+use last_stop::CLEAN_SHUTDOWN_FILE;
 pub use last_stop::LastStop;
-use last_stop::{BOOT_ID_FILE, CLEAN_SHUTDOWN_FILE, take_last_stop};
 
 use super::ballast;
 use super::cache::{Cache, lock};
@@ -78,10 +77,7 @@ pub struct LogDir {
     path: PathBuf,
     meta: LogDirMeta,
     last_stop: LastStop,
-    /// Partitions that no run in this boot could open, or bring back after a failed write or sync.
-    suspect: BTreeSet<TopicPartition>,
-    /// Another program wrote to it last (Apache Kafka leaves no boot id).
-    is_foreign: bool,
+    had_failed_logs: bool,
     pub(crate) files: Arc<Files>,
     pub(crate) queue: Arc<WriteQueue>,
     readers: Arc<Readers>,
@@ -182,8 +178,6 @@ impl LogDir {
             Arc::clone(&options.waker),
         );
         keep_space_back(&queue, path, options.reserved_bytes, is_relieved);
-        let is_foreign = fs.file_size_bytes(&path.join(BOOT_ID_FILE)).is_err();
-        let (last_stop, suspect) = take_last_stop(&**fs, path)?;
         let mut state = DirState::default();
         for entry in fs.read_dir(path).map_err(Error::storage("listing the log directory"))? {
             if entry.is_dir && is_of_deleted(&entry.name) {
@@ -198,14 +192,15 @@ impl LogDir {
             }
         }
         state.unopened.clone_from(&state.found);
+        let is_empty = state.found.is_empty();
         *lock(&inventory.state) = state;
+        let (last_stop, had_failed_logs) = inventory.take_last_stop()?;
         inventory.read_checkpoints(&queue);
         let dir = Arc::new(Self {
             path: path.clone(),
             meta,
             last_stop,
-            suspect,
-            is_foreign,
+            had_failed_logs,
             files,
             queue,
             readers: Readers::new(options.threads),
@@ -215,7 +210,9 @@ impl LogDir {
             has_threads: options.threads,
             lock: Mutex::new(Some(FileLock(file_lock))),
         });
-        dir.inventory.note_whole()?;
+        if is_empty {
+            dir.inventory.note()?;
+        }
         if options.threads {
             dir.start_threads()?;
         }
@@ -414,12 +411,6 @@ impl LogDir {
                 source: error,
             }),
         }
-    }
-
-    /// Whether a log that is not open yet may lack offsets above its recovery point. It may if another program wrote the
-    /// directory. It may too if it is compacted and has no recovery point: a log that was rolled here has one.
-    pub(crate) fn may_have_gaps(&self, cell: &CheckpointCell, is_compacted: bool) -> bool {
-        self.is_foreign || (is_compacted && !cell.has_recovery_point())
     }
 
     /// Whether the directory holds that partition: it did when it was opened, or something was left there since. QUICK.

@@ -376,6 +376,7 @@ impl Loader<'_> {
                 }
                 Ok(Some((position, batch))) => {
                     on_reached(position);
+                    let may_have_gaps = may_have_gaps || batch.next_offset() <= self.context.recovery_point;
                     if let Some(reason) = misplaced(*batch, segment.base_offset(), next_offset, may_have_gaps) {
                         break (position, reason, true);
                     }
@@ -466,7 +467,7 @@ fn reading(source: io::Error) -> Error {
 }
 
 /// Why a batch that is whole cannot be at this place, if so. Offsets are covered by no checksum, but follow each other
-/// unless the topic is compacted.
+/// unless the topic is compacted. Below the recovery point it may have been compacted once.
 fn misplaced(batch: BatchHeader<'_>, base_offset: i64, next_offset: i64, may_have_gaps: bool) -> Option<String> {
     let found = batch.base_offset();
     // The header of compressed messages from before v2 knows only the last offset.

@@ -241,7 +241,7 @@ impl WriteQueue {
                     Ok(())
                 }
                 Work::Settle(topic_partition, segment) => {
-                    let named = self.inventory.write_first_checkpoint(topic_partition);
+                    let named = self.inventory.claim(topic_partition);
                     if log.cell.recovery_point() >= state.written_offset {
                         named.and_then(|()| self.sync_indexes(segment))
                     } else {
@@ -408,11 +408,19 @@ impl WriteQueue {
             Err(error) => {
                 // A failed sync says nothing about what is on the disk, and the next one would succeed without
                 // having written it (fsync(2), "errors are reported once"): never repeated, always recovered from.
-                self.inventory.on_sync_failed(&log.cell);
-                state.failed = Some(generation);
-                batch.completions.push(failure(log, generation, false, &error));
+                drop(state);
+                self.on_sync_failed(log, generation, &error, batch);
             }
         }
+    }
+
+    /// The owner hears of it first, as the disk may hang. The note is for a start that comes before the owner acts.
+    fn on_sync_failed(&self, log: &LogIo, generation: u32, error: &io::Error, batch: &mut Batch) {
+        log.cell.has_sync_failed.store(true, Ordering::Release);
+        lock(&log.state).failed = Some(generation);
+        batch.completions.push(failure(log, generation, false, error));
+        self.post(batch);
+        let _ = self.inventory.note();
     }
 
     fn fail(&self, log: &Arc<LogIo>, state: &mut IoState, generation: u32, error: &io::Error, batch: &mut Batch) {

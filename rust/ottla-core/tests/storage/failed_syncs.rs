@@ -10,8 +10,8 @@ use ottla_core::storage::fs::LogFs;
 use ottla_core::storage::log_dir::LogDir;
 use ottla_core::storage::sim_fs::{Crash, Effect, Operation, SimFs};
 
-use super::faults::{check_prefix, fault, send, small_segments};
-use super::support::{WALL_MS, commit, open, open_dir, settle};
+use super::faults::{check_prefix, fault, send, small_segments, while_a_checkpoint_stalls};
+use super::support::{WALL_MS, commit, open, open_dir, settle, try_open};
 
 const RECORDS: i64 = 30;
 
@@ -110,4 +110,70 @@ fn a_start_knows_of_a_failed_sync_that_the_owner_never_heard_of() {
         assert!(dir.had_failed_logs());
         check_prefix(&open(&dir, "t", small_segments()));
     }
+}
+
+#[test]
+fn a_start_knows_of_a_sync_that_failed_while_the_start_before_opened_other_logs() {
+    for fs in (0..20).map(SimFs::new) {
+        let dir = open_dir(&fs);
+        for topic in ["t", "unopened"] {
+            let partition = open(&dir, topic, small_segments());
+            for _ in 0..RECORDS {
+                commit(&dir, &partition, &send(&partition).unwrap());
+            }
+        }
+        fs.restart(Crash::ProcessDies);
+        let dir = open_dir(&fs);
+        let _partition = open(&dir, "t", small_segments());
+        fs.inject(fault(".log", Operation::Sync, Effect::Forgets));
+        while dir.step_background() {}
+        fs.restart(Crash::ProcessDies);
+        let dir = open_dir(&fs);
+        assert!(dir.had_failed_logs());
+        check_prefix(&open(&dir, "t", small_segments()));
+    }
+}
+
+#[test]
+fn a_start_knows_of_a_sync_that_failed_in_a_truncation() {
+    let fs = SimFs::new(1);
+    let dir = open_dir(&fs);
+    let partition = open(&dir, "t", LogConfig::default());
+    for _ in 0..RECORDS {
+        commit(&dir, &partition, &send(&partition).unwrap());
+    }
+    fs.inject(fault(".log", Operation::Sync, Effect::Forgets));
+    partition.truncate_to(RECORDS - 2, WALL_MS).unwrap_err();
+    fs.restart(Crash::ProcessDies);
+    assert!(open_dir(&fs).had_failed_logs());
+}
+
+/// The system may count pages as written that a failed sync has left in memory only.
+#[test]
+fn a_start_writes_again_what_a_failed_log_had_not_synced() {
+    for (fs, _dir, _partition) in logs_that_forgot() {
+        fs.restart(Crash::ProcessDies);
+        fs.inject(fault(".log", Operation::Sync, Effect::Fails(libc::EIO)));
+        let refusal = try_open(&open_dir(&fs), "t", small_segments()).unwrap_err();
+        assert!(refusal.to_string().contains("writing again"), "{refusal}");
+    }
+}
+
+#[test]
+fn a_log_goes_offline_before_the_note_of_its_failed_sync_is_written() {
+    let fs = SimFs::new(1);
+    let dir = open_dir(&fs);
+    let partition = open(&dir, "t", small_segments());
+    for _ in 0..RECORDS {
+        commit(&dir, &partition, &send(&partition).unwrap());
+    }
+    fs.inject(fault(".log", Operation::Sync, Effect::Forgets));
+    std::thread::scope(|scope| {
+        while_a_checkpoint_stalls(&fs, &dir, || {
+            scope.spawn(|| dir.step_background());
+            while !matches!(send(&partition), Err(Error::LogOffline { .. })) {
+                settle(&dir, &[&partition]);
+            }
+        });
+    });
 }

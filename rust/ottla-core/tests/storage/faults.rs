@@ -35,6 +35,26 @@ pub fn fault(path_suffix: &str, operation: Operation, effect: Effect) -> Fault {
     }
 }
 
+/// `work` must end while another thread hangs in the sync of a checkpoint.
+pub fn while_a_checkpoint_stalls(fs: &SimFs, dir: &LogDir, work: impl FnOnce() + Send) {
+    let wait = |is_done: &dyn Fn() -> bool| {
+        (0..5000).any(|_| {
+            std::thread::sleep(std::time::Duration::from_millis(2));
+            is_done()
+        })
+    };
+    let checkpoint = "replication-offset-checkpoint.tmp";
+    fs.inject(fault(checkpoint, Operation::Sync, Effect::Stalls));
+    std::thread::scope(|scope| {
+        scope.spawn(|| dir.write_checkpoints().unwrap());
+        assert!(wait(&|| fs.stalled() > 0));
+        let worker = scope.spawn(work);
+        let has_ended = wait(&|| worker.is_finished());
+        fs.release_stalled();
+        assert!(has_ended);
+    });
+}
+
 fn value(offset: i64) -> Vec<u8> {
     format!("value {offset}").into_bytes()
 }

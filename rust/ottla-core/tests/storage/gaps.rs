@@ -1,21 +1,20 @@
-//! Offsets that are missing between two segments: compaction leaves such gaps, and so does a disk that loses records.
+//! Offsets that are missing in a log: compaction leaves such gaps, and so does a disk that loses records.
 
-use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
 use ottla_core::partition::Partition;
 use ottla_core::record::builder::{BatchOptions, NewRecord, build_batch};
 use ottla_core::storage::config::{CleanupPolicy, LogConfig};
-use ottla_core::storage::fs::{LogFs, OpenMode};
+use ottla_core::storage::fs::LogFs;
 use ottla_core::storage::log_dir::LogDir;
 use ottla_core::storage::sim_fs::{Crash, Effect, Operation, SimFs};
 
-use super::faults::{check_prefix, fault, send, small_segments};
+use super::faults::{check_prefix, fault, send, small_segments, while_a_checkpoint_stalls};
 use super::support::{WALL_MS, commit, consume, open, open_dir, settle, try_open};
 
 const RECORDS: i64 = 30;
-const FOREIGN_OFFSETS: [i64; 3] = [0, 10, 20];
+const FOREIGN_OFFSETS: [i64; 9] = [0, 3, 6, 10, 13, 16, 20, 23, 26];
 
 fn compacted() -> LogConfig {
     LogConfig {
@@ -40,22 +39,32 @@ fn sync_names(fs: &SimFs, name: &str) {
     fs.sync_dir(Path::new("/log")).unwrap();
 }
 
-/// A compacted log that no checkpoint knows, with one record in each segment.
+/// A log that another program has compacted, with gaps in its segments and between them.
 fn plant_foreign(fs: &SimFs) {
     fs.create_dir_all(Path::new("/log/foreign-0")).unwrap();
-    for base_offset in FOREIGN_OFFSETS {
-        let options = BatchOptions {
-            base_offset,
-            ..BatchOptions::default()
+    for offsets in FOREIGN_OFFSETS.chunks(3) {
+        let batch_at = |&base_offset: &i64| {
+            let options = BatchOptions {
+                base_offset,
+                ..BatchOptions::default()
+            };
+            build_batch(options, [NewRecord::default()]).unwrap()
         };
-        let batch = build_batch(options, [NewRecord::default()]).unwrap();
-        let path = format!("/log/foreign-0/{base_offset:020}.log");
-        let file = fs.open(Path::new(&path), OpenMode::Create).unwrap();
-        file.write_all_at(&[IoSlice::new(&batch)], 0).unwrap();
-        file.sync_data().unwrap();
+        let batches = offsets.iter().map(batch_at).collect::<Vec<_>>().concat();
+        let path = format!("/log/foreign-0/{:020}.log", offsets[0]);
+        fs.replace(Path::new(&path), &batches, true).unwrap();
     }
     fs.sync_dir(Path::new("/")).unwrap();
     sync_names(fs, "foreign-0");
+}
+
+/// A directory as Apache Kafka leaves it when it dies: its checkpoint is older than the gaps.
+fn foreign_directory(seed: u64) -> SimFs {
+    let fs = SimFs::new(seed);
+    plant_foreign(&fs);
+    let checkpoint = Path::new("/log/recovery-point-offset-checkpoint");
+    fs.replace(checkpoint, b"0\n1\nforeign 0 0\n", true).unwrap();
+    fs
 }
 
 fn restart(fs: &SimFs, crash: Crash) -> Arc<LogDir> {
@@ -137,10 +146,47 @@ fn an_early_checkpoint_keeps_the_gaps_of_a_foreign_log() {
 
 #[test]
 fn a_second_start_keeps_the_gaps_of_a_foreign_directory() {
+    for crash in [Crash::ProcessDies, Crash::PowerFails] {
+        for failing in [None, Some(Operation::Read), Some(Operation::Sync)] {
+            let fs = foreign_directory(1);
+            let dir = open_dir(&fs);
+            if let Some(operation) = failing {
+                fs.inject(fault(".log", operation, Effect::Fails(libc::EIO)));
+            }
+            assert_eq!(
+                try_open(&dir, "foreign", LogConfig::default()).is_ok(),
+                failing.is_none()
+            );
+            sync_names(&fs, "foreign-0");
+            expect_foreign_whole(&restart(&fs, crash), LogConfig::default());
+        }
+    }
+}
+
+#[test]
+fn a_foreign_log_is_cut_behind_a_gap() {
+    let partition = open(&open_dir(&foreign_directory(1)), "foreign", LogConfig::default());
+    partition.truncate_to(16, WALL_MS).unwrap();
+    assert_eq!(partition.offsets().log_end_offset, 14);
+}
+
+#[test]
+fn a_power_failure_leaves_no_hole_in_a_new_log_beside_a_foreign_one() {
+    for fs in (0..40).map(foreign_directory) {
+        let dir = open_dir(&fs);
+        fill(&dir, &open(&dir, "t", small_segments()));
+        sync_names(&fs, "t-0");
+        let dir = restart(&fs, Crash::PowerFails);
+        check_prefix(&open(&dir, "t", small_segments()));
+        expect_foreign_whole(&dir, LogConfig::default());
+    }
+}
+
+#[test]
+fn a_later_roll_waits_for_no_checkpoint() {
     let fs = SimFs::new(1);
-    plant_foreign(&fs);
     let dir = open_dir(&fs);
-    expect_foreign_whole(&dir, LogConfig::default());
-    sync_names(&fs, "foreign-0");
-    expect_foreign_whole(&restart(&fs, Crash::PowerFails), LogConfig::default());
+    let partition = open(&dir, "t", small_segments());
+    fill(&dir, &partition);
+    while_a_checkpoint_stalls(&fs, &dir, || fill(&dir, &partition));
 }

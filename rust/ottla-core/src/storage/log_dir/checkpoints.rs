@@ -62,14 +62,18 @@ impl CheckpointCell {
     }
 
     pub fn advance_recovery_point(&self, offset: i64) {
-        if !self.has_sync_failed.load(Ordering::Acquire) {
+        if !self.has_sync_failed() {
             self.recovery_point.fetch_max(offset, Ordering::AcqRel);
         }
     }
 
+    pub fn has_sync_failed(&self) -> bool {
+        self.has_sync_failed.load(Ordering::Acquire)
+    }
+
     /// The log was closed in order, and no sync has failed since either.
     pub fn is_closed_whole(&self) -> bool {
-        self.closed_at.load(Ordering::Acquire) >= 0 && !self.has_sync_failed.load(Ordering::Acquire)
+        self.closed_at.load(Ordering::Acquire) >= 0 && !self.has_sync_failed()
     }
 
     /// Below it, the log was compacted.
@@ -127,22 +131,27 @@ impl Inventory {
         self.write_changed()
     }
 
-    /// Write the recovery points unless their checkpoint names that log. It names all open logs then, so few calls write.
-    pub(crate) fn write_first_checkpoint(&self, topic_partition: &TopicPartition) -> io::Result<()> {
-        let _replacing = lock(&self.replacing);
-        if lock(&self.state).checkpoints[RECOVERY_POINT].contains_key(topic_partition) {
+    /// Have a start know the log as ours, with a recovery point: only then does it take a gap between segments for a loss.
+    /// One call writes that down for all open logs.
+    pub(crate) fn claim(&self, topic_partition: &TopicPartition) -> io::Result<()> {
+        let state = lock(&self.state);
+        let has_taken_over = state.has_taken_over();
+        if !has_taken_over && state.checkpoints[RECOVERY_POINT].contains_key(topic_partition) {
             return Ok(());
         }
-        self.write_if_changed(RECOVERY_POINT)
+        drop(state);
+        let _replacing = lock(&self.replacing);
+        self.write_if_changed(RECOVERY_POINT)?;
+        if has_taken_over { self.write_note() } else { Ok(()) }
     }
 
     /// Of the checkpoints, those that changed. The caller holds `replacing`.
-    pub(super) fn write_changed(&self) -> Result<()> {
+    fn write_changed(&self) -> Result<()> {
         let written = NAMES.into_iter().try_for_each(|name| self.write_if_changed(name));
         written.map_err(Error::storage("writing a checkpoint"))
     }
 
-    fn write_if_changed(&self, name: &'static str) -> io::Result<()> {
+    pub(super) fn write_if_changed(&self, name: &'static str) -> io::Result<()> {
         let state = lock(&self.state);
         let cells = state.cells.iter();
         let rows: OffsetCheckpoint = cells
@@ -171,7 +180,10 @@ impl Inventory {
         let is_known = {
             let mut state = lock(&self.state);
             state.found.insert(topic_partition.clone());
-            state.cells.remove(topic_partition);
+            // With a recovery point at once, so that a row of 0 that `claim` finds is there to stay.
+            let cell = CheckpointCell::default();
+            cell.set_recovery_point(0);
+            state.cells.insert(topic_partition.clone(), Arc::new(cell));
             state
                 .checkpoints
                 .values()

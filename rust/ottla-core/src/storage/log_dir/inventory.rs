@@ -26,14 +26,25 @@ pub(super) struct DirState {
     pub found: BTreeSet<TopicPartition>,
     /// Found and not opened yet; when none is left, the directory is known to be whole in this boot.
     pub unopened: BTreeSet<TopicPartition>,
-    /// Found, and could not be opened in this boot: looked at in full by each start until they can.
+    /// Failed, or could not be opened, in this boot: looked at in full by each start until they open.
     pub refused: BTreeSet<TopicPartition>,
     pub cells: BTreeMap<TopicPartition, Arc<CheckpointCell>>,
     /// As the files have them, by file name.
     pub checkpoints: BTreeMap<&'static str, OffsetCheckpoint>,
-    /// A foreign log has a recovery point that no checkpoint has yet.
-    pub has_taken_over: bool,
+    /// Another program wrote them, and no start has opened them yet.
+    pub foreign: BTreeSet<TopicPartition>,
+    /// The foreign logs as the next start would find them; None: all.
+    pub noted_foreign: Option<BTreeSet<TopicPartition>>,
+    /// The last run was in this boot of the machine.
+    pub is_same_boot: bool,
     pub removals: u64,
+}
+
+impl DirState {
+    /// Whether the next start would take a log for foreign that is ours by now.
+    pub fn has_taken_over(&self) -> bool {
+        self.noted_foreign.as_ref() != Some(&self.foreign)
+    }
 }
 
 impl Inventory {

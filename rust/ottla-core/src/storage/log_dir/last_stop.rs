@@ -5,20 +5,22 @@
 //! recovery point on.
 
 use std::collections::BTreeSet;
-use std::path::Path;
-use std::sync::atomic::Ordering;
+use std::fmt::Write;
+use std::io;
 
 use super::{CheckpointCell, Inventory, LogDir, parse_dir_name};
 use crate::error::{Error, Result};
 use crate::storage::cache::lock;
-use crate::storage::fs::LogFs;
+use crate::storage::checkpoint::RECOVERY_POINT;
 use crate::types::TopicPartition;
 
 /// Left by a stop in order.
 pub(super) const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
 /// The boot of the machine in which every log of the directory was last known to be whole, and on further lines those that
-/// were not: they could not be opened, or had failed.
-pub(super) const BOOT_ID_FILE: &str = ".boot-id";
+/// were not: they could not be opened, or had failed. Apache Kafka leaves no such file.
+const BOOT_ID_FILE: &str = ".boot-id";
+/// Begins a line of that file that holds in every boot: another program wrote this log, and no start has opened it yet.
+const FOREIGN: &str = "foreign ";
 
 /// How the last run ended, and so what a start must check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,16 +36,6 @@ pub enum LastStop {
 }
 
 impl LogDir {
-    /// How it ended as far as a partition is concerned: one that could not be opened since the machine started is looked at
-    /// in full, however often the process stops meanwhile.
-    pub(crate) fn last_stop_of(&self, topic_partition: &TopicPartition) -> LastStop {
-        if self.suspect.contains(topic_partition) {
-            LastStop::PowerFailed
-        } else {
-            self.last_stop
-        }
-    }
-
     /// Whether the last stop was clean (nothing needs a scan).
     pub fn was_clean(&self) -> bool {
         self.last_stop == LastStop::Clean
@@ -51,29 +43,84 @@ impl LogDir {
 
     /// Whether the last run left logs that had failed, or that it could not open.
     pub fn had_failed_logs(&self) -> bool {
-        !self.suspect.is_empty()
+        self.had_failed_logs
     }
 }
 
 impl Inventory {
-    /// A partition was opened (and recovered) or is gone.
-    pub(crate) fn note_opened(&self, topic_partition: &TopicPartition) -> Result<()> {
-        let has_changed = {
-            let mut state = lock(&self.state);
-            let was_refused = state.refused.remove(topic_partition);
-            state.unopened.remove(topic_partition) || was_refused
+    /// Read how the last run ended, and whether it left failed logs. Remove the marker: it speaks of this start only.
+    pub(super) fn take_last_stop(&self) -> Result<(LastStop, bool)> {
+        let (fs, storage) = (&self.fs, Error::storage);
+        let is_clean = match fs.remove_file(&self.path.join(CLEAN_SHUTDOWN_FILE)) {
+            Ok(()) => {
+                // Else a power failure could bring it back.
+                fs.sync_dir(&self.path)
+                    .map_err(storage("removing the clean-shutdown marker"))?;
+                true
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+            Err(error) => return Err(storage("removing the clean-shutdown marker")(error)),
         };
-        if has_changed { self.note_whole() } else { Ok(()) }
+        let boot_id = fs.boot_id().map_err(storage("reading the boot id"))?;
+        let file = self.path.join(BOOT_ID_FILE);
+        let is_ours = fs.file_size_bytes(&file).is_ok();
+        // Unreadable or half-written counts as another boot: that only costs a longer look.
+        let noted = fs.read(&file).unwrap_or_default();
+        let noted = String::from_utf8_lossy(&noted);
+        let is_same_boot = noted.lines().next() == Some(&boot_id);
+        let (mut failed, mut foreign) = (BTreeSet::new(), BTreeSet::new());
+        for line in noted.lines().skip(1) {
+            match line.strip_prefix(FOREIGN) {
+                Some(name) => foreign.extend(parse_dir_name(name)),
+                None => failed.extend(parse_dir_name(line).filter(|_| is_same_boot)),
+            }
+        }
+        let state = &mut *lock(&self.state);
+        state.is_same_boot = is_same_boot;
+        state.refused = &failed & &state.found;
+        state.foreign = &state.found & if is_ours { &foreign } else { &state.found };
+        state.noted_foreign = is_ours.then_some(foreign);
+        let last_stop = match (is_clean, is_same_boot) {
+            (true, true) => LastStop::Clean,
+            (true, false) => LastStop::CleanEarlierBoot,
+            (false, true) => LastStop::ProcessDied,
+            (false, false) => LastStop::PowerFailed,
+        };
+        Ok((last_stop, !failed.is_empty()))
     }
 
-    /// A partition is damaged or could not be read: the others need not be looked at again for its sake.
-    pub(crate) fn note_refused(&self, topic_partition: &TopicPartition) -> Result<()> {
-        let has_changed = {
+    /// Whether the log has failed, or could not be opened, since the machine started. It is looked at in full then, however
+    /// often the process has stopped meanwhile.
+    pub(crate) fn is_refused(&self, topic_partition: &TopicPartition) -> bool {
+        lock(&self.state).refused.contains(topic_partition)
+    }
+
+    /// Whether another program wrote the log, and no start has opened it since.
+    pub(crate) fn is_foreign(&self, topic_partition: &TopicPartition) -> bool {
+        lock(&self.state).foreign.contains(topic_partition)
+    }
+
+    /// A partition was opened (and recovered) or is gone.
+    pub(crate) fn note_opened(&self, topic_partition: &TopicPartition) -> Result<()> {
+        let is_due = {
+            let mut state = lock(&self.state);
+            state.foreign.remove(topic_partition);
+            let was_refused = state.refused.remove(topic_partition);
+            // Thousands may be opened before the last one.
+            (state.unopened.remove(topic_partition) || was_refused) && state.unopened.is_empty()
+        };
+        if is_due { self.note() } else { Ok(()) }
+    }
+
+    /// A partition is damaged or has failed: the others need not be looked at again for its sake. A disk that fails may not
+    /// take the note.
+    pub(crate) fn note_refused(&self, topic_partition: &TopicPartition) {
+        {
             let mut state = lock(&self.state);
             state.unopened.remove(topic_partition);
-            state.refused.insert(topic_partition.clone())
-        };
-        if has_changed { self.note_whole() } else { Ok(()) }
+            state.refused.insert(topic_partition.clone());
+        }
+        let _ = self.note();
     }
 
     /// The system may have dropped what these logs had not synced. A disk that fails may not take the note either.
@@ -83,75 +130,39 @@ impl Inventory {
             let failed = state.cells.iter().filter(|(_, cell)| has_failed(cell));
             state.refused.extend(failed.map(|(named, _)| named.clone()));
         }
-        let _ = self.note_whole();
+        let _ = self.note();
     }
 
-    /// A foreign log is synced up to that offset. The checkpoints say so before the boot id makes the directory ours.
-    pub(crate) fn on_taken_over(&self, cell: &CheckpointCell, offset: i64) {
-        cell.advance_recovery_point(offset);
-        lock(&self.state).has_taken_over = true;
-    }
-
-    /// A log's sync has just failed. The next start learns of it here, even if the process dies before its owner does.
-    pub(crate) fn on_sync_failed(&self, cell: &CheckpointCell) {
-        cell.has_sync_failed.store(true, Ordering::Release);
-        let _ = self.note_whole();
-    }
-
-    /// Once no partition is left that might be torn, note the boot of the machine: if only the process dies from now on,
-    /// only the tails need a look. Those that could not be opened or synced are named with it.
-    pub(super) fn note_whole(&self) -> Result<()> {
-        // None is ever added, so the last one to be opened gets past this. Thousands are before it.
-        if !lock(&self.state).unopened.is_empty() {
-            return Ok(());
-        }
+    /// Write `BOOT_ID_FILE`. It names this boot once no log is left that an earlier boot may have torn: if only the process
+    /// dies from then on, only the tails need a look.
+    pub(crate) fn note(&self) -> Result<()> {
         let _replacing = lock(&self.replacing);
-        if lock(&self.state).has_taken_over {
-            self.write_changed()?;
-            lock(&self.state).has_taken_over = false;
-        }
-        let fs = &self.fs;
-        let mut noted = fs.boot_id().map_err(Error::storage("reading the boot id"))?;
-        let state = lock(&self.state);
-        let cells = state.cells.iter();
-        let failed = cells.filter(|(_, cell)| cell.has_sync_failed.load(Ordering::Acquire));
-        for topic_partition in state.refused.iter().chain(failed.map(|(named, _)| named)) {
-            noted.push('\n');
-            noted.push_str(&topic_partition.to_string());
-        }
-        drop(state);
-        fs.replace(&self.path.join(BOOT_ID_FILE), noted.as_bytes(), false)
-            .map_err(Error::storage("writing the boot id"))
+        self.write_note().map_err(Error::storage("writing the boot id"))
     }
-}
 
-/// Read how the last run ended, and which partitions it could not open, and remove the marker: it speaks of this start
-/// only.
-pub(super) fn take_last_stop(fs: &dyn LogFs, path: &Path) -> Result<(LastStop, BTreeSet<TopicPartition>)> {
-    let storage = Error::storage;
-    let marker = path.join(CLEAN_SHUTDOWN_FILE);
-    let is_clean = match fs.remove_file(&marker) {
-        Ok(()) => {
-            // Else a power failure could bring it back.
-            fs.sync_dir(path)
-                .map_err(storage("removing the clean-shutdown marker"))?;
-            true
+    /// The caller holds `replacing`.
+    pub(super) fn write_note(&self) -> io::Result<()> {
+        let mut note = self.fs.boot_id()?;
+        let state = lock(&self.state);
+        if !state.is_same_boot && !state.unopened.is_empty() {
+            note.clear();
         }
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
-        Err(error) => return Err(storage("removing the clean-shutdown marker")(error)),
-    };
-    let boot_id = fs.boot_id().map_err(storage("reading the boot id"))?;
-    // Unreadable or half-written counts as another boot: that only costs a longer look.
-    let noted = fs.read(&path.join(BOOT_ID_FILE)).unwrap_or_default();
-    let noted = String::from_utf8_lossy(&noted);
-    let mut lines = noted.lines();
-    let is_same_boot = lines.next() == Some(&boot_id);
-    let suspect = lines.filter_map(parse_dir_name).filter(|_| is_same_boot).collect();
-    let last_stop = match (is_clean, is_same_boot) {
-        (true, true) => LastStop::Clean,
-        (true, false) => LastStop::CleanEarlierBoot,
-        (false, true) => LastStop::ProcessDied,
-        (false, false) => LastStop::PowerFailed,
-    };
-    Ok((last_stop, suspect))
+        let failed = state.cells.iter().filter(|(_, cell)| cell.has_sync_failed());
+        let failed = state.refused.iter().chain(failed.map(|(named, _)| named));
+        let lines = failed.map(|named| ("", named));
+        for (prefix, topic_partition) in lines.chain(state.foreign.iter().map(|named| (FOREIGN, named))) {
+            let _ = write!(note, "\n{prefix}{topic_partition}");
+        }
+        let (foreign, has_taken_over) = (state.foreign.clone(), state.has_taken_over());
+        drop(state);
+        if has_taken_over {
+            // A log is ours only with the recovery point that lies past its gaps.
+            self.write_if_changed(RECOVERY_POINT)?;
+        }
+        let is_durable = has_taken_over || !foreign.is_empty();
+        self.fs
+            .replace(&self.path.join(BOOT_ID_FILE), note.as_bytes(), is_durable)?;
+        lock(&self.state).noted_foreign = Some(foreign);
+        Ok(())
+    }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use super::{BackgroundJob, Batch, WriteQueue, failure, is_no_space};
+use super::{BackgroundJob, Batch, WriteQueue, is_no_space};
 use crate::storage::ballast;
 use crate::storage::cache::lock;
 use crate::storage::epoch_cache;
@@ -118,13 +118,9 @@ impl WriteQueue {
                         return false;
                     }
                     Err(error) => {
-                        self.inventory.on_sync_failed(&log.cell);
+                        self.on_sync_failed(&log, generation, &error, &mut Batch::default());
                         // Whoever reopens the log queues it again.
                         log.cell.rolls_outstanding.fetch_sub(1, Ordering::AcqRel);
-                        let mut batch = Batch::default();
-                        lock(&log.state).failed = Some(generation);
-                        batch.completions.push(failure(&log, generation, false, &error));
-                        self.post(&mut batch);
                     }
                 }
             }

@@ -112,7 +112,7 @@ pub(crate) enum Work {
     Retire(Vec<PathBuf>),
     /// A segment was rolled, and its last index entries are queued before this. If the recovery point stands at its end
     /// already, a start after a power failure would not look at it: then its indexes are synced before the next one exists.
-    /// The log's first roll also writes its checkpoint: a start takes gaps in a log without one for compaction's.
+    /// The log's first roll also claims it (`Inventory::claim`).
     Settle(TopicPartition, Arc<Segment>),
     /// Sync everything written so far.
     Sync,
