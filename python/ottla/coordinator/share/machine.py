@@ -183,6 +183,11 @@ class ShareCoordinatorMachine:
             state = self._checked(key, data.leader_epoch)
             self._checked_topic(key)
         except KafkaError as error:
+            if error.message == _UNINITIALISED and key.topic_id in self._image.topics:
+                # A deposed coordinator may merely lack the state, and this error is not retriable. So the answer waits
+                # for a record that changes nothing, which only the real coordinator can commit.
+                nobody = key._replace(group_id="")
+                return Outcome().write([records.tombstone(nobody)], Reply(token, _refused(result, error)))
             return Outcome().reply(token, _refused(result, error))
         found = read_share_group_state.PartitionResult(
             partition=key.partition,

@@ -14,6 +14,7 @@ from ottla.coordinator.share import records
 from ottla.coordinator.share.config import ShareCoordinatorConfig
 from ottla.coordinator.share.state import SharePartition, ShareState, StateBatch, is_share_partition_key
 from ottla.errors import ErrorCode
+from ottla.protocol.messages.read_share_group_state import PartitionData
 from tests.unit.coordinator.share.share_lab import KEY, NOW, TOPIC, ShareLab, image_of
 
 GOLDEN: Final = Path(__file__).parents[3] / "golden" / "share_group_state" / "kafka-4.3.1.jsonl"
@@ -85,6 +86,15 @@ def test_a_state_is_begun_read_written_and_forgotten() -> None:
     assert lab.read().error_code is ErrorCode.INVALID_REQUEST
     assert lab.summary().start_offset == -1
     assert lab.delete().error_code is ErrorCode.NONE
+
+
+@pytest.mark.parametrize("group_id", ["g", "g" * 40_000], ids=["short", "too long for a record"])
+def test_only_a_coordinator_that_can_commit_denies_a_state(group_id: str) -> None:
+    lab = ShareLab()
+    outcome = lab.machine.read(KEY._replace(group_id=group_id), PartitionData(partition=0), 1, lab.now)
+    assert lab.shard.submit(outcome, lab.now) == []
+    (reply,) = lab.drain([], lab.now)
+    assert reply.response.error_code is ErrorCode.INVALID_REQUEST
 
 
 def test_a_state_that_begins_at_an_offset_is_of_the_leader_of_that_time() -> None:
