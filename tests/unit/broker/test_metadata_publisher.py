@@ -416,20 +416,20 @@ def test_a_topic_waits_for_every_partition_of_its_namesake(stalls_at: str) -> No
     run(scenario, patience_s=PATIENCE_S)
 
 
-def test_a_replica_that_moves_back_before_a_stalled_disk_has_deleted_it_stays() -> None:
+@pytest.mark.parametrize("moves", [(2, NODE), (2, 3), (2, 3, NODE)])
+def test_a_replica_that_moves_before_a_stalled_disk_has_deleted_it_follows_the_last_move(moves: list[int]) -> None:
     def move(index: int, to: int) -> PartitionChangeRecord:
         return PartitionChangeRecord(partition_id=index, topic_id=TOPIC, replicas=(to,), isr=(to,), leader=to)
 
     async def scenario(publisher: MetadataPublisher, plane: NotedPlane, commit: Any) -> None:
-        await commit(*topic("t", TOPIC), partition_record(1))
+        await commit(*topic("t", TOPIC), partition_record(1), partition_record(2))
         disk = plane.stall("t")
         async with trio.open_nursery() as nursery:
-            Asking(nursery, commit, move(0, 2), move(1, 2))
-            await trio.sleep(10)
-            Asking(nursery, commit, move(0, NODE), move(1, NODE))
-            await trio.sleep(10)
+            for to in moves:
+                Asking(nursery, commit, *(move(index, to) for index in range(3)))
+                await trio.sleep(10)
             disk.set()
-        assert plane.served.keys() == {("t", 0), ("t", 1)}
+        assert plane.served.keys() == {("t", index) for index in range(3) if moves[-1] == NODE}
 
     run(scenario, patience_s=PATIENCE_S)
 

@@ -247,6 +247,8 @@ class MetadataPublisher:
         """Have it done; False if a disk stalls, so that it will be taken in later."""
         # What the log directories hold at the start may take its time: nobody is served before it is recovered.
         patience_s = self._patience_s if self._is_started else math.inf
+        left_to_others = {at for late in self._late for at in tuple(late.doomed)}
+        work.doomed = [at for at in work.doomed if at not in left_to_others]
         if not work.doomed and not work.openings:
             return True
         assert self._nursery is not None
@@ -587,6 +589,7 @@ class MetadataPublisher:
             topic, index = work.doomed.pop()
             work.steps += 1
             try:
-                self._plane.delete_partition(topic, index, now_ms(), wall_ms())
+                with contextlib.suppress(KeyError):  # late work had just taken it off its list
+                    self._plane.delete_partition(topic, index, now_ms(), wall_ms())
             except (KafkaError, OSError) as error:
                 log.error("partition_not_deleted", topic=topic, partition=index, reason=str(error))
