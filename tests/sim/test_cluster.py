@@ -49,6 +49,8 @@ def test_a_known_bug_is_caught_and_its_seed_named(bug: str) -> None:
 
 
 @pytest.mark.soak
-def test_fresh_seeds() -> None:
-    found = simulate(random.randrange(1 << 30), "--count", str(int(os.environ.get("SOAK_SECONDS", "300")) // SEED_S))
+@pytest.mark.parametrize("options", [(), ("--harsh",)], ids=["mild", "harsh"])
+def test_fresh_seeds(options: tuple[str, ...]) -> None:
+    count = int(os.environ.get("SOAK_SECONDS", "300")) // SEED_S // 2
+    found = simulate(random.randrange(1 << 30), "--count", str(count), *options)
     assert found.returncode == 0, found.stdout + found.stderr

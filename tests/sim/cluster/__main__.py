@@ -31,6 +31,7 @@ def main() -> NoReturn:
     parser.add_argument("seed", type=int)
     parser.add_argument("--count", type=int, help="run so many seeds from that one on, without their logs")
     parser.add_argument("--bug", help="put a known bug back in: a function of bugs.py")
+    parser.add_argument("--harsh", action="store_true", help="more loads, more troubles, and more of them on disks")
     parser.add_argument("--until-failure", action="store_true")
     options = parser.parse_args()
     if not hasattr(ctypes.CDLL(None), "sim_random"):
@@ -40,11 +41,11 @@ def main() -> NoReturn:
     for seed in range(options.seed, options.seed + (options.count or 1)):
         runs += 1
         if (pid := os.fork()) == 0:
-            _live(seed, options.bug, is_verbose=options.count is None)
+            _live(seed, options.bug, is_harsh=options.harsh, is_verbose=options.count is None)
         if status := os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]):
             failures += 1
-            bug = f" --bug {options.bug}" if options.bug else ""
-            print(f"FAILED with status {status}; replay it: python -m tests.sim.cluster {seed}{bug}", flush=True)
+            more = f" --bug {options.bug}" * bool(options.bug) + " --harsh" * options.harsh
+            print(f"FAILED with status {status}; replay it: python -m tests.sim.cluster {seed}{more}", flush=True)
             if options.until_failure:
                 break
     print(f"simulation: {runs - failures} passed, {failures} failed")
@@ -73,7 +74,7 @@ def _import_all() -> None:
     gc.disable()  # a collection would close the descriptors of killed processes at a time that the seed does not decide
 
 
-def _live(seed: int, bug: str | None, *, is_verbose: bool) -> NoReturn:
+def _live(seed: int, bug: str | None, *, is_harsh: bool, is_verbose: bool) -> NoReturn:
     import trio
 
     from tests.sim.cluster import bugs
@@ -87,7 +88,7 @@ def _live(seed: int, bug: str | None, *, is_verbose: bool) -> NoReturn:
     faulthandler.register(signal.SIGXCPU, chain=True)
     resource.setrlimit(resource.RLIMIT_CPU, (CPU_S_MAX, CPU_S_MAX + 1))
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    world = World(seed, Path("data"), is_verbose=is_verbose, end=end)
+    world = World(seed, Path("data"), is_harsh=is_harsh, is_verbose=is_verbose, end=end)
     if bug:
         getattr(bugs, bug)(world)
     trio.run(world.live, clock=world.loop, instruments=[world.loop])

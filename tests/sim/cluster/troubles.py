@@ -191,6 +191,8 @@ FAULTS: Final[tuple[Callable[[World, Node, float], None], ...]] = (
     *(fill_disk, stall_disk, fail_disk, forget_at_sync),
 )
 """Each takes the node that it hits, and the seconds that it lasts."""
+DISK_FAULTS: Final = (stall_disk, stall_disk, fail_disk, forget_at_sync, stop)
+"""What a harsh life has more of. A stop syncs all logs."""
 OPERATIONS: Final = (
     elect_preferred_leaders,
     make_a_topic_again,

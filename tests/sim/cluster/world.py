@@ -25,7 +25,7 @@ from tests.sim.cluster.loop import PROCESS, Loop
 from tests.sim.cluster.network import CONTROLLER_PORT, Network
 from tests.sim.cluster.node import Node, replace_the_machine
 from tests.sim.cluster.share_consumer import take
-from tests.sim.cluster.troubles import FAULTS, OPERATIONS, elect_uncleanly
+from tests.sim.cluster.troubles import DISK_FAULTS, FAULTS, OPERATIONS, elect_uncleanly
 
 DURATIONS_S: Final = (0.2, 1, 3, 5)
 TROUBLES: Final = (2, 3, 4, 6, 10)
@@ -63,7 +63,9 @@ COMPACTING: Final = {
 class World(logging.Handler):
     """`digest` is a hash of every byte that crossed the network, and of when it did."""
 
-    def __init__(self, seed: int, directory: Path, *, is_verbose: bool, end: Callable[[str | None], NoReturn]) -> None:
+    def __init__(
+        self, seed: int, directory: Path, *, is_harsh: bool, is_verbose: bool, end: Callable[[str | None], NoReturn]
+    ) -> None:
         """Args: end: Ends the process, with what went wrong if anything did."""
         super().__init__()
         self.random = Random(seed)
@@ -74,12 +76,13 @@ class World(logging.Handler):
         self.network = Network(self.loop, self._on_delivered)
         self.checks = Checks(self.fail, self.tell if is_verbose else None)
         self._end = end
+        self._is_harsh = is_harsh
         self._is_verbose = is_verbose
         self._forgetful: Node | None = None
         self.syncs_each_write = self.random.random() < 0.25
         """Then all nodes may lose power, also at once."""
-        self.compacts = self.random.random() < 0.3
-        self.loads = [load for load in LOADS if self.random.random() < 0.35]
+        self.compacts = self.random.random() < (0.6 if is_harsh else 0.3)
+        self.loads = [load for load in LOADS if self.random.random() < (0.6 if is_harsh else 0.35)]
         self.topics = ["plain", *(load for load in self.loads if load != "taken")]
         roles = dict(enumerate(self.random.choice(SHAPES), 1))
         voters = ",".join(f"{n}@node{n}:{CONTROLLER_PORT}" for n, role in roles.items() if "controller" in role)
@@ -168,6 +171,7 @@ class World(logging.Handler):
     async def _write_through_trouble(self) -> None:
         random = self.random
         faults = random.sample(FAULTS, random.choice((4, 8, len(FAULTS))))  # among few, the same one strikes again
+        faults += DISK_FAULTS * self._is_harsh
         async with trio.open_nursery() as writers:
             for partition in range(PARTITIONS):
                 writers.start_soon(Client(self, f"writer{partition}").run, clients.write, partition)
@@ -175,7 +179,7 @@ class World(logging.Handler):
                 writers.start_soon(Client(self, "committer").run, clients.write_transactions)
             await trio.sleep(random.uniform(0, 1))
             self.network.is_calm = False
-            for _ in range(random.choice(TROUBLES)):
+            for _ in range(random.choice(TROUBLES) + 6 * self._is_harsh):
                 running = [node for node in self.nodes if node.process is not None]
                 if random.random() < 0.2 or not running:
                     operation = random.choice(OPERATIONS)
