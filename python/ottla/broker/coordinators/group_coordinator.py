@@ -15,6 +15,7 @@ from ottla.broker.coordinators.heartbeat_cache import HeartbeatCache
 from ottla.broker.coordinators.runtime import CoordinatorRuntime
 from ottla.broker.metadata.publisher import Published
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.tasks import start_unless_stopped
 from ottla.common.config import BrokerConfig
 from ottla.common.config.broker.modern_group import CONSUMER_ASSIGNORS
 from ottla.common.topics import CONSUMER_OFFSETS
@@ -125,7 +126,7 @@ class GroupCoordinator:
             if self.initialize_states is not None:
                 self.initialize_states(partition, initializing)
         if (missing := machine.streams_heartbeats.take_topics()) and self._nursery is not None:
-            self._nursery.start_soon(self._create_internal_topics, missing)
+            start_unless_stopped(self._nursery, self._create_internal_topics, missing)
 
     async def _create_internal_topics(self, missing: list[Topic]) -> None:
         """Make topics that an application of Kafka Streams needs. If that fails, its next heartbeats ask again."""

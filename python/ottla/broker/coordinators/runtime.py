@@ -26,6 +26,7 @@ import trio
 from ottla.broker.clock import instant, trio_time
 from ottla.broker.network.pending_reply import PendingReply
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.tasks import start_unless_stopped
 from ottla.broker.together import Together
 from ottla.coordinator.replaying import to_replay
 from ottla.coordinator.shard import (
@@ -201,7 +202,6 @@ class CoordinatorRuntime(Generic[M]):
                 task_status.started()
                 await self._keep_deadlines()
         finally:
-            self._nursery = None
             for partition in list(self._served):
                 self.stop(partition)
 
@@ -219,7 +219,7 @@ class CoordinatorRuntime(Generic[M]):
             served.shard.load((), end_offset=end_offset, high_watermark=end_offset)
             self._finish_loading(served)
         else:
-            self._nursery.start_soon(self._load, served)
+            start_unless_stopped(self._nursery, self._load, served)
 
     def stop(self, partition: int, error: ErrorCode = ErrorCode.NOT_COORDINATOR) -> None:
         """Coordinate a partition no more; whoever waits is answered with `error`."""

@@ -19,6 +19,7 @@ import trio
 from ottla.broker.coordinators.group_coordinator import GroupCoordinator
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.replicas.leaders import PartitionLeaders
+from ottla.broker.tasks import start_unless_stopped
 from ottla.coordinator.group.caller import Caller
 from ottla.coordinator.shard import Reply
 from ottla.errors import ErrorCode, KafkaError
@@ -99,7 +100,7 @@ class ShareGroups:
 
     def _start_initializing(self, partition: int, asked: StatesInitializing) -> None:
         if self._nursery is not None:
-            self._nursery.start_soon(self._carry_out, partition, asked)
+            start_unless_stopped(self._nursery, self._carry_out, partition, asked)
 
     async def _carry_out(self, partition: int, asked: StatesInitializing) -> None:
         offsets = {topic_id: dict.fromkeys(topic.partitions, -1) for topic_id, topic in asked.topics.items()}

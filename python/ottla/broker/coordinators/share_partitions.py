@@ -23,6 +23,7 @@ from ottla.broker.coordinators.share_settings import EARLIEST, LATEST, ShareGrou
 from ottla.broker.coordinators.share_truncation import read_state
 from ottla.broker.metadata.publisher import Published
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.tasks import start_unless_stopped
 from ottla.broker.worker import in_thread
 from ottla.coordinator.share.state import NO_OFFSET
 from ottla.errors import ErrorCode, KafkaError
@@ -387,7 +388,7 @@ class SharePartitions:
             return
         write = led.machine.next_write()
         if write is not None:
-            self._nursery.start_soon(self._write_on, led, write)
+            start_unless_stopped(self._nursery, self._write_on, led, write)
 
     async def _write_on(self, led: LedSharePartition, write: StateWrite | None) -> None:
         """Write as long as there is something to write."""
@@ -417,7 +418,7 @@ class SharePartitions:
             return
         if led.machine.dead_letters():
             led.has_letters_written = True
-            self._nursery.start_soon(self._write_letters, led, self.write_letters)
+            start_unless_stopped(self._nursery, self._write_letters, led, self.write_letters)
 
     async def _write_letters(
         self, led: LedSharePartition, write: Callable[[LedSharePartition, Callable[[], None]], Awaitable[None]]

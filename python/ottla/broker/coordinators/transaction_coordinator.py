@@ -17,6 +17,7 @@ from ottla.broker.coordinators.runtime import CoordinatorRuntime
 from ottla.broker.metadata.producer_ids import ProducerIds
 from ottla.broker.metadata.publisher import Published
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.tasks import start_unless_stopped
 from ottla.common.config import BrokerConfig
 from ottla.common.topics import TRANSACTION_STATE
 from ottla.coordinator.transaction.config import TransactionConfig
@@ -225,7 +226,7 @@ class TransactionCoordinator:
         for ending in machine.take_endings():
             if ending not in self._being_ended and self._nursery is not None:
                 self._being_ended.add(ending)
-                self._nursery.start_soon(self._carry_out, partition, ending)
+                start_unless_stopped(self._nursery, self._carry_out, partition, ending)
 
     async def _carry_out(self, partition: int, ending: Ending) -> None:
         epoch = self.topic.leader_epoch(partition)

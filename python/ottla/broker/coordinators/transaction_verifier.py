@@ -16,6 +16,7 @@ import trio
 
 from ottla.broker.clock import now_ms
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.tasks import start_unless_stopped
 from ottla.common.config import BrokerConfig
 from ottla.errors import ErrorCode, KafkaError
 
@@ -116,7 +117,7 @@ class TransactionVerifier:
         """Take requests that the data plane holds back."""
         assert self._nursery is not None, "nothing is held back before the verifier runs"
         for request in unverified:
-            self._nursery.start_soon(self._verify, request)
+            start_unless_stopped(self._nursery, self._verify, request)
 
     async def _verify(self, request: Unverified) -> None:
         session_id, request_id, version, transactional_id, producer_id, producer_epoch, partitions = request

@@ -19,6 +19,7 @@ from ottla.broker.metadata.voters import VOTER_REQUESTS
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.security.controller_entrance import ControllerEntrance
 from ottla.broker.security.forwarding import Requester
+from ottla.broker.tasks import start_unless_stopped
 from ottla.controller.controller import REQUESTS
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.image import BrokerRegistration
@@ -198,14 +199,14 @@ class ControllerService:
         self._on_nodes_changed()
         for broker in self._runtime.live_brokers():
             if broker.broker_id == caller.node_id:
-                self._nursery.start_soon(self._probe, broker)
+                start_unless_stopped(self._nursery, self._probe, broker)
 
     def on_active(self) -> None:
         """This node decides from now on: ask all brokers whether they are there."""
         if self._nursery is not None:
             for broker in self._runtime.live_brokers():
                 if broker.broker_id != self._node_id:
-                    self._nursery.start_soon(self._probe, broker)
+                    start_unless_stopped(self._nursery, self._probe, broker)
 
     async def _probe(self, broker: BrokerRegistration) -> None:
         """Have a broker fenced if it has no connection to this controller and its port refuses one.

@@ -39,6 +39,7 @@ from ottla.broker.replicas.data_dirs import InvalidDataDirectory, kafka_uuid
 from ottla.broker.roles import Membership
 from ottla.broker.security.cluster_security import ClusterSecurity
 from ottla.broker.security.listener_security import inter_broker_security
+from ottla.broker.tasks import start_unless_stopped
 from ottla.common.config import BrokerConfig
 from ottla.controller.feature_control import supported_feature_ranges
 from ottla.errors import ErrorCode, KafkaError
@@ -374,10 +375,10 @@ class ClusterNode:
                 keeps_connected=True,
             )
             self._peer_scopes[node_id] = trio.CancelScope()
-            self._nursery.start_soon(_run_peer, self._peers[node_id], self._peer_scopes[node_id])
+            start_unless_stopped(self._nursery, _run_peer, self._peers[node_id], self._peer_scopes[node_id])
         if self._runtime is not None:
             self._runtime.voters.on_voters()
-            self._nursery.start_soon(self._runtime.voters.record_directory_ids)
+            start_unless_stopped(self._nursery, self._runtime.voters.record_directory_ids)
 
     async def _greet(self, voter: int, connection: Connection) -> None:
         hello = Hello(
@@ -431,7 +432,7 @@ class ClusterNode:
             if self._leader.node_id == voter:
                 self._leader.set(-1)
         elif self._runtime.quorum.on_connection_lost(voter) and self._nursery is not None:
-            self._nursery.start_soon(self._seek_leader, voter, 0.0)
+            start_unless_stopped(self._nursery, self._seek_leader, voter, 0.0)
 
     async def _seek_leader(self, lost: int, pause_s: float) -> None:
         """Ask for votes, in turn with the others, until somebody leads. Voters that hear a leader refuse."""

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import trio
 
+from ottla.broker.tasks import start_unless_stopped
 from ottla.errors import ErrorCode, KafkaError
 from ottla.metadata.image import MetadataImage
 from ottla.protocol.errors import MalformedMessage
@@ -99,5 +100,5 @@ class BrokerPeers:
         if self._nursery is None:
             raise KafkaError(ErrorCode.NETWORK_EXCEPTION, "This broker is not connected to others yet.")
         peer = Peer(broker_id, partial(self._address, broker_id), credentials=self._credentials)
-        self._nursery.start_soon(peer.run)
+        start_unless_stopped(self._nursery, peer.run)
         return peer

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from ottla.broker.tasks import start_unless_stopped
 from ottla.errors import KafkaError
 from ottla.protocol.messages.fetch import FetchRequest
 from ottla.protocol.versions import ApiKey
@@ -70,7 +71,7 @@ class Liveness:
                 waits.append(settled)
             if broker_id not in self._asking:
                 self._asking.add(broker_id)
-                self._nursery.start_soon(self._ask, broker_id)
+                start_unless_stopped(self._nursery, self._ask, broker_id)
         with trio.move_on_after(HOLD_S):
             for settled in waits:
                 await settled.wait()

@@ -1,0 +1,22 @@
+"""Tasks that one service starts in another's nursery."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Awaitable, Callable
+from typing import TypeVarTuple
+
+import trio
+
+Arguments = TypeVarTuple("Arguments")
+
+
+def start_unless_stopped(
+    nursery: trio.Nursery, task: Callable[[*Arguments], Awaitable[object]], *arguments: *Arguments
+) -> None:
+    """As `nursery.start_soon`, but do nothing if the nursery has closed.
+
+    A stop cancels all services at once. One that was just woken takes its step even after another has ended.
+    """
+    with contextlib.suppress(RuntimeError):
+        nursery.start_soon(task, *arguments)
