@@ -53,13 +53,13 @@ impl Partition {
         let io = LogIo::new(id, is_internal, 0, cell);
         let topic_id = prepare(dir, &path, topic_id, is_new)?;
         let is_foreign = dir.inventory.is_foreign(&topic_partition);
-        let is_refused = dir.inventory.is_refused(&topic_partition);
+        let is_suspect = dir.inventory.is_suspect(&topic_partition);
         let context = LoadContext {
             files: &dir.files,
             dir: &path,
             topic_partition: &topic_partition,
             config: &config,
-            last_stop: if is_refused {
+            last_stop: if is_suspect {
                 LastStop::PowerFailed
             } else {
                 dir.last_stop()
@@ -74,7 +74,7 @@ impl Partition {
         let (parts, report) = if is_new {
             recovery::empty(&context)
         } else {
-            load_found(dir, &context, &io).inspect_err(|_| dir.inventory.note_refused(&topic_partition))?
+            load_found(dir, &context, &io).inspect_err(|error| refuse(dir, &context, error))?
         };
         for line in report.lines() {
             dir.complain(&format!("{topic_partition}: {line}"));
@@ -414,10 +414,19 @@ impl Partition {
     }
 }
 
+/// A log did not open. If the disk failed, a sync may be what failed.
+fn refuse(dir: &LogDir, context: &LoadContext<'_>, error: &Error) {
+    if matches!(error, Error::Storage { .. }) {
+        dir.inventory.set_suspect(context.topic_partition, false);
+    }
+    dir.inventory.note_refused(context.topic_partition);
+}
+
 /// Recover a log that the start found. One that may have gaps is synced to its end: any later gap is a loss.
 fn load_found(dir: &LogDir, context: &LoadContext<'_>, io: &LogIo) -> Result<(LogParts, RecoveryReport)> {
-    if dir.inventory.is_refused(context.topic_partition) {
+    if dir.inventory.needs_rewrite(context.topic_partition) {
         repair::rewrite_unsynced(&dir.files, context.dir, context.recovery_point)?;
+        dir.inventory.set_suspect(context.topic_partition, true);
     }
     let (parts, report) = recovery::load(context)?;
     let is_young = parts.closed.is_empty() && !dir.inventory.is_foreign(context.topic_partition);

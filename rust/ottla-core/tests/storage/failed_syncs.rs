@@ -177,3 +177,25 @@ fn a_log_goes_offline_before_the_note_of_its_failed_sync_is_written() {
         });
     });
 }
+
+#[test]
+fn a_damaged_log_is_not_written_again_with_each_try() {
+    let fs = SimFs::new(1);
+    let dir = open_dir(&fs);
+    let partition = open(&dir, "t", LogConfig::default());
+    for _ in 0..RECORDS {
+        commit(&dir, &partition, &send(&partition).unwrap());
+    }
+    fs.flip_bit(Path::new("/log/t-0/00000000000000000000.log"), 200, 0)
+        .unwrap();
+    for _ in 0..2 {
+        fs.restart(Crash::ProcessDies);
+        let dir = open_dir(&fs);
+        for _ in 0..3 {
+            let refusal = try_open(&dir, "t", LogConfig::default()).unwrap_err();
+            assert!(matches!(refusal, Error::Damaged { .. }), "{refusal}");
+            fs.inject(fault(".log", Operation::Write, Effect::Fails(libc::EIO)));
+        }
+        fs.heal();
+    }
+}

@@ -28,6 +28,8 @@ pub(super) struct DirState {
     pub unopened: BTreeSet<TopicPartition>,
     /// Failed, or could not be opened, in this boot: looked at in full by each start until they open.
     pub refused: BTreeSet<TopicPartition>,
+    /// Not open, and the system may have dropped what they had not synced. With each: whether that was written again since.
+    pub suspect: BTreeMap<TopicPartition, bool>,
     pub cells: BTreeMap<TopicPartition, Arc<CheckpointCell>>,
     /// As the files have them, by file name.
     pub checkpoints: BTreeMap<&'static str, OffsetCheckpoint>,

@@ -78,6 +78,7 @@ impl Inventory {
         let state = &mut *lock(&self.state);
         state.is_same_boot = is_same_boot;
         state.refused = &failed & &state.found;
+        state.suspect = state.refused.iter().map(|named| (named.clone(), false)).collect();
         state.foreign = &state.found & if is_ours { &foreign } else { &state.found };
         state.noted_foreign = is_ours.then_some(foreign);
         let last_stop = match (is_clean, is_same_boot) {
@@ -89,10 +90,18 @@ impl Inventory {
         Ok((last_stop, !failed.is_empty()))
     }
 
-    /// Whether the log has failed, or could not be opened, since the machine started. It is looked at in full then, however
-    /// often the process has stopped meanwhile.
-    pub(crate) fn is_refused(&self, topic_partition: &TopicPartition) -> bool {
-        lock(&self.state).refused.contains(topic_partition)
+    /// Whether the log is to be looked at in full: an earlier run in this boot refused it, or its disk has failed an opening.
+    pub(crate) fn is_suspect(&self, topic_partition: &TopicPartition) -> bool {
+        lock(&self.state).suspect.contains_key(topic_partition)
+    }
+
+    /// Whether a suspect log's tail is still to be written again. A damaged log is tried every few seconds; once is enough.
+    pub(crate) fn needs_rewrite(&self, topic_partition: &TopicPartition) -> bool {
+        lock(&self.state).suspect.get(topic_partition) == Some(&false)
+    }
+
+    pub(crate) fn set_suspect(&self, topic_partition: &TopicPartition, is_rewritten: bool) {
+        lock(&self.state).suspect.insert(topic_partition.clone(), is_rewritten);
     }
 
     /// Whether another program wrote the log, and no start has opened it since.
@@ -105,6 +114,7 @@ impl Inventory {
         let is_due = {
             let mut state = lock(&self.state);
             state.foreign.remove(topic_partition);
+            state.suspect.remove(topic_partition);
             let was_refused = state.refused.remove(topic_partition);
             // Thousands may be opened before the last one.
             (state.unopened.remove(topic_partition) || was_refused) && state.unopened.is_empty()
