@@ -96,7 +96,11 @@ class Checks:
                 compared[0] = self._compare(process, partition, compared[0], high_watermark)
             elif high_watermark < compared[0]:
                 went_back = f"the high watermark of {at} went back from {compared[0]} on {process.host}"
-                self.expect(process.node.may_fail, went_back)  # a log that failed starts again from its checkpoint
+                # An empty replica whose deleted records end inside a batch starts over at that batch, as in Kafka.
+                starts_over = high_watermark == partition.offsets().log_start_offset
+                was_deleted = starts_over and compared[0] <= self.deleted_below.get(at, 0)
+                # A log that failed starts again from its checkpoint.
+                self.expect(process.node.may_fail or was_deleted, went_back)
                 compared[0] = high_watermark
 
     def _compare(self, process: ServerProcess, partition: Partition, offset: int, high_watermark: int) -> int:
