@@ -186,8 +186,8 @@ class ShareCoordinatorMachine:
             if error.message == _UNINITIALISED and key.topic_id in self._image.topics:
                 # A deposed coordinator may merely lack the state, and this error is not retriable. So the answer waits
                 # for a record that changes nothing, which only the real coordinator can commit.
-                nobody = key._replace(group_id="")
-                return Outcome().write([records.tombstone(nobody)], Reply(token, _refused(result, error)))
+                of_no_group = key._replace(group_id="")
+                return Outcome().write([records.tombstone(of_no_group)], Reply(token, _refused(result, error)))
             return Outcome().reply(token, _refused(result, error))
         found = read_share_group_state.PartitionResult(
             partition=key.partition,
