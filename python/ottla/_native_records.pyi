@@ -207,6 +207,9 @@ class FetchedRecords:
     def leader_epoch(self) -> int:
         """Of the last record that was taken; -1: none was."""
 
+def crc32c(data: bytes) -> int:
+    """The CRC-32C (Castagnoli) checksum, unsigned, as in record batches and producer snapshots. Non-blocking."""
+
 def murmur2(key: bytes) -> int:
     """Kafka's hash of a key, signed: the default partitioner takes `(murmur2(key) & 0x7FFFFFFF) % count`. QUICK."""
 

@@ -8,6 +8,7 @@ import signal
 import socket
 import time
 from pathlib import Path
+from typing import Any
 
 import anyio
 import anyio.lowlevel
@@ -17,7 +18,7 @@ import ottla
 from ottla.client.sync import Consumer, Producer
 from ottla.errors import ErrorCode, KafkaError
 from ottla.testing import memory
-from ottla.testing.embedded import EmbeddedBroker
+from ottla.testing.embedded import BrokerFailed, EmbeddedBroker
 from ottla.testing.fork import ForkedBroker
 
 
@@ -215,6 +216,40 @@ def test_time_ends_what_is_retained() -> None:
         assert broker.records(topic) == []
 
 
+@pytest.mark.parametrize("brokers", [1, 3])
+def test_a_record_is_retained_for_as_long_after_the_clock_has_advanced(brokers: int) -> None:
+    with ottla.embedded(brokers=brokers) as broker:
+        topic = broker.create_topic(configs={"retention.ms": "3600000", "message.timestamp.before.max.ms": "60000"})
+        broker.clock.advance(minutes=50)
+        produce(broker, topic, b"new")
+        broker.clock.advance(minutes=59)
+        broker.assert_records(topic, ["new"])
+        broker.clock.advance(minutes=2)
+        broker.assert_records(topic, [])
+
+
+@pytest.mark.parametrize("compression", ["none", "zstd"])
+def test_only_the_machines_current_time_is_shifted(compression: Any) -> None:
+    with ottla.embedded() as broker:
+        earlier_ms = time.time_ns() // 1_000_000 - 1
+        broker.clock.advance(minutes=50)
+        broker.kill()
+        broker.start()
+        explicit = [earlier_ms, 1_700_000_000_000, earlier_ms + 3_000_000]
+        with Producer(broker.bootstrap_servers, linger_ms=60_000, compression_type=compression) as producer:
+            for timestamp_ms in (None, *explicit):  # one batch
+                producer.send("times", bytes(200_000), partition=0, timestamp_ms=timestamp_ms)
+        stamped, *others = (record.timestamp_ms for record in broker.records("times"))
+        assert earlier_ms < stamped - 3_000_000 <= time.time() * 1000
+        assert others == explicit
+
+
+@pytest.mark.parametrize("options", [{}, {"faults": True}, {"brokers": 2}])
+def test_the_address_before_the_start_is_an_error_that_says_how_to_start(options: Any, tmp_path: Path) -> None:
+    with pytest.raises(BrokerFailed, match=r"has not started.*with ottla.embedded\(\)"):
+        ottla.embedded(tmp_path, **options).bootstrap_servers  # noqa: B018
+
+
 def test_time_does_not_go_back() -> None:
     with ottla.embedded() as broker, pytest.raises(ValueError, match="time does not go back"):
         broker.clock.advance(seconds=-1)
@@ -239,6 +274,22 @@ def test_differences_are_shown_in_the_form_that_was_asked_for() -> None:
             "+ b'ann': b'one'",
             "+ b'ben': None",
         ]
+
+
+def test_json_is_compared_by_value() -> None:
+    with ottla.embedded() as broker:
+        with Producer(broker.bootstrap_servers) as producer:
+            producer.send("json", b'{ "tags": ["\\u00e9"], "id": 1.0 }', key=b'{"user":7}')
+            producer.send_many([b"[1, true]", b'{"key": "a", "value": 2}', b"text"], topic="json")
+        first = {"id": 1, "tags": ["é"]}
+        broker.assert_records("json", [first, [1, True], {"key": "a", "value": 2}, "text"])
+        mixed = ["text", {"offset": 2}, {"value": [1, True], "key": None}, ({"user": 7}, first)]
+        broker.assert_records("json", mixed, in_any_order=True)
+        with pytest.raises(AssertionError) as raised:
+            broker.assert_records("json", [{"id": 1}, [1, 1], {"key": "a", "value": 3}, {"id": 4}], timeout_s=0)
+        lines = str(raised.value).splitlines()
+        assert {'- {"id": 1}', '+ {"id": 1, "tags": ["é"]}', "- [1, 1]", "+ [1, true]", "+ b'text'"} <= set(lines)
+        assert "- key=b'a', value=3" in lines
 
 
 def test_groups_and_offsets_are_compared() -> None:

@@ -29,13 +29,15 @@ class MovableClock(trio.abc.Clock):
 
     def __init__(self) -> None:
         self.ahead_ms = 0
+        self.since_ms = 0
+        """When the clock was last moved, in Unix milliseconds on the machine's clock."""
         self._moved = trio.Event()
         self._resting: set[trio.lowlevel.Task] = set()
         self._at_work: set[trio.lowlevel.Task] = set()
         """Those that `advance` has woken, until they rest again."""
         self._all_rest = trio.Event()
-        self.on_moved: Callable[[int], None] = lambda _ahead_ms: None
-        """Told how far the clock is ahead of the machine's."""
+        self.on_moved: Callable[[int, int], None] = lambda _ahead_ms, _since_ms: None
+        """Receives `ahead_ms` and `since_ms`."""
 
     def use(self) -> None:
         _movable.set(self)
@@ -62,10 +64,20 @@ class MovableClock(trio.abc.Clock):
         finally:
             self._resting.discard(task)
 
+    def move(self, ms: int) -> None:
+        """Add time without waking any task: for a broker that is stopped or frozen."""
+        if ms:
+            self.ahead_ms += ms
+            self.since_ms = time_ns() // 1_000_000
+
+    def notify(self) -> None:
+        """Report the current shift to `on_moved`."""
+        self.on_moved(self.ahead_ms, self.since_ms)
+
     async def advance(self, ms: int) -> None:
         """Let time pass at once; return when what is due then has been done, periodic checks included."""
-        self.ahead_ms += ms
-        self.on_moved(self.ahead_ms)
+        self.move(ms)
+        self.notify()
         self._at_work = set(self._resting)
         self._all_rest = trio.Event()
         moved, self._moved = self._moved, trio.Event()
@@ -85,12 +97,12 @@ def _ahead_ms() -> int:
     return 0 if clock is None else clock.ahead_ms
 
 
-def tell(on_moved: Callable[[int], None]) -> None:
+def tell(on_moved: Callable[[int, int], None]) -> None:
     """Have somebody with clocks of his own know how far this broker's are ahead of the machine's."""
     clock = _movable.get()
     if clock is not None:
         clock.on_moved = on_moved
-        on_moved(clock.ahead_ms)
+        clock.notify()
 
 
 def now_ms() -> int:

@@ -68,6 +68,10 @@ class Clock:
         """Let time pass for the broker at once; return when it has done what was due.
 
         The sessions of all members end that are longer ago than that, also of those that are alive: they join again.
+
+        Records that a producer of any client stamps with the current time from now on carry the broker's time. The
+        broker cannot tell them from an explicit timestamp that lies between this call and the record's arrival, so it
+        shifts that too. Other timestamps are stored as they were sent.
         """
         ms = round(1000 * (seconds + 60 * (minutes + 60 * (hours + 24 * days))))
         if ms < 0:
@@ -77,7 +81,7 @@ class Clock:
             if broker.is_serving:
                 broker._run_there(broker._movable_clock.advance, ms)
             else:  # it finds the time passed when it is back
-                broker._movable_clock.ahead_ms += ms
+                broker._movable_clock.move(ms)
 
 
 class EmbeddedBroker(Owner, Inspector):
@@ -123,11 +127,20 @@ class EmbeddedBroker(Owner, Inspector):
         self._nursery: trio.Nursery
         self._thawed = threading.Event()
         self._thawed.set()
-        self.ready: Ready
+        self._ready: Ready | None = None
+
+    @property
+    def ready(self) -> Ready:
+        """The ids and listeners of the last startup. Raises: BrokerFailed, before the first one."""
+        if self._ready is None:
+            raise BrokerFailed("the broker has not started: use it inside `with ottla.embedded() as broker:`")
+        return self._ready
 
     @property
     def port(self) -> int:
-        return self._front_port if self._has_front else self.ready.port
+        """The port for clients. Raises: BrokerFailed, before the first startup."""
+        bound = self.ready.port
+        return self._front_port if self._has_front else bound
 
     @property
     def faults(self) -> Faults:
@@ -141,6 +154,7 @@ class EmbeddedBroker(Owner, Inspector):
 
     @property
     def bootstrap_servers(self) -> str:
+        """`host:port` for any Kafka client. Raises: BrokerFailed, before the first startup."""
         return f"127.0.0.1:{self.port}"
 
     @property
@@ -162,7 +176,7 @@ class EmbeddedBroker(Owner, Inspector):
             self._front_port = self._front.port
             advertised = [_listener(self._front_port), *self._settings["listeners"].split(",")[1:]]
             self.server = Server({**self._settings, "advertised.listeners": ",".join(advertised)})
-        elif hasattr(self, "ready"):
+        elif self._ready is not None:
             bound = self.ready.listeners
             named = [(one.strip().partition(":")[0].upper(), one) for one in self._settings["listeners"].split(",")]
             same = (f"{one.rpartition(':')[0]}:{bound[name].port}" if name in bound else one for name, one in named)
@@ -177,7 +191,7 @@ class EmbeddedBroker(Owner, Inspector):
             if self._front is not None:
                 self._front.close()
             raise BrokerFailed(f"the broker did not start: {outcome}") from outcome
-        self.ready = outcome
+        self._ready = outcome
 
     def stop(self) -> None:
         """Stop as `ottla serve` does when it is asked to. Raises: BrokerFailed (also if it had failed before)."""
@@ -208,7 +222,7 @@ class EmbeddedBroker(Owner, Inspector):
         frozen.set()
         thawed.wait()
         if plane is not None:
-            self._movable_clock.on_moved(self._movable_clock.ahead_ms)
+            self._movable_clock.notify()
             plane.pause(False)
 
     def thaw(self) -> None:
@@ -258,7 +272,7 @@ class EmbeddedBroker(Owner, Inspector):
         await in_thread(partial(self.__exit__, kind, error, trace))
 
     def holds(self, descriptor: int) -> bool:
-        ports = {self.port, self.ready.port} if hasattr(self, "ready") else set()
+        ports = {self.port, self.ready.port} if self._ready is not None else set()
         return is_file_in(self.data_dir.resolve(), descriptor) or is_socket_on(ports, descriptor)
 
     def _remove_data(self) -> None:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
+from ottla.testing.expected import Expected, as_lines
 
 if TYPE_CHECKING:
     from ottla._native import ConsumerRecord
@@ -22,9 +23,6 @@ if TYPE_CHECKING:
 TIMEOUT_S: Final = 5.0
 LOOK_AGAIN_S: Final = 0.005
 
-Text = bytes | str | None
-Expected = Text | tuple[Text, Text] | Mapping[str, Any]
-"""A record: its value, its key and value, or some of its fields by the names that a `ConsumerRecord` gives them."""
 T = TypeVar("T")
 
 
@@ -102,9 +100,12 @@ class Inspector:
 
         ```
         broker.assert_records("orders", ["first", ("ann", "second"), {"value": b"third", "headers": (("h", b"1"),)}])
+        broker.assert_records("payments", [{"id": 1}, ("ann", {"id": 2}), {"partition": 0, "value": [1, 2]}])
         ```
 
         Args:
+            expected: For each record its value, a tuple of key and value, or a mapping of some of its fields. A key or
+                value that is text, bytes or None is compared as bytes. Any other is compared with the record's JSON.
             in_any_order: None: only where the topic has several partitions, whose records have no common order.
         """
         __tracebackhide__ = True
@@ -115,9 +116,7 @@ class Inspector:
             is_loose = in_any_order
             if is_loose is None:
                 is_loose = len({record.partition for record in found}) > 1
-            shown = _show(found, wanted)
-            lines = [_line(one) for one in wanted]
-            return (sorted(lines), sorted(shown), found) if is_loose else (lines, shown, found)
+            return *as_lines(wanted, found, in_any_order=is_loose), found
 
         return _wait_equal(look, f"the records of {topic}", timeout_s)
 
@@ -199,30 +198,3 @@ def _fields(values: Mapping[Any, Any]) -> list[str]:
 
 def _name(name: Any) -> str:
     return "-".join(map(str, name)) if isinstance(name, tuple) else str(name)
-
-
-def _bytes(text: Text) -> bytes | None:
-    return text.encode() if isinstance(text, str) else text
-
-
-def _line(expected: Expected) -> str:
-    """An expected record as the difference shows it."""
-    if isinstance(expected, Mapping):
-        values = (_bytes(v) if name in ("key", "value") else v for name, v in expected.items())
-        return ", ".join(f"{name}={value!r}" for name, value in zip(expected, values, strict=True))
-    if isinstance(expected, tuple):
-        key, value = expected
-        return f"{_bytes(key)!r}: {_bytes(value)!r}"
-    return repr(_bytes(expected))
-
-
-def _show(found: Sequence[ConsumerRecord], expected: Sequence[Expected]) -> list[str]:
-    """Records in the form in which the expected one at the same place is given."""
-    lines = []
-    for place, record in enumerate(found):
-        like = expected[min(place, len(expected) - 1)] if expected else (None, None)
-        if isinstance(like, Mapping):
-            lines.append(_line({name: getattr(record, name) for name in like}))
-        else:
-            lines.append(_line((record.key, record.value) if isinstance(like, tuple) else record.value))
-    return lines

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use mio::{Events, Poll, Waker};
 use ottla_core::data_plane::{DataPlane, SessionId};
+use ottla_core::record::clock_shift::ClockShift;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::clock::Clock;
@@ -164,8 +165,11 @@ impl Plane {
     }
 
     /// Have the thread's clocks be so far ahead of the machine's: for tests, which let time pass.
-    pub fn set_ahead(&self, ahead_ms: i64) {
-        self.lock().clock.set_ahead(ahead_ms);
+    pub fn set_ahead(&self, shift: ClockShift) {
+        let mut connections = self.lock();
+        connections.clock.set_ahead(shift.ahead_ms);
+        connections.core.set_clock_shift(shift);
+        drop(connections);
         self.wakeup.wake();
     }
 

@@ -14,6 +14,7 @@ use ottla_core::data_plane::{DataPlane as Core, Options, SessionId};
 use ottla_core::error::Error;
 use ottla_core::partition::PartitionOptions;
 use ottla_core::platform::Notifier;
+use ottla_core::record::clock_shift::ClockShift;
 use ottla_core::storage::log_dir::LogDir;
 use ottla_core::types::{TopicId, TopicPartition};
 use ottla_io::Plane;
@@ -121,8 +122,8 @@ impl DataPlane {
         self.plane.pause(is_paused);
     }
 
-    fn set_ahead(&self, py: Python<'_>, ahead_ms: i64) {
-        py.detach(|| self.plane.set_ahead(ahead_ms));
+    fn set_ahead(&self, py: Python<'_>, ahead_ms: i64, since_ms: i64) {
+        py.detach(|| self.plane.set_ahead(ClockShift { ahead_ms, since_ms }));
     }
 
     fn step(&self, py: Python<'_>, now_ms: i64, wall_ms: i64) -> PyResult<()> {

@@ -66,7 +66,7 @@ mod _native {
     #[pymodule_export]
     use crate::record_slice::RecordSlice;
     #[pymodule_export]
-    use crate::records::{RecordBatch, build_batch, decode_batches, find_batch, murmur2};
+    use crate::records::{RecordBatch, build_batch, checksum, decode_batches, find_batch, murmur2};
     #[pymodule_export]
     use crate::replicated::ReplicatedPlane;
     #[pymodule_export]

@@ -209,6 +209,12 @@ pub fn find_batch(py: Python<'_>, path: PathBuf, start: u64, base_offset: i64) -
 }
 
 #[pyfunction]
+#[pyo3(name = "crc32c")]
+pub fn checksum(data: &[u8]) -> u32 {
+    crc32c::crc32c(data)
+}
+
+#[pyfunction]
 pub fn murmur2(key: &[u8]) -> i32 {
     partitioner::murmur2(key)
 }

@@ -36,6 +36,7 @@ use self::validation::Validator;
 use crate::error::Result;
 use crate::partition::{Appended, Partition};
 use crate::partition_table::{Entry, PartitionTable};
+use crate::record::clock_shift::ClockShift;
 use crate::session::fetch_session::FetchSessionCache;
 use crate::session::header::PRODUCE;
 use crate::session::pipeline::{ControlRequest, Session, Slot, Step};
@@ -113,6 +114,8 @@ pub struct DataPlane {
     offline: Vec<PartitionId>,
     /// The coordinator is asked about transactions of older clients, too.
     verifies_transactions: bool,
+    /// Set if a test has advanced the clock.
+    clock_shift: Option<ClockShift>,
     /// Requests that wait for the transaction coordinator and that nobody has taken to it yet.
     unverified: Vec<Unverified>,
     replication: Replication,
@@ -145,9 +148,15 @@ impl DataPlane {
             moved: BTreeSet::new(),
             offline: Vec::new(),
             verifies_transactions: true,
+            clock_shift: None,
             unverified: Vec::new(),
             metrics: Metrics::default(),
         }
+    }
+
+    /// Translate the timestamps of produced records to a clock that a test has advanced.
+    pub fn set_clock_shift(&mut self, shift: ClockShift) {
+        self.clock_shift = (shift.ahead_ms != 0).then_some(shift);
     }
 
     /// A connection was accepted.

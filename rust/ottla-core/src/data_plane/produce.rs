@@ -297,7 +297,11 @@ impl DataPlane {
             .map(|(target, records)| {
                 let rules = &self.table.get(target.partition_id)?.attached.rules;
                 let context = rules.context(Origin::Client, prepared.call.version, now.wall_ms);
-                Some(Check { records, context })
+                Some(Check {
+                    records,
+                    context,
+                    clock_shift: self.clock_shift,
+                })
             })
             .collect()
     }

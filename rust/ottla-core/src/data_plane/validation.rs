@@ -15,6 +15,7 @@ use bytes::BytesMut;
 use super::SessionId;
 use crate::compression::Codec;
 use crate::record::batch::BatchHeader;
+use crate::record::clock_shift::ClockShift;
 use crate::record::validate::{ProduceRejection, ValidateContext, ValidatedBatch, validate_produce};
 
 /// Compressed payloads from this size on are checked by a worker: below, the hand-over costs more than the check.
@@ -41,6 +42,8 @@ pub struct Check {
     pub records: Option<BytesMut>,
     /// Rules and circumstances.
     pub context: ValidateContext,
+    /// Set if a test has advanced the clock.
+    pub clock_shift: Option<ClockShift>,
 }
 
 /// What came of it.
@@ -49,9 +52,12 @@ pub type Checked = Result<ValidatedBatch, ProduceRejection>;
 impl Check {
     /// Check the batch. Takes long for large compressed ones.
     pub fn run(self) -> Checked {
-        let Self { records, context } = self;
+        let records = self.records.unwrap_or_default();
         // A bug that foreign bytes can reach must cost one request, not the worker that all connections share.
-        let check = AssertUnwindSafe(|| validate_produce(records.unwrap_or_default(), &context));
+        let check = AssertUnwindSafe(|| match self.clock_shift {
+            None => validate_produce(records, &self.context),
+            Some(shift) => shift.validate(records, &self.context),
+        });
         catch_unwind(check).unwrap_or_else(|_| {
             Err(ProduceRejection {
                 code: UNKNOWN_SERVER_ERROR,
@@ -76,6 +82,7 @@ impl Check {
                 expansion_limit_bytes: QUICK_EXPANSION_BYTES_MAX,
                 ..self.context
             },
+            clock_shift: self.clock_shift,
         };
         match quick.run() {
             Err(rejection) if rejection.code == MESSAGE_TOO_LARGE => Err(self),

@@ -4,6 +4,7 @@
 pub mod accumulator;
 pub mod batch;
 pub mod builder;
+pub mod clock_shift;
 pub mod control;
 pub mod fetched;
 mod header;

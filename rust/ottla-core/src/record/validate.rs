@@ -160,13 +160,14 @@ pub fn validate_produce(mut records: BytesMut, context: &ValidateContext) -> Res
         recompressed
     } else {
         let level = context.compression.fixed().and_then(|fixed| fixed.level);
-        Some(renumber(
+        Some(rebuild(
             &batch,
             Compression {
                 codec: if keep { source } else { target },
                 level,
             },
             context,
+            |timestamp_ms| timestamp_ms,
         )?)
     };
     let max_timestamp = max_timestamp(&batch, &scan);
@@ -342,11 +343,12 @@ fn scan_records(
     Ok((scan, rewritten))
 }
 
-/// The batch built anew with the offsets that its records should have had.
-fn renumber(
+/// The batch rebuilt with consecutive offsets, and with each record's timestamp passed through `timestamp`.
+pub(super) fn rebuild(
     batch: &BatchView<'_>,
     compression: Compression,
     context: &ValidateContext,
+    timestamp: impl Fn(i64) -> i64,
 ) -> Result<Vec<u8>, RecordsError> {
     let mut builder = BatchBuilder::new(BatchOptions {
         base_offset: batch.base_offset(),
@@ -364,7 +366,7 @@ fn renumber(
     for record in Records::new(&payload, batch.record_count()) {
         let record = record?;
         let headers: Vec<_> = record.headers.iter().collect();
-        let timestamp_ms = batch.base_timestamp().wrapping_add(record.timestamp_delta);
+        let timestamp_ms = timestamp(batch.base_timestamp().wrapping_add(record.timestamp_delta));
         builder.append(&NewRecord {
             timestamp_ms,
             key: record.key,

@@ -1,0 +1,100 @@
+"""Expected records of `assert_records`, and found ones, as lines that are equal exactly if the records match."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from ottla._native import ConsumerRecord
+
+Data = bytes | str | int | float | bool | list[Any] | Mapping[str, Any] | None
+"""A key or a value. Text, bytes and None are compared as bytes, everything else as JSON."""
+Expected = Data | tuple[Data, Data]
+"""A record: its value, its key and value, or some of its fields by the names that a `ConsumerRecord` gives them."""
+
+_DATA_FIELDS: Final = frozenset({"key", "value", "raw_key", "raw_value"})
+_FIELDS: Final = _DATA_FIELDS | {"topic", "partition", "offset", "timestamp_ms", "headers", "leader_epoch"}
+
+
+def as_lines(
+    expected: Sequence[Expected], found: Sequence[ConsumerRecord], *, in_any_order: bool
+) -> tuple[list[str], list[str]]:
+    """Return the lines of both. A found record is shown in the form of the expected one that it matches."""
+    lines = [_line(one, None) for one in expected]
+    unmatched = Counter(lines)
+    # Those with more fields go first, so that a loose expectation does not take the record of a precise one.
+    forms = sorted({_form(one): one for one in expected}.items(), key=lambda item: -len(item[0]))
+    shown = []
+    for place, record in enumerate(found):
+        like = expected[min(place, len(expected) - 1)] if expected else (None, None)
+        line = _line(like, record)
+        if in_any_order:
+            line = next((match for _, one in forms if unmatched[match := _line(one, record)] > 0), line)
+            unmatched[line] -= 1
+        shown.append(line)
+    return (sorted(lines), sorted(shown)) if in_any_order else (lines, shown)
+
+
+def _fields(expected: Expected) -> Mapping[str, Any]:
+    """What is expected of which field. A mapping with any other name than a field's is a JSON value."""
+    if isinstance(expected, tuple):
+        key, value = expected
+        return {"key": key, "value": value}
+    if isinstance(expected, Mapping) and expected and expected.keys() <= _FIELDS:
+        return expected
+    return {"value": expected}
+
+
+def _form(expected: Expected) -> tuple[object, ...]:
+    return tuple((type(expected), name, _is_json(value)) for name, value in _fields(expected).items())
+
+
+def _line(expected: Expected, record: ConsumerRecord | None) -> str:
+    """Show `record` in the form of `expected`; without a record, `expected` itself."""
+    fields = _fields(expected)
+    texts = {}
+    for name, wanted in fields.items():
+        value = wanted if record is None else getattr(record, name)
+        if name not in _DATA_FIELDS:
+            texts[name] = repr(tuple(value) if name == "headers" else value)
+        elif _is_json(wanted):
+            texts[name] = _canonical(wanted) if record is None else _parsed(value)
+        else:
+            texts[name] = repr(value.encode() if isinstance(value, str) else value)
+    if fields is not expected:
+        return ": ".join(texts.values())
+    if record is not None and _is_whole_value(expected, record):  # such as {"key": "a", "value": 1}
+        return _line(expected, None)
+    return ", ".join(f"{name}={text}" for name, text in texts.items())
+
+
+def _is_whole_value(expected: Expected, record: ConsumerRecord) -> bool:
+    try:
+        return _parsed(record.value) == _canonical(expected)
+    except TypeError:  # it holds bytes
+        return False
+
+
+def _is_json(value: object) -> bool:
+    return not isinstance(value, bytes | str | None)
+
+
+def _canonical(value: object) -> str:
+    """Raises: TypeError, if JSON cannot express the value."""
+    return _parsed(json.dumps(value).encode())
+
+
+def _parsed(data: bytes | None) -> str:
+    """JSON without its spelling (spaces, order of names, 1.0 for 1); other data as it is."""
+    try:
+        return json.dumps(json.loads(data or b"", parse_float=_number), sort_keys=True, ensure_ascii=False)
+    except ValueError:
+        return repr(data)
+
+
+def _number(text: str) -> float:
+    number = float(text)
+    return int(number) if number.is_integer() else number
