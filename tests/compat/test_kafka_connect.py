@@ -94,6 +94,7 @@ class Worker:
             try:
                 self.ask("PUT", f"/connectors/{name}/config", config)
             except urllib.error.HTTPError as refused:
+                refused.close()
                 if refused.code not in (404, 409, 500, 503):
                     raise
                 return False

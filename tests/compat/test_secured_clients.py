@@ -17,7 +17,7 @@ from kafka.errors import TopicAuthorizationFailedError
 
 from ottla.broker.security.secured import ADMIN, secure
 from ottla.client import Admin
-from ottla.client.network import CONFIG_VARIABLE
+from ottla.client.environment import CONFIG_VARIABLE
 from ottla.common.properties import parse_properties
 from ottla.metadata.held_records import AccessControlEntryRecord
 from ottla.security.acl import NO_ID, Operation, PatternType, Permission, ResourceType

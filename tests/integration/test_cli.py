@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from ottla import scan
 from ottla.cli.main import COMMANDS, main
 from ottla.errors import ErrorCode
 from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
@@ -78,6 +79,26 @@ def test_every_command_teaches(ottla: Ottla, command: str) -> None:
     ran = ottla(command, "--help")
     assert ran.status == 0
     assert b"Usage: ottla " + command.encode() in ran.out
+
+
+def test_the_client_file_names_the_broker_unless_a_variable_or_an_option_does(
+    ottla: Ottla,
+    broker: EmbeddedBroker,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    file = tmp_path / "client.properties"
+    monkeypatch.setenv("OTTLA_CLIENT_CONFIG", str(file))
+    assert ottla("topics", "list").err == f"ottla: {file}: No such file or directory (named by OTTLA_CLIENT_CONFIG)\n"
+    file.write_text(f"bootstrap.servers={broker.bootstrap_servers}\nsasl.mechansim=PLAIN\n")
+    assert ottla("topics", "create", "found-by-file").status == 0
+    assert caplog.text.count("ignoring sasl.mechansim") == 1
+    assert list(scan("found-by-file").batches()) == []
+    file.write_text(f"bootstrap.servers={NOBODY}\n")
+    assert ottla("topics", "list", "-b", broker.bootstrap_servers).status == 0
+    monkeypatch.setenv("OTTLA_BOOTSTRAP_SERVER", broker.bootstrap_servers)
+    assert ottla("topics", "list").status == 0
 
 
 def test_topics_from_birth_to_death(ottla: Ottla, at: EmbeddedBroker) -> None:

@@ -147,9 +147,9 @@ async def test_a_batch_that_is_too_large_is_split(servers: str, topic: str) -> N
 
 async def test_sending_waits_for_room(servers: str, topic: str) -> None:
     async with Producer(servers, linger_ms=60_000, buffer_memory_bytes=50_000) as producer:
-        with anyio.fail_after(20):
-            for _ in range(2_000):
-                await producer.send(topic, bytes(100))
+        with anyio.fail_after(20):  # a full buffer ends the lingering
+            deliveries = [await producer.send(topic, bytes(100)) for _ in range(2_000)]
+            assert sum(not delivery.is_done for delivery in deliveries) <= 50_000 // 100
 
 
 async def test_committing_does_not_wait_for_a_fetch(servers: str, topic: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -153,3 +154,20 @@ def test_a_commit_with_a_stale_member_epoch_is_sent_again_with_the_new_one(
         fault = broker.faults.fail("OffsetCommit", "STALE_MEMBER_EPOCH")
         consumer.commit({(at := TopicPartition(topic, 0)): 7})
         assert (fault.left, consumer.committed([at])[at].offset) == (0, 7)
+
+
+def test_an_interrupt_never_leaves_the_client_thread_locked() -> None:
+    """A plain RLock stays acquired on Python 3.14.8: https://github.com/python/cpython/issues/148874."""
+    lock, before = client_thread().lock, signal.signal(signal.SIGALRM, signal.default_int_handler)
+    try:
+        for _ in range(100):
+            with suppress(KeyboardInterrupt):
+                signal.setitimer(signal.ITIMER_REAL, 0.0005)
+                while True:
+                    with lock:
+                        pass
+            if lock._is_owned():
+                lock.release()
+                pytest.fail("the lock is still held")
+    finally:
+        signal.signal(signal.SIGALRM, before)

@@ -93,7 +93,8 @@ def test_http_push_is_answered_when_it_is_written(servers: str, tmp_path: Path) 
             with urllib.request.urlopen(request, timeout=30) as answer:
                 return int(answer.status)
         except urllib.error.HTTPError as refused:
-            return refused.code
+            with refused:
+                return refused.code
         except OSError:
             return 0
 

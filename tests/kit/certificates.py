@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,19 @@ def pem(certificate: trustme.LeafCert) -> str:
     key = load_pem_private_key(certificate.private_key_pem.bytes(), None)
     text = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
     return text + "".join(blob.bytes().decode() for blob in certificate.cert_chain_pems)
+
+
+def plain_authority(directory: Path) -> tuple[Path, Path]:
+    """The CA and the key store for localhost of most tutorials: `openssl req -x509` gives the CA no key usage."""
+    new_key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    script = f"""
+        openssl req -x509 {new_key} -subj /CN=plain -keyout ca-key.pem -out ca.pem
+        openssl req {new_key} -subj /CN=localhost -keyout server.pem -out server.csr
+        echo subjectAltName=DNS:localhost,IP:127.0.0.1 > names
+        openssl x509 -req -in server.csr -CA ca.pem -CAkey ca-key.pem -set_serial 1 -extfile names >> server.pem
+    """
+    subprocess.run(["sh", "-ec", script], cwd=directory, check=True, capture_output=True)
+    return directory / "ca.pem", directory / "server.pem"
 
 
 class Authority:

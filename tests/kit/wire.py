@@ -70,7 +70,7 @@ class Connection:
         while len(data) < size:
             try:
                 chunk = self.socket.recv(size - len(data))
-            except ConnectionResetError as error:
+            except (BrokenPipeError, ConnectionResetError) as error:  # TLS may write while it reads
                 raise ClosedByBroker from error
             if not chunk:
                 raise ClosedByBroker

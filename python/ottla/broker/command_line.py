@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
-from ottla.broker.settings import InvalidSetting, load_settings
+from ottla.broker.settings import CLIENT_FILE, InvalidSetting, load_settings
 from ottla.common.config import InvalidConfig
 from ottla.common.endpoints import Endpoint, InvalidEndpoint, parse_endpoints
 
@@ -41,7 +41,7 @@ def settings_of(
 ) -> dict[str, str]:
     """Return a broker's settings by Kafka's keys; later ones win: the file, the environment, assignments, the options.
 
-    With `secure` everything that protects the broker is made and set, and what clients need is printed.
+    With `secure` they include TLS, a login and ACLs, and the key `CLIENT_FILE`.
     Raises: OSError (the file), InvalidSetting.
     """
     settings = load_settings(file=config, environment=os.environ, assignments=assignments)
@@ -70,8 +70,7 @@ def _secured(settings: Mapping[str, str]) -> dict[str, str]:
         secured, file = secure(settings)
     except InvalidConfig as error:
         raise InvalidSetting(str(error)) from error
-    print(f"Clients need these settings, which are in {file}:\n\n{file.read_text()}", flush=True)
-    return secured
+    return secured | {CLIENT_FILE: str(file)}
 
 
 def _controller_names(settings: Mapping[str, str]) -> list[str]:

@@ -11,6 +11,7 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from types import FrameType
 from typing import Final, NoReturn
 
@@ -21,6 +22,7 @@ from ottla.broker.observability.event_log import EventLog, configure_logging
 from ottla.broker.observability.output import finish_output, speak_without_waiting
 from ottla.broker.replicas.data_dirs import InvalidDataDirectory
 from ottla.broker.server import SWITCH_INTERVAL_S, Ready, Server
+from ottla.broker.settings import CLIENT_FILE
 from ottla.broker.worker import has_left_threads, not_closed
 from ottla.common.config import BrokerConfig, InvalidConfig
 from ottla.common.endpoints import InvalidEndpoint
@@ -53,7 +55,7 @@ IMPATIENCE_S: Final = 1.0
 """Ctrl-C sooner than this after the first signal is the same wish, which others passed on, too."""
 
 
-async def serve(settings: Mapping[str, str], on_started: Callable[[], None] = lambda: None) -> int:
+async def serve(settings: Mapping[str, str], on_started: Callable[[Ready], None] = lambda _ready: None) -> int:
     """Serve until SIGTERM, SIGINT or SIGHUP, which stop cleanly. Returns the exit status.
 
     As with Kafka, a signal that is ignored when the process starts stays ignored (`nohup`), and repeating one changes
@@ -97,7 +99,7 @@ async def serve(settings: Mapping[str, str], on_started: Callable[[], None] = la
             await nursery.start(stop_on_signal, nursery)
             ready: Ready = await nursery.start(server.run)
             is_started = True
-            on_started()
+            on_started(ready)
             print(f"listening on {', '.join(map(str, ready.listeners.values()))}", flush=True)
             await server.wait_stopped()
             nursery.cancel_scope.cancel()
@@ -163,6 +165,14 @@ def run(settings: Mapping[str, str]) -> int:
 
 def _run(settings: Mapping[str, str]) -> int:
     signal.signal(signal.SIGQUIT, _say_where_threads_are)
+    settings = dict(settings)
+    client_file = settings.pop(CLIENT_FILE, None)
+
+    def on_started(ready: Ready) -> None:
+        if client_file is not None:
+            _show_client_file(Path(client_file), ready)
+        spare_what_is_there()
+
     try:
         config = BrokerConfig.load(settings)
     except InvalidConfig as invalid:
@@ -176,10 +186,18 @@ def _run(settings: Mapping[str, str]) -> int:
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     _allow_open_files()
     keep_freed_memory()
-    status = trio.run(serve, settings, spare_what_is_there)
+    status = trio.run(serve, settings, on_started)
     if has_left_threads():
         _end_at_once(status)
     return status
+
+
+def _show_client_file(path: Path, ready: Ready) -> None:
+    """Write the address that was bound into the file of `--secure`, and print the file."""
+    from ottla.broker.security.secured import LISTENER, write_address
+
+    write_address(path, ready.listeners[LISTENER])
+    print(f"Clients need these settings, which are in {path}:\n\n{path.read_text()}", flush=True)
 
 
 def _end_at_once(status: int) -> NoReturn:

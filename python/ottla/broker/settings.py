@@ -10,6 +10,8 @@ from ottla.broker.config_providers import InvalidPlaceholder, fill_in
 from ottla.common.properties import parse_properties
 
 ENVIRONMENT_PREFIX: Final = "OTTLA_"
+CLIENT_FILE: Final = "--secure"
+"""Not a setting of the broker: under this key `--secure` passes the path of `client.properties` to the startup."""
 OTHERS_VARIABLES: Final = frozenset({"OTTLA_BOOTSTRAP_SERVER", "OTTLA_CLIENT_CONFIG"})
 """Read by the commands that are clients, and no key of a broker."""
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
@@ -48,19 +47,19 @@ def complete_resources(context: typer.Context, incomplete: str) -> list[str]:
 def _known(context: typer.Context, incomplete: str, names: Callable[[Any], Awaitable[list[str]]]) -> list[str]:
     import anyio
 
-    from ottla.cli.options import BOOTSTRAP_DEFAULT, BOOTSTRAP_VARIABLE
+    from ottla.cli.options import BOOTSTRAP_DEFAULT, resolve_servers
     from ottla.cli.output import run
     from ottla.client import Admin
     from ottla.errors import KafkaError
 
-    servers = context.params.get("bootstrap_server") or os.environ.get(BOOTSTRAP_VARIABLE) or BOOTSTRAP_DEFAULT
     found: list[str] = []
 
     async def ask() -> None:
+        servers = resolve_servers(context.params.get("bootstrap_server") or BOOTSTRAP_DEFAULT)
         with anyio.move_on_after(TIMEOUT_MS / 1000):
             async with Admin(servers) as admin:
                 found.extend(await names(admin))
 
-    with suppress(KafkaError, OSError, ValueError, BaseExceptionGroup):
+    with suppress(KafkaError, OSError, ValueError, typer.BadParameter, BaseExceptionGroup):
         run(ask)
     return [name for name in found if name.startswith(incomplete)]

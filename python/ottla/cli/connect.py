@@ -11,6 +11,8 @@ import typer
 from ottla.cli import connect_doctor
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_done, print_json
+from ottla.common.extras import needs_extra
+from ottla.common.tls import urlopen
 
 REACH_TIMEOUT_MS = 30_000
 """A supervisor may start the worker before the broker."""
@@ -26,7 +28,7 @@ def _serve(texts: dict[str, str], connectors: list[dict[str, str]]) -> None:
     import logging
 
     gc.disable()  # until the modules are imported: they leave no garbage
-    try:
+    with needs_extra("connect", "Connect"):
         import trio
 
         from ottla.connect.errors import RestError
@@ -34,9 +36,6 @@ def _serve(texts: dict[str, str], connectors: list[dict[str, str]]) -> None:
         from ottla.connect.runtime.server import run
         from ottla.connect.settings import InvalidConfig
         from ottla.connect.worker_config import Worker
-    except ModuleNotFoundError as error:
-        print(f"Connect needs {error.name}: pip install 'ottla[connect]'")
-        raise typer.Exit(2) from error
     from ottla.cli.clients import reach
 
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s", level=logging.INFO)
@@ -90,9 +89,6 @@ def _read(files: list[Path]) -> Any:
         return found
     except ValueError as error:
         raise typer.BadParameter(str(error)) from error
-    except ModuleNotFoundError as error:
-        print(f"YAML needs {error.name}: pip install 'ottla[connect]'")
-        raise typer.Exit(2) from error
 
 
 @app.command()
@@ -134,10 +130,12 @@ def worker(
 
     Example: ottla connect worker connect-distributed.properties
     """
+    from ottla.client.environment import default_servers
+
     found = _read([file])
     if "group.id" not in found.worker:
         raise typer.BadParameter(f"{file} has no group.id: workers with the same one share the work")
-    _serve(found.worker, [])
+    _serve({"bootstrap.servers": default_servers(), **found.worker}, [])
 
 
 Connector = Annotated[str | None, typer.Option("--connector", "-c", help="Which one, where there are several.")]
@@ -162,14 +160,15 @@ def _chosen(words: list[str], wanted: str | None, url: str) -> tuple[dict[str, s
 
     address = f"{url.rstrip('/')}/connectors/{quote(words[0], safe='')}/config"
     try:
-        with urllib.request.urlopen(address, timeout=30) as answer:
+        with urlopen(address, timeout=30) as answer:
             config = json.load(answer)
-        with urllib.request.urlopen(f"{url.rstrip('/')}/converters", timeout=30) as answer:
+        with urlopen(f"{url.rstrip('/')}/converters", timeout=30) as answer:
             converters = json.load(answer)
         if hidden := [name for name, text in (converters | config).items() if text == "[hidden]"]:
             raise typer.BadParameter(f"the worker hides {', '.join(hidden)}: give the connector as a file instead")
         return config, converters
     except urllib.error.HTTPError as refused:
+        refused.close()
         raise typer.BadParameter(f"{words[0]} is no file, and no connector of {url}") from refused
     except OSError as error:
         raise typer.BadParameter(f"{words[0]} is no file, and no worker answers at {url}: {error}") from error
@@ -310,14 +309,13 @@ def status(url: Url = "http://localhost:8083", as_json: AsJson = False) -> None:
     Example: ottla connect status
     """
     import json
-    import urllib.request
 
     from ottla.cli.output import print_rows
     from ottla.connect.worker.progress import progress_text
 
     def ask(path: str) -> Any:
         try:
-            with urllib.request.urlopen(url.rstrip("/") + path, timeout=30) as answer:
+            with urlopen(url.rstrip("/") + path, timeout=30) as answer:
                 return json.load(answer)
         except OSError as error:
             raise typer.BadParameter(f"no worker answers at {url}: {error}") from error

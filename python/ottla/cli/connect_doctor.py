@@ -8,6 +8,7 @@ import typer
 
 from ottla.cli.options import AsJson
 from ottla.cli.output import print_json
+from ottla.common.extras import needs_extra
 
 app = typer.Typer(no_args_is_help=True, help="Check whether a database is ready for its connector.")
 
@@ -30,11 +31,9 @@ def oracle(
     from ottla.connect.api import ConnectError
     from ottla.connect.settings import ConfigError, InvalidConfig, read_config
 
-    try:
+    with needs_extra("oracle", "the check of an Oracle database"):
         from ottla.connect.connectors.oracle.config import OracleConfig
         from ottla.connect.connectors.oracle.doctor import Check, examine
-    except ModuleNotFoundError as error:
-        raise typer.BadParameter(f"this needs {error.name}: pip install 'ottla[oracle]'") from error
     login, _, address = dsn.removeprefix("jdbc:oracle:thin:").rpartition("@")
     texts = {
         "topic.prefix": "doctor",

@@ -11,6 +11,7 @@ from typing import Annotated
 import typer
 
 from ottla.cli.options import BOOTSTRAP_DEFAULT, Bootstrap
+from ottla.common.extras import needs_extra
 
 app = typer.Typer(add_completion=False)
 
@@ -43,15 +44,11 @@ def console(
     except OSError as error:
         raise OSError(f"cannot listen on {host}:{port}: {error.strerror}. See --host and --port.") from error
     gc.disable()  # imports leave no garbage, and collecting takes a twentieth of the start
-    try:
+    with needs_extra("console", "the console"):
         from ottla.console.server import run
         from ottla.console.site import Options
-    except ModuleNotFoundError as error:
-        print(f"The console needs {error.name}: pip install 'ottla[console]'", file=sys.stderr)
-        raise typer.Exit(2) from error
-    finally:
-        gc.freeze()
-        gc.enable()
+    gc.freeze()
+    gc.enable()
     import trio
 
     if not ip_address(listener.getsockname()[0]).is_loopback:

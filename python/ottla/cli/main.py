@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
 from importlib import import_module
 from io import TextIOWrapper
 from typing import Any, Final, NoReturn
@@ -12,6 +13,7 @@ import typer
 from typer.core import TyperGroup
 
 from ottla.cli.plain import Unclear, parse
+from ottla.common.extras import MissingExtra
 
 COMMANDS: Final = {
     "serve": "Start a broker in the foreground.",
@@ -104,6 +106,9 @@ def main() -> None:
         _leave_quietly()
     except KeyboardInterrupt:
         sys.exit(130)
+    except MissingExtra as missing:
+        print(f"ottla: {missing}", file=sys.stderr)
+        sys.exit(2)
     except (KafkaError, OSError, UnicodeEncodeError) as refused:
         _fail(refused)
     except BaseExceptionGroup as group:
@@ -121,12 +126,12 @@ def main() -> None:
 def _call(words: list[str]) -> None:
     """Run the command that these words name. Raises what it raises, and SystemExit."""
     name = _plural(words[0]) if words else ""
-    if name not in COMMANDS or COMPLETION_VARIABLE in os.environ:
-        app(prog_name="ottla")
-    try:
-        command = parse(import_module(f"ottla.cli.{name}").app, words[1:])
-    except Unclear:
-        app(prog_name="ottla")
+    command = None
+    if name in COMMANDS and COMPLETION_VARIABLE not in os.environ:
+        with suppress(Unclear):
+            command = parse(import_module(f"ottla.cli.{name}").app, words[1:])
+    if command is None:
+        sys.exit(app(prog_name="ottla"))
     try:
         command()
     except typer.Exit as ended:

@@ -13,21 +13,23 @@ from typing import Annotated
 
 import typer
 
-from ottla.cli.options import BOOTSTRAP_DEFAULT, BOOTSTRAP_VARIABLE, AsJson
+from ottla.cli.options import BOOTSTRAP_DEFAULT, BOOTSTRAP_DEFAULT_HELP, AsJson, resolve_servers
 from ottla.cli.output import print_done, run
 
 app = typer.Typer(add_completion=False)
 
 
 def _settings(servers: str, file: Path | None) -> Mapping[str, str]:
-    from ottla.client.network import InvalidServers, parse_servers
+    """The settings in `file`. An address on the command line wins over the file's, and that over the default."""
     from ottla.common.properties import InvalidProperties, parse_properties
 
     try:
-        parse_servers(servers)
-        return {**(parse_properties(file.read_text()) if file else {}), "bootstrap.servers": servers}
-    except (InvalidServers, InvalidProperties) as error:
+        found = parse_properties(file.read_text()) if file else {}
+    except InvalidProperties as error:
         raise typer.BadParameter(str(error)) from error
+    if servers == BOOTSTRAP_DEFAULT:
+        servers = found.get("bootstrap.servers", servers)
+    return {**found, "bootstrap.servers": resolve_servers(servers)}
 
 
 @app.command()
@@ -35,7 +37,9 @@ def migrate(
     source: Annotated[str, typer.Option("--from", help="host:port of the cluster that is read. It is not changed.")],
     target: Annotated[
         str,
-        typer.Option("--to", "--bootstrap-server", "-b", envvar=BOOTSTRAP_VARIABLE, help="host:port of the new one."),
+        typer.Option(
+            "--to", "--bootstrap-server", "-b", show_default=BOOTSTRAP_DEFAULT_HELP, help="host:port of the new one."
+        ),
     ] = BOOTSTRAP_DEFAULT,
     topics: Annotated[str, typer.Option(help="Regular expressions of topics, separated by commas.")] = ".*",
     exclude: Annotated[str, typer.Option(help="The same for topics that stay out.")] = "",
@@ -93,7 +97,7 @@ def migrate(
             await clusters.open_source(stack)
             await clusters.open_target(stack, settings)
             await reach(clusters.source.network, source, timeout_ms=REACH_TIMEOUT_MS)
-            await reach(clusters.target.network, target, timeout_ms=REACH_TIMEOUT_MS)
+            await reach(clusters.target.network, settings["bootstrap.servers"], timeout_ms=REACH_TIMEOUT_MS)
             old, new = await clusters.source.describe_cluster(), await clusters.target.describe_cluster()
             if old.cluster_id == new.cluster_id:
                 raise ConnectError(f"--from and --to are the same cluster, {old.cluster_id}")

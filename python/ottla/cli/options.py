@@ -6,18 +6,22 @@ from typing import Annotated
 
 import typer
 
-BOOTSTRAP_DEFAULT = "localhost:9092"
-BOOTSTRAP_VARIABLE = "OTTLA_BOOTSTRAP_SERVER"
+BOOTSTRAP_DEFAULT = "<default>"
+"""Stands for an option that was not given: `resolve_servers` replaces it."""
+BOOTSTRAP_DEFAULT_HELP = "OTTLA_BOOTSTRAP_SERVER, bootstrap.servers in OTTLA_CLIENT_CONFIG, or localhost:9092"
 
 
-def _servers(value: str) -> str:
-    from ottla.client.network import InvalidServers, parse_servers
+def resolve_servers(value: str) -> str:
+    """Return the brokers that an option names, or the environment's. Raises: typer.BadParameter, OSError."""
+    from ottla.client.environment import default_servers
+    from ottla.client.network import parse_servers
 
     try:
-        parse_servers(value)
-    except InvalidServers as error:
+        servers = default_servers() if value == BOOTSTRAP_DEFAULT else value
+        parse_servers(servers)
+    except ValueError as error:
         raise typer.BadParameter(str(error)) from error
-    return value
+    return servers
 
 
 Bootstrap = Annotated[
@@ -25,8 +29,8 @@ Bootstrap = Annotated[
     typer.Option(
         "--bootstrap-server",
         "-b",
-        callback=_servers,
-        envvar=BOOTSTRAP_VARIABLE,
+        callback=resolve_servers,
+        show_default=BOOTSTRAP_DEFAULT_HELP,
         help="host:port of any broker; several are separated by commas.",
     ),
 ]

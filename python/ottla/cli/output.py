@@ -24,12 +24,11 @@ def _make_loop() -> Any:
     """An event loop that does not wait, when it ends, for a name server that does not answer."""
     import asyncio
 
-    async def leave_threads() -> None:
-        return None
+    class Loop(asyncio.SelectorEventLoop):
+        async def shutdown_default_executor(self, timeout: float | None = None) -> None:
+            """Leave the threads running. Python passes `timeout` since 3.12."""
 
-    loop: Any = asyncio.new_event_loop()
-    loop.shutdown_default_executor = leave_threads
-    return loop
+    return Loop()
 
 
 def print_json(value: Any) -> None:

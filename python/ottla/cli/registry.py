@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from ottla.cli.options import BOOTSTRAP_DEFAULT, Bootstrap
+from ottla.common.extras import needs_extra
 
 REACH_TIMEOUT_MS = 30_000
 """A supervisor may start the registry before the broker."""
@@ -25,11 +26,8 @@ def registry(
 
     Example: ottla registry -b localhost:9092, then {"schema.registry.url": "http://localhost:8081"} in a serializer
     """
-    try:
+    with needs_extra("registry", "the schema registry"):
         from ottla.registry.server import run
-    except ModuleNotFoundError as error:
-        print(f"The schema registry needs {error.name}: pip install 'ottla[registry]'")
-        raise typer.Exit(2) from error
     import trio
 
     from ottla.cli.clients import reach

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from ottla._native import ConsumerRecord, RecordSlice
 from ottla.client.core.records import ProducerRecord
+from ottla.common.extras import needs_extra
 
 BATCH_RECORDS: Final = 10_000
 _NO_OBJECT: Final = re.compile(rb"\n(?![ \t\r]*\{|\Z)")
@@ -26,9 +27,8 @@ _HAS_PYARROW: Final = find_spec("pyarrow") is not None
 @functools.cache
 def load_pyarrow() -> Any:
     """Raises: ModuleNotFoundError that says how to install it."""
-    if not _HAS_PYARROW:
-        raise ModuleNotFoundError("this needs pyarrow: pip install 'ottla[arrow]'", name="pyarrow")
-    import pyarrow.json
+    with needs_extra("arrow", "this call"):
+        import pyarrow.json
 
     return pyarrow
 

@@ -15,6 +15,8 @@ from urllib.parse import quote, unquote, urlsplit
 
 import fastavro
 
+from ottla.common.tls import urlopen
+
 TIMEOUT_S: Final = 10.0
 _REFUSALS: Final = frozenset({404, 409, 422})
 """The registry does not know or take the schema. Any other status says nothing about a record."""
@@ -83,7 +85,7 @@ class AvroCodec:
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(self._url + path, data, self._headers)
         try:
-            with urllib.request.urlopen(request, timeout=TIMEOUT_S, context=self._context) as response:
+            with urlopen(request, timeout=TIMEOUT_S, context=self._context) as response:
                 return json.load(response)
         except urllib.error.HTTPError as error:
             with error:

@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import anyio
 
 from ottla.client.connection import Connection, ConnectionLost, OnAnswer, answer_of, first_connection, open_connection
 from ottla.client.core.cluster import ClusterView
-from ottla.client.core.security_settings import SECURITY, SecuritySettings
+from ottla.client.core.security_settings import SecuritySettings
+from ottla.client.environment import default_security
 from ottla.client.forks import refuse, watch
 from ottla.client.thread import Tasks, log, on_client_thread
 from ottla.errors import ErrorCode, KafkaError
@@ -29,8 +28,6 @@ if TYPE_CHECKING:
     from ottla.client.security import Security
 
 T = TypeVar("T")
-CONFIG_VARIABLE: Final = "OTTLA_CLIENT_CONFIG"
-"""Names a file with settings of Kafka's clients, such as `ottla serve --secure` writes."""
 BOOTSTRAP_NODE = -1
 RETRY_BACKOFF_MS = 100
 RETRY_BACKOFF_MIN_MS = 10
@@ -99,22 +96,12 @@ def read_security(settings: SecuritySettings) -> Security | None:
 
     Who says nothing about it means what the environment does.
     """
-    if not settings and (path := os.environ.get(CONFIG_VARIABLE)):
-        settings = _settings_in(path)
+    settings = settings or default_security()
     if not settings:
         return None
     from ottla.client.security import security_of
 
     return security_of(settings)
-
-
-def _settings_in(path: str) -> SecuritySettings:
-    from ottla.client.core.configuration import translate
-    from ottla.common.properties import parse_properties
-
-    found = parse_properties(Path(path).read_text())
-    about_security = {name: value for name, value in found.items() if name in SECURITY}
-    return cast("SecuritySettings", translate(about_security, SECURITY))
 
 
 class Network:

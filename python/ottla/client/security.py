@@ -15,6 +15,7 @@ from typing import Any, cast, get_args
 from ottla.client.core.security_settings import GetToken, Mechanism, Protocol, SecuritySettings
 from ottla.client.thread import in_daemon_thread
 from ottla.client.token_source import TokenSource
+from ottla.common.tls import client_context
 from ottla.protocol.versions import ApiKey
 from ottla.transport import sasl
 
@@ -50,7 +51,7 @@ def security_of(settings: SecuritySettings) -> Security:
 
     Raises: ValueError (they contradict one another, or a file has no certificate), OSError (a file cannot be read).
     """
-    protocol = settings.get("security_protocol", "PLAINTEXT")
+    protocol = settings.get("security_protocol") or "PLAINTEXT"
     if protocol not in get_args(Protocol):
         raise ValueError(f"security_protocol={protocol!r}: it is one of {', '.join(get_args(Protocol))}")
     has_tls, has_sasl = protocol.endswith("SSL"), protocol.startswith("SASL")
@@ -73,13 +74,13 @@ def security_of(settings: SecuritySettings) -> Security:
 
 
 def _context(settings: SecuritySettings) -> ssl.SSLContext:
-    if "ssl_context" in settings:
-        return settings["ssl_context"]
+    if (given := settings.get("ssl_context")) is not None:
+        return given
     location = settings.get("ssl_ca_location")
     is_directory = location is not None and os.path.isdir(location)
     converted = _converted(location, settings.get("ssl_truststore_password"))
     try:
-        context = ssl.create_default_context(
+        context = client_context(
             cafile=None if is_directory or converted else location,
             capath=location if is_directory else None,
             cadata=converted or settings.get("ssl_ca_pem"),
@@ -88,9 +89,9 @@ def _context(settings: SecuritySettings) -> ssl.SSLContext:
         raise ValueError(f"{location or 'ssl_ca_pem'} has no certificate that can be read (PEM)") from error
     except FileNotFoundError as error:
         raise FileNotFoundError(error.errno, "ssl_ca_location does not exist", str(location)) from None
-    if not settings.get("ssl_check_hostname", True) or not settings.get("ssl_verify", True):
+    if settings.get("ssl_check_hostname") is False or settings.get("ssl_verify") is False:
         context.check_hostname = False
-    if not settings.get("ssl_verify", True):
+    if settings.get("ssl_verify") is False:
         context.verify_mode = ssl.CERT_NONE
     passwords = settings.get("ssl_keystore_password"), settings.get("ssl_key_password")
     own = _converted(settings.get("ssl_certificate_location"), *passwords, with_key=True)
@@ -135,7 +136,7 @@ def _load_own_certificate(context: ssl.SSLContext, settings: SecuritySettings) -
             return
         try:
             # Without a password the library would ask for one at the terminal.
-            context.load_cert_chain(certificate, key, password=settings.get("ssl_key_password", ""))
+            context.load_cert_chain(certificate, key, password=settings.get("ssl_key_password") or "")
         except ssl.SSLError as error:
             reason = f"{error.reason or error}".lower().replace("_", " ")
             text = "the client's certificate and key cannot be read: are they PEM, do they belong together, is "
@@ -152,23 +153,20 @@ def _beginning(
         from ottla.transport.kerberos import KerberosLogin
 
         login = KerberosLogin(
-            service=settings.get("sasl_kerberos_service_name", "kafka"),
+            service=settings.get("sasl_kerberos_service_name") or "kafka",
             principal=settings.get("sasl_kerberos_principal"),
-            keytab=os.fspath(settings.get("sasl_kerberos_keytab", "")),
+            keytab=os.fspath(settings.get("sasl_kerberos_keytab") or ""),
             ticket_cache=settings.get("sasl_kerberos_ticket_cache"),
         )
         return lambda host: in_daemon_thread(partial(login.begin, host))
     if tokens is not None:
-        return partial(_begin_oauthbearer, tokens, dict(settings.get("sasl_extensions", {})))
-    try:
-        username, password = settings["sasl_username"], settings["sasl_password"]
-    except KeyError as error:
-        raise ValueError(f"sasl_mechanism={mechanism!r} needs {error.args[0]}") from None
+        return partial(_begin_oauthbearer, tokens, dict(settings.get("sasl_extensions") or {}))
+    username, password = _required(settings, "sasl_username"), _required(settings, "sasl_password")
 
     async def begin(_host: str) -> sasl.Exchange:
         if mechanism == "PLAIN":
             return sasl.plain(username, password)
-        is_token = settings.get("sasl_is_delegation_token", False)
+        is_token = bool(settings.get("sasl_is_delegation_token"))
         return sasl.scram(mechanism, username, password, nonce=secrets.token_urlsafe(24), is_token=is_token)
 
     return begin
@@ -180,19 +178,18 @@ def _token_source(settings: SecuritySettings) -> GetToken:
         return lambda: token
     if token is not None:
         return token
-    try:
-        from ottla.transport.oauth import ClientCredentials
+    if (url := settings.get("sasl_token_endpoint_url")) is None:
+        raise ValueError("sasl_mechanism='OAUTHBEARER' needs sasl_token")
+    from ottla.transport.oauth import ClientCredentials
 
-        return ClientCredentials(
-            settings["sasl_token_endpoint_url"],
-            settings["sasl_client_id"],
-            settings["sasl_client_secret"],
-            scope=settings.get("sasl_scope"),
-        )
-    except KeyError as error:
-        missing = error.args[0]
-        text = "sasl_token" if missing == "sasl_token_endpoint_url" else missing
-        raise ValueError(f"sasl_mechanism='OAUTHBEARER' needs {text}") from None
+    client_id, secret = _required(settings, "sasl_client_id"), _required(settings, "sasl_client_secret")
+    return ClientCredentials(url, client_id, secret, scope=settings.get("sasl_scope"))
+
+
+def _required(settings: SecuritySettings, name: str) -> str:
+    if (value := settings.get(name)) is None:
+        raise ValueError(f"sasl_mechanism={settings.get('sasl_mechanism')!r} needs {name}")
+    return str(value)
 
 
 async def _begin_oauthbearer(tokens: TokenSource, extensions: Mapping[str, str], _host: str) -> sasl.Exchange:

@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
+from ottla.common.extras import needs_extra
+
 if TYPE_CHECKING:
     import ssl
 
@@ -69,7 +71,7 @@ def avro(
     auto_register: bool = True,
     ssl_context: ssl.SSLContext | None = None,
 ) -> Serde[Any]:
-    """Avro in Confluent's wire format, with a schema registry (`ottla registry`, or Confluent's). Needs fastavro.
+    """Avro in Confluent's wire format, with a schema registry (`ottla registry`, or Confluent's). Extra `avro`.
 
     The first use of each schema asks the registry, and blocks for that time. A registry that is away raises
     ConnectionError, and one that refuses the schema raises ValueError.
@@ -81,8 +83,8 @@ def avro(
         subject: Needed for writing; by convention "TOPIC-value" or "TOPIC-key".
         auto_register: False: the schema must be in the subject already.
     """
-    _library("fastavro")
-    from ottla.client.avro import AvroCodec
+    with needs_extra("avro", "this serializer"):
+        from ottla.client.avro import AvroCodec
 
     codec = AvroCodec(registry_url, schema, subject, auto_register, ssl_context)
     return Serde(codec.serialize, codec.deserialize)

@@ -6,6 +6,7 @@ client between two steps, as a task on the same loop would. docs/decisions/clien
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import functools
 import logging
@@ -29,6 +30,23 @@ T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
 
+class _InterruptibleLock(_thread.RLock):  # type: ignore[misc]
+    """An RLock that a KeyboardInterrupt cannot leave acquired.
+
+    Python 3.14 runs signal handlers between a built-in `__enter__` and the block that `__exit__` protects (CPython
+    issue 148874). It does not after an `__enter__` in Python. `__exit__` stays built in, so nothing interrupts it.
+    """
+
+    def __enter__(self) -> bool:  # type: ignore[override]
+        depth = self._recursion_count()  # type: ignore[attr-defined]
+        try:
+            return self.acquire()
+        except BaseException:
+            if self._recursion_count() > depth:  # type: ignore[attr-defined]
+                self.release()
+            raise
+
+
 class _Selector(selectors.DefaultSelector):
     def __init__(self, lock: threading.RLock) -> None:
         super().__init__()
@@ -46,7 +64,7 @@ class ClientThread:
     """Use `client_thread()`."""
 
     def __init__(self) -> None:
-        self.lock: threading.RLock = threading.RLock()
+        self.lock: threading.RLock = _InterruptibleLock() if sys.version_info[:2] == (3, 14) else threading.RLock()
         self._selector = _Selector(self.lock)
         self.loop: asyncio.AbstractEventLoop = asyncio.SelectorEventLoop(self._selector)
         self._tasks: set[asyncio.Task[None]] = set()

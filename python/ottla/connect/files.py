@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from ottla.common.extras import needs_extra
 from ottla.common.properties import InvalidProperties, parse_properties
 from ottla.connect.convert.text import float_text
 from ottla.connect.settings import ConfigError
@@ -60,7 +61,8 @@ def flattened(values: Mapping[str, Any], prefix: str = "") -> dict[str, str]:
 
 
 def _read_yaml(text: str) -> Any:
-    import yaml
+    with needs_extra("connect", "YAML"):
+        import yaml
 
     try:
         return yaml.safe_load(text)

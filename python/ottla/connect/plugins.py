@@ -28,7 +28,8 @@ _ORDER: Final[tuple[Kind, ...]] = (
     "header_converter",
 )
 KAFKA: Final = "org.apache.kafka.connect."
-_EXTRAS: Final = {name: name for name in ("cassandra", "mongodb", "mysql", "oracle", "postgresql", "redis")} | {
+_EXTRAS: Final = {
+    **{name: name for name in ("cassandra", "mongodb", "mysql", "opensearch", "oracle", "postgresql", "redis")},
     "files.hdfs": "hdfs",
     "files.s3": "s3",
     "monitoring.prometheus": "prometheus",

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Annotated, Any, Final
 from urllib.parse import quote
 
+from ottla.common.tls import urlopen
 from ottla.connect.api import DataError, RetriableError, Setting
 from ottla.connect.settings import Secret
 
@@ -76,11 +77,12 @@ class RegistryClient:
         for url in self._config.schema_registry_url:
             request = urllib.request.Request(url.rstrip("/") + path, data=data, method=method, headers=headers)
             try:
-                with urllib.request.urlopen(request, timeout=TIMEOUT_S) as answer:
+                with urlopen(request, timeout=TIMEOUT_S) as answer:
                     found: dict[str, Any] = json.load(answer)
                     return found
             except urllib.error.HTTPError as refused:
-                text = refused.read().decode(errors="replace")[:500]
+                with refused:
+                    text = refused.read().decode(errors="replace")[:500]
                 if refused.code in (401, 403):
                     text += "; check basic.auth.user.info"
                 if refused.code == 409:

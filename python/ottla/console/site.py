@@ -21,6 +21,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from ottla.client import Admin
+from ottla.common.tls import client_context
 from ottla.console import drawing, health, markup, words
 from ottla.console.filters import BadInput
 from ottla.console.picture import Picture
@@ -160,7 +161,8 @@ class Site:
         import httpx  # takes a tenth of a second, which the first page does not need
 
         # Servers close idle connections after as little as 5 s, and a request that crosses the close fails.
-        return httpx.AsyncClient(timeout=None, limits=httpx.Limits(max_connections=100, keepalive_expiry=1))
+        limits = httpx.Limits(max_connections=100, keepalive_expiry=1)
+        return httpx.AsyncClient(timeout=None, limits=limits, verify=client_context())
 
     async def rest(self, base: str | None, path: str, method: str = "GET", body: Any = None) -> Any:
         """The JSON that a Connect worker, a registry or an application answers. Raises: PageError."""

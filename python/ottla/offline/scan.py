@@ -95,9 +95,10 @@ class Scan:
     # live
 
     def _from_brokers(self, topic: str) -> Iterator[RecordSlice]:
+        from ottla.client.environment import default_servers
         from ottla.client.sync import Admin, Consumer
 
-        servers = self._client.get("servers") or os.environ.get("OTTLA_BOOTSTRAP_SERVER", "localhost:9092")
+        servers = self._client.get("servers") or default_servers()
         settings = {name: value for name, value in self._client.items() if name != "servers"}
         with Admin(servers, **settings) as admin:
             (view,) = admin.topics.describe(topic)
@@ -302,7 +303,7 @@ def scan(
         source: A topic's name, or a directory: `data/orders-0` is one partition, `data/orders` all of a topic.
         from_, to: From that offset or moment on, up to that one, which does not count. Offsets may be by partition.
         schema: A `pyarrow.Schema`: the values are JSON objects, whose fields become the columns.
-        client: `servers` (default: OTTLA_BOOTSTRAP_SERVER, or localhost:9092), and settings for TLS and SASL.
+        client: `servers` (with the same default as the commands), and settings for TLS and SASL.
     """
     return Scan(
         source,

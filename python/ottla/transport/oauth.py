@@ -11,6 +11,7 @@ import urllib.parse
 import urllib.request
 from typing import Final
 
+from ottla.common.tls import urlopen
 from ottla.errors import ErrorCode, KafkaError
 
 TIMEOUT_S: Final = 10.0
@@ -49,11 +50,12 @@ class ClientCredentials:
 
     def _fetch(self) -> tuple[str, float]:
         try:
-            with urllib.request.urlopen(self._request, timeout=TIMEOUT_S) as response:
+            with urlopen(self._request, timeout=TIMEOUT_S) as response:
                 answer = json.load(response)
             return str(answer["access_token"]), float(answer.get("expires_in", 0))
         except urllib.error.HTTPError as error:
-            said = error.read(500).decode(errors="replace")
+            with error:
+                said = error.read(500).decode(errors="replace")
             text = f"{self._url} gives no token: {error.code} {error.reason} {said}"
             may_pass = error.code >= 500 or error.code in (408, 429)
             code = ErrorCode.NETWORK_EXCEPTION if may_pass else ErrorCode.SASL_AUTHENTICATION_FAILED

@@ -37,7 +37,8 @@ class Rest:
             with urllib.request.urlopen(request, timeout=90) as answer:
                 status, location, text = answer.status, answer.headers.get("Location"), answer.read()
         except urllib.error.HTTPError as refused:
-            status, location, text = refused.code, None, refused.read()
+            with refused:
+                status, location, text = refused.code, None, refused.read()
         try:
             content = json.loads(text) if text else None
         except ValueError:

@@ -68,7 +68,7 @@ def test_who_waits_for_the_start_is_told_before_anybody_else(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(foreground, "Server", FakeServer)
-    assert trio.run(foreground.serve, {}, lambda: print("started")) == 0
+    assert trio.run(foreground.serve, {}, lambda _ready: print("started")) == 0
     assert capsys.readouterr().out.startswith("started\nlistening on ")
 
 

@@ -2,12 +2,33 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Unpack
 
 import pytest
 
-from ottla.client import Consumer, Producer
-from ottla.client.core.configuration import CONSUMER, PRODUCER, translate
+from ottla.client import Admin, Consumer, Producer, sync
+from ottla.client.core.configuration import CONSUMER, PRODUCER, accepts_config, translate
+from ottla.client.core.security_settings import SecuritySettings
+
+
+def received(*args: Any, **keywords: Any) -> dict[str, Any]:
+    """The arguments that reach the constructor of a consumer."""
+
+    class Recorder:
+        @accepts_config(CONSUMER)
+        def __init__(
+            self,
+            bootstrap_servers: str,
+            *,
+            group_id: str | None = None,
+            auto_offset_reset: str = "latest",
+            **security: Unpack[SecuritySettings],
+        ) -> None:
+            self.found = dict(
+                security, bootstrap_servers=bootstrap_servers, group_id=group_id, auto_offset_reset=auto_offset_reset
+            )
+
+    return Recorder(*args, **keywords).found
 
 
 def test_texts_become_values() -> None:
@@ -50,7 +71,25 @@ def test_what_was_not_meant_is_named(make: Any, message: str) -> None:
 
 
 def test_keywords_go_beside_a_configuration() -> None:
-    Consumer({"bootstrap.servers": "a:1", "auto.offset.reset": "smallest"}, group_id="g")
+    assert received({"bootstrap.servers": "a:1", "auto.offset.reset": "smallest"}, group_id="g") == {
+        "bootstrap_servers": "a:1",
+        "auto_offset_reset": "earliest",
+        "group_id": "g",
+    }
+
+
+def test_a_keyword_that_is_none_is_not_set() -> None:
+    expected = {"bootstrap_servers": "a:1", "auto_offset_reset": "latest", "group_id": None}
+    assert received("a:1", ssl_ca_location=None, auto_offset_reset=None) == expected
+    assert (
+        received({"bootstrap.servers": "a:1", "ssl.ca.location": None, "group.id": None}, ssl_verify=None) == expected
+    )
+
+
+@pytest.mark.parametrize("client", [Admin, Consumer, Producer, sync.Admin, sync.Consumer, sync.Producer])
+def test_every_client_takes_none_for_every_security_setting(client: Any) -> None:
+    with pytest.raises(ValueError, match="ssl_verify has no effect"):  # the only one that is set
+        client("a:1", **dict.fromkeys(SecuritySettings.__annotations__) | {"ssl_verify": False})
 
 
 def test_assignors_go_by_the_names_of_java_too() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import urllib.request
 from functools import partial
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -14,6 +13,7 @@ from ottla.broker.observability.event_log import EventLog
 from ottla.broker.security.listener_security import ListenerSecurity
 from ottla.broker.worker import in_thread
 from ottla.common.config import BrokerConfig
+from ottla.common.tls import urlopen
 from ottla.security.oauth import Bearer, TokenRules, check_token, read_keys
 from ottla.security.scram import AuthenticationFailed
 
@@ -93,5 +93,5 @@ def _get(url: str) -> Any:
     """Raises: OSError, ValueError."""
     if urlsplit(url).scheme not in ("https", "http", "file"):
         raise ValueError(f"{url} is no address of keys")
-    with urllib.request.urlopen(url, timeout=_TIMEOUT_S) as response:
+    with urlopen(url, timeout=_TIMEOUT_S) as response:
         return json.loads(response.read(_BYTES_MAX))

@@ -63,7 +63,10 @@ def secure(settings: Mapping[str, str]) -> tuple[dict[str, str], Path]:
     if [listener.name for listener in listeners] not in (["PLAINTEXT"], [LISTENER]):
         raise InvalidConfig("--secure is for a broker with one listener.")
     (listener,) = listeners
+    is_first_start = not (directory / _CLIENT).exists()
     password = _password(directory)
+    if is_first_start and listener.port:  # others write it once they listen: a broker may be running on this directory
+        write_address(directory / _CLIENT, listener)
     hosts = {listener.host, *(e.host for e in parse_endpoints(settings.get("advertised.listeners", "")))}
     _make_certificates(directory, hosts)
     login = f'{PLAIN_MODULE} required user_{ADMIN}="{password}";'
@@ -80,6 +83,14 @@ def secure(settings: Mapping[str, str]) -> tuple[dict[str, str], Path]:
     if "advertised.listeners" in settings:
         secured["advertised.listeners"] = settings["advertised.listeners"].replace("PLAINTEXT://", f"{LISTENER}://")
     return secured, directory / _CLIENT
+
+
+def write_address(path: Path, listener: Endpoint) -> None:
+    """Set `bootstrap.servers` in the file for clients, and keep its other lines. Blocking. Raises: OSError."""
+    host = "localhost" if listener.host in ("", "0.0.0.0", "::") else listener.host
+    address = str(Endpoint(name=LISTENER, host=host, port=listener.port)).removeprefix(f"{LISTENER}://")
+    others = [line for line in path.read_text().splitlines() if not line.startswith("bootstrap.servers")]
+    _write(path, "".join(f"{line}\n" for line in (f"bootstrap.servers={address}", *others)).encode())
 
 
 def _password(directory: Path) -> str:

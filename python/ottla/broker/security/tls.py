@@ -6,7 +6,6 @@ Connections keep what they began with. Files that cannot be read any more change
 from __future__ import annotations
 
 import re
-import ssl
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -21,6 +20,7 @@ from ottla.broker.observability.metrics import Metrics
 from ottla.broker.security.listener_security import ListenerSecurity
 from ottla.broker.worker import in_thread
 from ottla.common.config import BrokerConfig, InvalidConfig
+from ottla.common.tls import client_context
 from ottla.security.key_store import InvalidKeyStore, KeyStore, expiry_of, read_pem, read_store, subject_of
 from ottla.security.principals import InvalidRules, name_of_certificate, parse_certificate_rules, user
 
@@ -139,7 +139,7 @@ class ClientTls:
             return TlsClientSettings(
                 certificates=own.chain,
                 key=own.key,
-                trusted=_trusted(values) or ssl.create_default_context().get_ca_certs(binary_form=True),
+                trusted=_trusted(values) or client_context().get_ca_certs(binary_form=True),
                 check_hostname=bool(values["ssl.endpoint.identification.algorithm"]),
                 protocols=values["ssl.enabled.protocols"],
                 cipher_suites=values["ssl.cipher.suites"] or (),

@@ -210,7 +210,7 @@ def _check(init: Callable[..., None], values: Mapping[str, object]) -> None:
                 raise ValueError(
                     f"{name}={_shown(name, value)}: it is one of {', '.join(map(repr, get_args(choices[0])))}"
                 )
-            expected = getattr(hints[name], "__name__", str(hints[name]))
+            expected = hints[name].__name__ if isinstance(hints[name], type) else hints[name]
             raise TypeError(f"{name}={_shown(name, value)}: it is of type {expected}")
         if isinstance(value, int) and value < 0 and name.endswith(("_ms", "_bytes", "_size", "_records")):
             raise ValueError(f"{name}={value}: it cannot be negative")
@@ -219,7 +219,10 @@ def _check(init: Callable[..., None], values: Mapping[str, object]) -> None:
 
 
 def accepts_config(table: Table) -> Callable[[Callable[Concatenate[S, P], None]], Callable[Concatenate[S, P], None]]:
-    """For `__init__`: a mapping in place of the servers holds settings by Kafka's names, keywords go beside it."""
+    """For `__init__`: a mapping in place of the servers holds settings by Kafka's names, keywords go beside it.
+
+    In both, None means that a setting is not set, so `ssl_ca_location=os.environ.get("CA")` works.
+    """
 
     def decorate(init: Callable[Concatenate[S, P], None]) -> Callable[Concatenate[S, P], None]:
         parameters = dict(inspect.signature(init).parameters)
@@ -231,6 +234,9 @@ def accepts_config(table: Table) -> Callable[[Callable[Concatenate[S, P], None]]
                 names = _hints(init)
                 for name in unknown - names.keys():
                     raise TypeError(f"{type(self).__name__} has no argument {name!r}{_near(name, names)}")
+            for name in [name for name, value in keywords.items() if value is None and name != "bootstrap_servers"]:
+                if name not in parameters or not _fits(None, _hints(init)[name]):
+                    del keywords[name]  # not set, as in a mapping
             if args and isinstance(args[0], Mapping):
                 settings = translate(args[0], table)
                 if both := settings.keys() & keywords.keys():

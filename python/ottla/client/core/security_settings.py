@@ -18,49 +18,49 @@ GetToken = Callable[[], str | Awaitable[str]]
 
 
 class SecuritySettings(TypedDict, total=False):
-    """Keywords of every client."""
+    """Keywords of every client. None means that a setting is not set."""
 
-    security_protocol: Protocol
-    ssl_context: SSLContext
+    security_protocol: Protocol | None
+    ssl_context: SSLContext | None
     """Instead of all other settings that begin with ssl_."""
-    ssl_ca_location: str | Path
+    ssl_ca_location: str | Path | None
     """A file or directory of certificates (PEM) that may vouch for the brokers; without it the system's."""
-    ssl_ca_pem: str
-    ssl_certificate_location: str | Path
+    ssl_ca_pem: str | None
+    ssl_certificate_location: str | Path | None
     """The client's own certificate, with those that vouch for it (PEM), for mutual TLS."""
-    ssl_certificate_pem: str
-    ssl_key_location: str | Path
+    ssl_certificate_pem: str | None
+    ssl_key_location: str | Path | None
     """Its private key, if that is not in the same file."""
-    ssl_key_pem: str
-    ssl_key_password: str
-    ssl_keystore_password: str
+    ssl_key_pem: str | None
+    ssl_key_password: str | None
+    ssl_keystore_password: str | None
     """If `ssl_certificate_location` is a key store in PKCS#12 or JKS."""
-    ssl_truststore_password: str
+    ssl_truststore_password: str | None
     """If `ssl_ca_location` is a trust store in PKCS#12 or JKS."""
-    ssl_check_hostname: bool
+    ssl_check_hostname: bool | None
     """Whether the broker's certificate must be for the name that the client connects to."""
-    ssl_verify: bool
+    ssl_verify: bool | None
     """False: anybody may say to be the broker. For experiments."""
-    sasl_mechanism: Mechanism
-    sasl_username: str
-    sasl_password: str
-    sasl_is_delegation_token: bool
+    sasl_mechanism: Mechanism | None
+    sasl_username: str | None
+    sasl_password: str | None
+    sasl_is_delegation_token: bool | None
     """The name and the password are a delegation token's id and HMAC."""
-    sasl_token: str | GetToken
+    sasl_token: str | GetToken | None
     """For OAUTHBEARER: a token, or a function that returns a valid one, or awaits it."""
-    sasl_extensions: Mapping[str, str]
+    sasl_extensions: Mapping[str, str] | None
     """Sent with the token (KIP-342)."""
-    sasl_token_endpoint_url: str
+    sasl_token_endpoint_url: str | None
     """Where tokens come from (OAuth 2, client credentials), instead of `sasl_token`."""
-    sasl_client_id: str
-    sasl_client_secret: str
-    sasl_scope: str
-    sasl_kerberos_service_name: str
+    sasl_client_id: str | None
+    sasl_client_secret: str | None
+    sasl_scope: str | None
+    sasl_kerberos_service_name: str | None
     """For GSSAPI: the first part of the brokers' principals; `kafka` by default."""
-    sasl_kerberos_principal: str
-    sasl_kerberos_keytab: str | Path
+    sasl_kerberos_principal: str | None
+    sasl_kerberos_keytab: str | Path | None
     """The client gets and renews its tickets with this keytab. Without one it uses the tickets of `kinit`."""
-    sasl_kerberos_ticket_cache: str
+    sasl_kerberos_ticket_cache: str | None
     """Where those tickets are, if not in the default cache."""
 
 

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import ssl
 from typing import Final
 
+from ottla.common.tls import client_context
 from ottla.connect.api import Setting
 
 
 def check_certificates(path: str) -> str | None:
     """For `Setting(check=...)`. The ssl module's own error names neither the file nor the setting."""
     try:
-        ssl.create_default_context(cafile=path)
+        client_context(path)
     except OSError as error:
         return f"it must be a PEM file with certificates on the worker's machine: {error.strerror}"
     return None

@@ -14,6 +14,7 @@ from email.message import EmailMessage
 from email.utils import formatdate
 from typing import Annotated
 
+from ottla.common.tls import client_context
 from ottla.connect.api import (
     ConfigError,
     ConnectError,
@@ -68,7 +69,7 @@ class EmailTask(SinkTask[EmailConfig]):
     def _connect(self) -> smtplib.SMTP:
         config = self.config
         try:
-            context = None if config.security == "none" else ssl.create_default_context(cafile=config.ssl_ca)
+            context = None if config.security == "none" else client_context(config.ssl_ca)
             if config.security == "tls":
                 server: smtplib.SMTP = smtplib.SMTP_SSL(config.host, config.port, timeout=30, context=context)
             else:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import ssl
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, TypeVar
@@ -11,6 +10,7 @@ from urllib.parse import urlsplit
 
 import httpx
 
+from ottla.common.tls import client_context
 from ottla.connect.api import (
     ConfigError,
     ConnectError,
@@ -67,7 +67,7 @@ class HttpTask(SinkTask[C]):
         self._client = httpx.AsyncClient(
             headers=headers,
             auth=(config.user, config.password.reveal() if config.password else "") if config.user else None,
-            verify=ssl.create_default_context(cafile=config.ssl_ca),
+            verify=client_context(config.ssl_ca),
             timeout=config.timeout_ms / 1000,
         )
 

@@ -21,6 +21,7 @@ from starlette.routing import Route
 from starlette.types import ASGIApp
 
 from ottla.common.asgi import KeepEncodedPaths, RefuseWebSites
+from ottla.common.tls import urlopen
 from ottla.connect import plugins
 from ottla.connect.convert.text import float_text
 from ottla.connect.errors import RestError, bad_request
@@ -380,10 +381,11 @@ class _Forwarding:
 def _ask(request: urllib.request.Request) -> Response:
     """Blocks."""
     try:
-        with urllib.request.urlopen(request, timeout=FORWARD_TIMEOUT_S) as found:
+        with urlopen(request, timeout=FORWARD_TIMEOUT_S) as found:
             status, content, location = found.status, found.read(), found.headers.get("Location")
     except urllib.error.HTTPError as refused:
-        status, content, location = refused.code, refused.read(), None
+        with refused:
+            status, content, location = refused.code, refused.read(), None
     except OSError as error:
         raise RestError(409, f"the leader of the workers does not answer (rebalance): {error}") from error
     headers = {"Location": location} if location else {}

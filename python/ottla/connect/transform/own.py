@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sqlite3
+import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import Decimal
@@ -92,6 +93,7 @@ class SqlTransform(Transform[SqlTransformConfig]):
     def __init__(self, config: SqlTransformConfig) -> None:
         super().__init__(config)
         self._database = sqlite3.connect(":memory:", check_same_thread=False)
+        weakref.finalize(self, self._database.close)  # a transform has no shutdown
         self._columns: dict[str, Schema] = {}
         """The types that computed columns had last, for when they are null."""
         self._schemas: dict[tuple[int, tuple[tuple[str, Schema], ...]], Schema] = {}

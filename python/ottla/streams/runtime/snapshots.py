@@ -15,6 +15,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Final
 
+from ottla.common.extras import needs_extra
 from ottla.streams.runtime.disk import FILE_NAME
 from ottla.streams.runtime.layout import TaskId
 
@@ -35,7 +36,8 @@ class Snapshots:
         if place.startswith("file://"):  # fsspec would write in place, and a reader could see half a copy
             self._root = self._root.removeprefix("file://")
         elif "://" in place:
-            import fsspec
+            with needs_extra("snapshots", "a URL in state.snapshot.dir"):
+                import fsspec
 
             self._files, self._root = fsspec.core.url_to_fs(self._root)
         self._started_s = time.monotonic()

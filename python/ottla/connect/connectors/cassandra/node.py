@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import ssl
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -19,6 +18,7 @@ from cassandra.policies import WhiteListRoundRobinPolicy
 from cassandra.protocol import ProtocolHandler, ResultMessage
 from cassandra.query import SimpleStatement, tuple_factory
 
+from ottla.common.tls import client_context
 from ottla.connect.api import ConfigError, ConnectError
 from ottla.connect.connectors.cassandra.commit_log import Layout
 from ottla.connect.connectors.cassandra.config import CassandraConfig
@@ -68,7 +68,7 @@ class Node:
             config.cassandra_port,
             protocol_version=PROTOCOL,
             auth_provider=PlainTextAuthProvider(user, password) if user else None,
-            ssl_context=ssl.create_default_context(cafile=config.cassandra_ssl_ca) if config.cassandra_ssl_ca else None,
+            ssl_context=client_context(config.cassandra_ssl_ca) if config.cassandra_ssl_ca else None,
             execution_profiles={
                 EXEC_PROFILE_DEFAULT: ExecutionProfile(policy, request_timeout=60, row_factory=tuple_factory)
             },

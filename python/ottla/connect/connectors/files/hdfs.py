@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import getpass
 import posixpath
-import ssl
 import uuid
 from collections import deque
 from contextlib import suppress
@@ -14,6 +13,7 @@ from urllib.parse import quote, urlsplit
 
 import httpx
 
+from ottla.common.tls import client_context
 from ottla.connect.api import ConnectError, Connector, RetriableError, Secret, Setting
 from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.connectors.files.config import FilesConfig
@@ -51,7 +51,7 @@ class WebHdfs:
         self._root = posixpath.join("/", urlsplit(config.hdfs_url[0]).path, config.topics_dir.strip("/")).rstrip("/")
         token = config.hdfs_delegation_token
         self._login = {"delegation": token.reveal()} if token else {"user.name": config.hdfs_user or getpass.getuser()}
-        self._client = httpx.Client(timeout=120, verify=ssl.create_default_context(cafile=config.ssl_ca))
+        self._client = httpx.Client(timeout=120, verify=client_context(config.ssl_ca))
 
     def _ask(self, method: str, operation: str, path: str, content: bytes = b"", **more: str) -> httpx.Response:
         """Raises FileNotFoundError, RetriableError, ConnectError."""

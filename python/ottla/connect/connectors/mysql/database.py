@@ -14,6 +14,7 @@ from pymysql.constants import FIELD_TYPE
 from pymysql.converters import conversions
 from pymysql.cursors import SSCursor
 
+from ottla.common.tls import client_context
 from ottla.connect.api import ConfigError, ConnectError
 from ottla.connect.connectors.changes.config import plain_names
 from ottla.connect.connectors.changes.envelope import Row, TableId
@@ -59,7 +60,7 @@ def tls_settings(mode: str, ca_file: str | None) -> dict[str, Any]:
     """PyMySQL's arguments for one of MySQL's SSL modes. An unknown mode verifies everything."""
     if mode in ("disabled", "preferred"):
         return {"ssl_disabled": mode == "disabled"}
-    context = ssl.create_default_context(cafile=ca_file)
+    context = client_context(ca_file)
     context.check_hostname = mode not in ("required", "verify_ca")
     if mode == "required":
         context.verify_mode = ssl.CERT_NONE

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
@@ -11,6 +10,7 @@ from typing import Annotated, Any, Final
 import anyio
 import httpx
 
+from ottla.common.tls import client_context
 from ottla.connect.api import (
     ConfigError,
     ConnectError,
@@ -78,7 +78,7 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
             credentials = httpx.BasicAuth(config.connection_username, "" if password is None else password.reveal())
         self._client = httpx.AsyncClient(
             auth=credentials,
-            verify=ssl.create_default_context(cafile=config.ssl_ca),
+            verify=client_context(config.ssl_ca),
             timeout=httpx.Timeout(config.read_timeout_ms / 1000, connect=config.connection_timeout_ms / 1000),
         )
         self._url = 0

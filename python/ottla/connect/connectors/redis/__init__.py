@@ -11,6 +11,7 @@ from typing import Annotated, Any
 
 import redis
 
+from ottla.common.tls import UNWANTED_CHECKS
 from ottla.connect.api import (
     BYTES,
     STRING,
@@ -64,9 +65,11 @@ def _explained() -> Iterator[None]:
 
 def _connect(config: RedisConfig) -> Any:
     password = config.redis_password and config.redis_password.reveal()
+    uri = config.redis_uri.reveal()
+    tls = {"ssl_exclude_verify_flags": [UNWANTED_CHECKS]} if uri.startswith("rediss://") else {}
     try:
         return redis.Redis.from_url(
-            config.redis_uri.reveal(), username=config.redis_username, password=password, socket_timeout=30, protocol=2
+            uri, username=config.redis_username, password=password, socket_timeout=30, protocol=2, **tls
         )
     except ValueError:  # the driver's message may quote the password
         raise ConfigError("redis.uri", "redis.uri must look like redis://HOST:PORT/DATABASE") from None

@@ -1,0 +1,19 @@
+"""The error for a feature whose optional dependencies are not installed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+
+class MissingExtra(ModuleNotFoundError):
+    """A library is not installed. The message names the extra that installs it."""
+
+
+@contextmanager
+def needs_extra(extra: str, feature: str) -> Iterator[None]:
+    """Wrap the imports of `feature`, which `ottla[extra]` serves. Raises: MissingExtra."""
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        raise MissingExtra(f"{feature} needs {error.name}: pip install 'ottla[{extra}]'", name=error.name) from None

@@ -1,0 +1,44 @@
+"""The rules by which Ottla's Python code verifies the certificates of servers."""
+
+from __future__ import annotations
+
+import ssl
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from urllib.request import Request
+
+UNWANTED_CHECKS = ssl.VERIFY_X509_STRICT
+"""On by default since Python 3.13. They reject a CA without a key usage extension, such as `openssl req -x509` creates.
+The brokers, librdkafka and Java accept that CA."""
+
+
+def client_context(
+    cafile: str | Path | None = None, *, capath: str | Path | None = None, cadata: str | None = None
+) -> ssl.SSLContext:
+    """Create a context that verifies the chain and the host name, in the same way on every Python version.
+
+    Every certificate that is given is a trust anchor, also that of an intermediate CA. Without any, the system's are.
+
+    Args:
+        cafile: A PEM file of trusted certificates.
+        capath: A directory of them, as `openssl rehash` prepares it.
+        cadata: Trusted certificates as PEM text.
+
+    Raises:
+        OSError: A file is missing, or holds no certificate (`ssl.SSLError`).
+    """
+    context = ssl.create_default_context(cafile=cafile, capath=capath, cadata=cadata)  # noqa: TID251
+    context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~UNWANTED_CHECKS
+    return context
+
+
+def urlopen(request: str | Request, *, timeout: float, context: ssl.SSLContext | None = None) -> Any:
+    """Call `urllib.request.urlopen`, with `client_context()` as the default for HTTPS. `timeout` is in seconds."""
+    import urllib.request
+
+    url = request if isinstance(request, str) else request.full_url
+    if context is None and url.lower().startswith("https:"):
+        context = client_context()
+    return urllib.request.urlopen(request, timeout=timeout, context=context)  # noqa: TID251
