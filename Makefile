@@ -1,13 +1,29 @@
-# Every target does its own set-up in .venv. Needed on the machine: Python 3.11 or later and a Rust toolchain.
-# FUZZ_SECONDS bounds each target of `make fuzz`. TEST_WORKERS processes share the tests of `make test`, which wait more
-# than they compute, and COMPAT_WORKERS those of `make compat`, each with a broker of its own; 0 is for a debugger.
-# PROFILE=dev builds the native module unoptimised, and faster again; figures are measured with that of a release.
-# SOAK_SECONDS bounds one battery of `make soak`. SEEDS is the number of simulated clusters of `make test`, if any.
+# Every target installs what it needs into .venv. The machine needs Python 3.11 or later, Rust and a C compiler.
+#
+#   make run          build Ottla and show the demo
+#   make quick        lints and unit tests, in a minute
+#   make test         the Rust and Python tests, and SEEDS simulated clusters
+#   make simulation   200 simulated clusters, and the planted bugs that they must find
+#   make check        formatters, types, lints and dependencies
+#   make check-wheel  the installed wheel, on each of PYTHONS
+#   make test-wheel   the CLI, client and Streams tests against that wheel, on the newest Python
+#   make compat       other projects' clients; `make connect` real databases and other servers
+#   make soak         the long runs, SOAK_SECONDS each, and all Python tests on each of PYTHONS
+#   make bench        loads on Ottla and on Apache Kafka; `make profile` draws flame graphs
+#   make fuzz         each fuzzer for FUZZ_SECONDS
+#
+# TEST_WORKERS processes share the tests, which wait more than they compute; 0 is for a debugger.
+# PROFILE is Cargo's: `quick` builds fastest, and only `release` is fit for measurements.
 
-PYTHON ?= $(shell command -v python3.11 || command -v python3)
+IS_SUPPORTED := import sys; sys.exit(sys.version_info < (3, 11))
+ifndef PYTHON
+PYTHON := $(shell for name in python3 python3.14 python3.13 python3.12 python3.11; do \
+  $$name -c '$(IS_SUPPORTED)' 2>/dev/null && echo $$name && exit; done; echo python3)
+endif
+PYTHONS ?= 3.11 3.12 3.13 3.14
 PROFILE ?= quick
 SOAK_SECONDS ?= 300
-SEEDS ?= 200
+SEEDS ?= 10
 FUZZ_SECONDS ?= 300
 PYTEST_ARGS ?=
 TEST_WORKERS ?= 4
@@ -16,41 +32,98 @@ BENCH_ARGS ?=
 PROFILE_ARGS ?=
 
 BIN := .venv/bin
-DEPS := .venv/.deps
-COMPAT_DEPS := .venv/.deps-compat
+CHECK_TOOLS := @scripts/check-tools.sh $(PYTHON)
+STEP := @scripts/step.sh
+INSTALL := $(BIN)/uv pip install --constraint constraints.txt --python
 NATIVE := .venv/.native-$(PROFILE)
+TEST_DEPS := .venv/.group-test
+CHECK_DEPS := .venv/.group-check
+COMPAT_DEPS := .venv/.group-compat
 RUST_SOURCES := Cargo.toml Cargo.lock $(shell find rust/ottla-core/src rust/ottla-io/src rust/ottla-python -name '*.rs' -o -name Cargo.toml)
 
 # Tests start some two hundred interpreters, which compile everything again where they may not keep it.
 unexport PYTHONDONTWRITEBYTECODE
+# maturin would install into these instead of .venv.
+unexport VIRTUAL_ENV CONDA_PREFIX
+export PIP_DISABLE_PIP_VERSION_CHECK := 1
 
-.PHONY: run test test-rust test-simulation test-python check compat compat-tools connect connect-light connect-tools bench profile soak fuzz fmt clean
+.PHONY: run quick test announce-test test-rust test-simulation simulation test-python check wheel check-wheel test-wheel compat compat-tools \
+  connect connect-light connect-tools connect-demo bench profile soak fuzz fmt clean
 
 run: $(NATIVE)
-	$(BIN)/ottla demo --logs-dir examples
+	@$(BIN)/ottla demo --logs-dir examples
 
-CARGO_TEST := cargo test --quiet --profile quick --package ottla-core --package ottla-io
+quick: $(NATIVE) $(TEST_DEPS) $(CHECK_DEPS)
+	$(BIN)/ruff format --check .
+	$(BIN)/ruff check .
+	$(BIN)/python -m pytest -m "$(ORDINARY)" --numprocesses 2 $(PYTEST_ARGS) $(QUICK_TESTS)
 
-# Rust's tests and the simulation take what those in Python leave of the processors while they wait.
-test: $(NATIVE)
-	$(CARGO_TEST) --no-run
-	$(MAKE) --no-print-directory --jobs=3 test-rust $(if $(filter 0,$(SEEDS)),,test-simulation) test-python
+QUICK_TESTS := tests/unit
+# With the whole workspace Cargo picks the same features as for the extension, and reuses that build.
+CARGO_TEST := cargo test --quiet --profile quick --workspace
+
+# The Rust tests and the simulation use the processors while the Python tests wait.
+test: announce-test $(NATIVE) $(TEST_DEPS)
+	@$(MAKE) --no-print-directory --jobs=3 test-rust $(if $(filter 0,$(SEEDS)),,test-simulation) test-python
+
+announce-test:
+	@echo "make test takes up to 10 minutes on two cores, after the build of \`make run\`. \`make quick\` takes one."
 
 test-rust:
-	+nice $(CARGO_TEST)
+	OTTLA_SIM_RUNS=10 $(CARGO_TEST)
 
-test-simulation: $(NATIVE)
+test-simulation: $(NATIVE) $(TEST_DEPS)
 	nice -n 19 $(BIN)/python -m tests.sim.cluster 0 --count $(SEEDS)
+
+simulation: $(NATIVE) $(TEST_DEPS)
+	@$(MAKE) --no-print-directory test-simulation SEEDS=200
+	nice -n 19 $(CARGO_TEST) --test '*_sim'
+	nice -n 19 $(BIN)/python -m pytest -m seeds tests/sim
 
 # PYTEST_ARGS may select tests of one kind only: then pytest says 5 of the other.
 MAY_BE_NONE := $(if $(PYTEST_ARGS),|| [ $$? -eq 5 ])
-OURS := --ignore tests/compat --ignore tests/systems
+ORDINARY := not soak and not seeds and not check
+OURS := --ignore tests/compat --ignore tests/systems --ignore tests/wheel
 SLOWEST := --durations 15 --durations-min 1
 
-test-python: $(NATIVE)
-	$(BIN)/python -m pytest -m "not soak and not alone" $(OURS) --numprocesses $(TEST_WORKERS) \
+test-python: $(NATIVE) $(TEST_DEPS)
+	$(BIN)/python -m pytest -m "$(ORDINARY) and not alone" $(OURS) --numprocesses $(TEST_WORKERS) \
 	  $(SLOWEST) $(PYTEST_ARGS) $(MAY_BE_NONE)
 	$(BIN)/python -m pytest -m alone $(OURS) $(SLOWEST) $(PYTEST_ARGS) $(MAY_BE_NONE)
+
+# The one wheel is built from the source distribution, so both are checked. It shares compiled dependencies with .venv.
+DIST := target/dist
+WHEEL := $(DIST)/$(PROFILE)/*.whl
+
+wheel: $(DIST)/$(PROFILE)/.built
+
+$(DIST)/$(PROFILE)/.built: $(RUST_SOURCES) pyproject.toml README.md $(shell find python -type f ! -name '*.pyc' ! -name '*.so') | $(BIN)/maturin
+	$(CHECK_TOOLS)
+	@rm -rf $(@D) && mkdir -p $(@D)/source
+	$(STEP) "Building the source distribution" $(BIN)/maturin sdist --out $(@D)
+	@tar --extract --touch --strip-components 1 --file $(@D)/*.tar.gz --directory $(@D)/source
+	$(STEP) "Building the wheel from it" env -C $(@D)/source $(CURDIR)/$(BIN)/maturin build --profile $(PROFILE) \
+	  --interpreter $(CURDIR)/$(BIN)/python --target-dir $(CURDIR)/target --out $(CURDIR)/$(@D)
+	@rm -rf $(@D)/source && touch $@
+
+.PRECIOUS: .tools/python-%/bin/python
+.tools/python-%/bin/python: | $(BIN)/uv
+	$(STEP) "Installing Python $*" scripts/install-python.sh $(BIN)/uv $* $(CURDIR)/.tools/python-$*
+
+check-wheel: wheel $(TEST_DEPS) $(PYTHONS:%=.tools/python-%/bin/python)
+	$(BIN)/python -m pytest --numprocesses 2 $(SLOWEST) $(PYTEST_ARGS) tests/wheel \
+	  --wheel $(WHEEL) $(PYTHONS:%=--python .tools/python-%/bin/python)
+
+# `make test-wheel-3.12 WHEEL_TESTS=tests/unit` chooses another Python and other tests.
+WHEEL_TESTS ?= tests/unit/cli tests/unit/client tests/streams $(wildcard tests/integration/test_cli*.py)
+test-wheel: test-wheel-$(lastword $(PYTHONS))
+
+test-wheel-%: wheel .tools/python-%/bin/python
+	@$(BIN)/uv venv --quiet --clear --python .tools/python-$*/bin/python .tools/test-$*
+	$(STEP) "Installing the wheel on Python $*" $(INSTALL) .tools/test-$* --group test $(WHEEL)
+	.tools/test-$*/bin/python -m pytest -m "not soak and not check and not alone" --numprocesses $(TEST_WORKERS) \
+	  $(SLOWEST) $(PYTEST_ARGS) $(WHEEL_TESTS)
+	.tools/test-$*/bin/python -m pytest -m alone $(PYTEST_ARGS) $(WHEEL_TESTS) || [ $$? -eq 5 ]
 
 # conda-forge's build installs in seconds. Without micromamba, cargo compiles it, which takes some minutes once.
 DENY_VERSION := 0.19.0
@@ -60,19 +133,21 @@ $(DENY_ROOT)/bin/cargo-deny:
 	micromamba create -q -y -p $(DENY_ROOT) --override-channels -c conda-forge cargo-deny=$(DENY_VERSION) \
 	  || cargo install --quiet --locked --debug --root $(DENY_ROOT) cargo-deny@$(DENY_VERSION)
 
-check: $(NATIVE) $(DENY_ROOT)/bin/cargo-deny
+check: $(NATIVE) $(TEST_DEPS) $(CHECK_DEPS) $(DENY_ROOT)/bin/cargo-deny
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/python -m mypy.stubtest --ignore-unused-allowlist --allowlist tests/arch/stubtest-allowlist.txt ottla._native
 	$(BIN)/lint-imports
+	$(BIN)/deptry python
 	$(BIN)/python -m ottla.protocol.generate --check
+	$(BIN)/python -m pytest -m check tests/arch
 	cargo fmt --check
 	PATH="$(DENY_ROOT)/bin:$$PATH" cargo deny check bans licenses sources
-	cargo clippy --quiet --profile quick --workspace --all-targets -- -D warnings
+	cargo clippy --quiet --profile quick --workspace --all-targets --features bench -- -D warnings
 
 # What the foreign clients need, installed: downloads and compilers, no tests.
-compat-tools: $(COMPAT_DEPS)
+compat-tools: $(TEST_DEPS) $(COMPAT_DEPS)
 	tests/compat/install.sh
 
 compat: $(NATIVE) compat-tools
@@ -84,31 +159,29 @@ compat: $(NATIVE) compat-tools
 connect-tools:
 	tests/systems/install.sh mariadb opensearch postgresql redis nginx
 
-connect-light: $(NATIVE) connect-tools
+connect-light: $(NATIVE) $(TEST_DEPS) connect-tools
 	$(BIN)/python -m pytest -m light --numprocesses 2 --dist loadfile $(SLOWEST) $(PYTEST_ARGS) tests/systems
 
 # Connectors against the real servers. Each file of tests installs and starts its own system, and ends it.
-connect: $(NATIVE)
+connect: $(NATIVE) $(TEST_DEPS)
 	$(BIN)/python -m pytest -m systems $(SLOWEST) $(PYTEST_ARGS) tests/systems
 
-.PHONY: connect-demo
-connect-demo: $(NATIVE)
+connect-demo: $(NATIVE) $(TEST_DEPS)
 	$(BIN)/python -m tests.systems.demo
 
-bench: compat-tools
+bench: compat-tools .venv/.group-bench
 	$(MAKE) --no-print-directory PROFILE=release .venv/.native-release
-	$(BIN)/python -m pip install --quiet --constraint constraints.txt --group bench
 	$(BIN)/python -m bench --jars .tools/java/lib $(BENCH_ARGS)
 
 # Needs Linux's `perf` on the machine; takes the drawing from the crate inferno.
-profile: compat-tools
+profile: compat-tools .venv/.group-bench
 	$(MAKE) --no-print-directory PROFILE=release .venv/.native-release
-	$(BIN)/python -m pip install --quiet --constraint constraints.txt --group bench
 	test -x .tools/cargo/bin/inferno-flamegraph || cargo install --quiet --locked --root .tools/cargo inferno
 	PATH="$(CURDIR)/.tools/cargo/bin:$$PATH" $(BIN)/python -m bench.profile --jars .tools/java/lib $(PROFILE_ARGS)
 
 soak: $(NATIVE) compat-tools
-	SOAK_SECONDS=$(SOAK_SECONDS) $(BIN)/python -m pytest -m soak -p no:unraisableexception $(PYTEST_ARGS)
+	SOAK_SECONDS=$(SOAK_SECONDS) $(BIN)/python -m pytest -m soak -p no:unraisableexception --ignore tests/wheel $(PYTEST_ARGS)
+	$(MAKE) --no-print-directory WHEEL_TESTS="$(OURS)" $(PYTHONS:%=test-wheel-%)
 
 # libFuzzer with the coverage that the stable compiler can give. Findings stay in rust/fuzz/artifacts.
 FUZZ_FLAGS := --cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
@@ -117,8 +190,7 @@ FUZZ_FLAGS := --cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-covera
 FUZZ_TARGET := x86_64-unknown-linux-gnu
 FUZZ_NAMES := $(notdir $(basename $(wildcard rust/fuzz/fuzz_targets/*.rs)))
 
-fuzz: $(NATIVE)
-	$(BIN)/python -m pip install --quiet --constraint constraints.txt --group fuzz
+fuzz: $(NATIVE) $(TEST_DEPS) .venv/.group-fuzz
 	mkdir -p rust/fuzz/artifacts/login
 	$(BIN)/python -m tests.kit.login_fuzzing rust/fuzz/corpus/login -artifact_prefix=rust/fuzz/artifacts/login/ \
 	  -max_total_time=$(FUZZ_SECONDS)
@@ -129,7 +201,7 @@ fuzz: $(NATIVE)
 	  target/$(FUZZ_TARGET)/release/$$name corpus/$$name -artifact_prefix=artifacts/$$name/ \
 	    -max_total_time=$(FUZZ_SECONDS) -max_len=4096 -rss_limit_mb=1024 || exit 1; done
 
-fmt: $(DEPS)
+fmt: $(CHECK_DEPS)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 	cargo fmt
@@ -138,20 +210,22 @@ clean:
 	rm -rf .venv .tools target python/ottla/_native*.so
 
 $(BIN)/python:
-	$(PYTHON) -m venv .venv
+	$(CHECK_TOOLS)
+	$(STEP) "Creating .venv" $(PYTHON) -m venv .venv
 
-$(DEPS): pyproject.toml constraints.txt | $(BIN)/python
-	$(BIN)/python -m pip install --quiet --upgrade --constraint constraints.txt pip
-	$(BIN)/python -m pip install --quiet --constraint constraints.txt --group build --group test --group check
-	touch $@
+$(BIN)/maturin $(BIN)/uv: constraints.txt | $(BIN)/python
+	$(STEP) "Installing $(@F)" $(BIN)/python -m pip install --constraint constraints.txt $(@F)
+	@touch $@
 
-$(COMPAT_DEPS): $(DEPS)
-	$(BIN)/python -m pip install --quiet --constraint constraints.txt --group compat
-	touch $@
+# A dependency group of pyproject.toml.
+.venv/.group-%: pyproject.toml constraints.txt | $(BIN)/uv
+	$(STEP) "Installing the $* dependencies" $(INSTALL) $(BIN)/python --group $*
+	@touch $@
 
 # Installed editable, so that only a change of Rust sources needs a build.
-$(NATIVE): $(DEPS) $(RUST_SOURCES)
-	PIP_CONSTRAINT=constraints.txt $(BIN)/maturin develop --quiet --profile $(PROFILE)
-	$(BIN)/python -m compileall -q python/ottla
-	rm -f .venv/.native-*
-	touch $@
+$(NATIVE): pyproject.toml constraints.txt $(RUST_SOURCES) | $(BIN)/maturin
+	$(CHECK_TOOLS)
+	$(STEP) "Building Ottla (the first time takes some minutes)" env PIP_CONSTRAINT=constraints.txt \
+	  $(BIN)/maturin develop --profile $(PROFILE)
+	@rm -f .venv/.native-*
+	@touch $@

@@ -88,7 +88,7 @@ class ConsumerMember(Member):
 @functools.cache
 def program(profile: str = "release") -> Path:
     """The program that joins, built if need be with one of Cargo's profiles."""
-    command = ["cargo", "build", "--quiet", "--package", "ottla-core", "--example", "members", "--profile", profile]
+    command = ["cargo", "build", "--quiet", "--workspace", "--example", "members", "--profile", profile]
     built = subprocess.run([*command, "--message-format", "json"], check=True, capture_output=True, text=True)
     artifacts = [json.loads(line) for line in built.stdout.splitlines()]
     (found,) = (

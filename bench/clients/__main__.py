@@ -106,7 +106,7 @@ def main() -> None:
             share = f"{spent_us / clients['confluent']:5.2f} of confluent's (goal {goal(case, client)})"
             print(f"{case:10} {client:10} {spent_us:8.2f} us  {'' if client == 'confluent' else share}")
     if find_spec("matplotlib") is None:
-        print("no plot: it needs matplotlib (pip install --group bench)")
+        print("no plot: it needs matplotlib (make .venv/.group-bench)")
     else:
         plot(medians, options.plot, caption)
         print(f"plot: {options.plot}")

@@ -9,6 +9,8 @@ import sys
 from pathlib import Path
 from typing import get_args
 
+import pytest
+
 from ottla.client import sync
 from tests.arch import sync_stub
 
@@ -40,6 +42,7 @@ def pyright(*arguments: str | Path) -> None:
     assert ran.returncode == 0, [line for line in ran.stdout.splitlines() if "error" in line] or ran.stderr
 
 
+@pytest.mark.check
 def test_the_stub_of_the_blocking_client_is_current() -> None:
     assert sync_stub.PATH.read_text() == sync_stub.generate(), "run python -m tests.arch.sync_stub"
 
@@ -51,10 +54,12 @@ def test_every_call_has_a_blocking_one() -> None:
         assert not [name for name, _ in calls if name[0] != "_" and not hasattr(kind, name)], kind
 
 
+@pytest.mark.check
 def test_pyright_knows_every_public_type() -> None:
     pyright("--verifytypes", "ottla.client", "--ignoreexternal")
 
 
+@pytest.mark.check
 def test_serializers_give_records_their_types(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(PROGRAM)
     pyright(tmp_path / "program.py")

@@ -42,6 +42,7 @@ def mypy(tmp_path: Path, text: str) -> tuple[int, str]:
     return result.returncode, result.stdout
 
 
+@pytest.mark.check
 def test_planted_mistakes_are_noticed(tmp_path: Path) -> None:
     """A change of a field and positional arguments; the use before them is right."""
     status, said = mypy(tmp_path, PLANTED + "pair.left = 3\nPair(1)\n")

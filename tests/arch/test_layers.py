@@ -35,6 +35,7 @@ def copied_tree(tmp_path: Path) -> Path:
     return tmp_path
 
 
+@pytest.mark.check
 def test_planted_violations_are_noticed(copied_tree: Path) -> None:
     """What `make check` says of the package as it is means something."""
     planted = {

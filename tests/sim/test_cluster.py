@@ -1,6 +1,6 @@
 """The simulation of a whole cluster can be trusted: it repeats itself, and it notices known bugs.
 
-`make test` runs its seeds beside these tests, and `make soak` runs more.
+`make test` runs a few seeds, `make simulation` 200 and the search for the known bugs, and `make soak` more.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ def simulate(seed: int, *options: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
 
 
+@pytest.mark.seeds
 def test_a_seed_gives_the_same_run_alone_and_among_others() -> None:
     alone, among_others = simulate(2), simulate(1, "--count", "2")
     first, second, _ = among_others.stdout.splitlines()
@@ -31,6 +32,7 @@ def test_a_seed_gives_the_same_run_alone_and_among_others() -> None:
     assert first.split()[-1] != second.split()[-1]
 
 
+@pytest.mark.seeds
 @pytest.mark.parametrize(
     "bug",
     [

@@ -12,6 +12,7 @@ import itertools
 from pathlib import Path
 from random import Random
 
+import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
@@ -162,6 +163,7 @@ class World:
         return not self.broker.endings and set(self.seen.values()) == set(self.positions.values()) == {INPUTS}
 
 
+@pytest.mark.seeds
 @given(seed=st.integers(0, 2**32 - 1))
 @settings(
     max_examples=30,

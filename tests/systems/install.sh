@@ -53,7 +53,7 @@ for name in "$@"; do
     franz_login) (cd "$here/$name" && PATH=$tools/../go/bin:$PATH go build -o "$tools/$name" .) ;;
     kerberos)
       package krb5kdc krb5-kdc krb5-admin-server krb5-user libkrb5-dev libsasl2-modules-gssapi-mit
-      .venv/bin/python -m pip install --quiet --constraint constraints.txt --group kerberos
+      make --no-print-directory .venv/.group-kerberos
       ;;
     collector) go build -C "$here/collector" -o "$tools/collector/collector" . ;;
     minio) conda minio minio-server=2025.01.20.14.49.07 ;;

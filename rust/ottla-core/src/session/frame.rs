@@ -250,10 +250,15 @@ mod tests {
         assert_eq!(refused(1000), Ok(Vec::new()));
     }
 
+    /// A random pattern of prime length, repeated: drawing each byte would take most of the test's time.
+    fn long_body() -> impl Strategy<Value = Vec<u8>> {
+        (vec(any::<u8>(), 251), 120..800_usize).prop_map(|(pattern, times)| pattern.repeat(times))
+    }
+
     proptest! {
         #[test]
         fn any_split_gives_the_same_frames(
-            bodies in vec(prop_oneof![vec(any::<u8>(), 0..50), vec(any::<u8>(), 30_000..200_000)], 0..6),
+            bodies in vec(prop_oneof![vec(any::<u8>(), 0..50), long_body()], 0..6),
             cuts in vec(prop_oneof![1..10_usize, 1000..100_000_usize], 1..8),
         ) {
             let mut reader = FrameReader::new(1 << 20);

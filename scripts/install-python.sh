@@ -1,0 +1,13 @@
+#!/bin/sh
+# Make an interpreter available as DIRECTORY/bin/python: the machine's if it has that version, else conda-forge's or uv's.
+# Usage: scripts/install-python.sh UV VERSION DIRECTORY
+set -eu
+uv=$1 version=$2 directory=$3
+rm -rf "$directory"
+if "$uv" venv --quiet --no-project --no-python-downloads --python "$version" "$directory" 2>/dev/null; then
+  exit
+elif command -v micromamba >/dev/null; then
+  micromamba create --quiet --yes --prefix "$directory" --override-channels --channel conda-forge "python=$version" python-gil
+else
+  "$uv" venv --no-project --python "$version" "$directory"
+fi
