@@ -58,9 +58,11 @@ SETTINGS = (
 SETTLE_SECONDS = 2.0
 """For what a broker does first when it was stopped for a minute."""
 README_FIGURES = {
-    ("idle", "start to first acknowledged record s"): "seconds from the start to the first acknowledged record",
-    ("idle", "resident MiB"): "MiB of memory at rest",
-    ("100 B records, first load", "produce CPU s/GB"): "seconds of CPU to take a gigabyte of records of 100 bytes",
+    ("idle", "start to first acknowledged record s"): "startup to the first acknowledged record, seconds",
+    ("idle", "resident MiB"): "memory at rest, MiB",
+    ("100 B records", "produce CPU s/GB"): "CPU seconds per GB produced, records of 100 bytes",
+    ("1000 B records", "produce CPU s/GB"): "CPU seconds per GB produced, records of 1000 bytes",
+    ("1000 B records", "produce MiB/s"): "MiB/s produced, records of 1000 bytes (the producer is the limit)",
 }
 
 
@@ -191,7 +193,7 @@ def publish(found: Published) -> None:
 
 
 def for_readme(found: Published) -> str:
-    """The three figures that say most to a newcomer, and where they come from."""
+    """The figures that say most to a newcomer, and where they come from."""
     loads = {load for load, _ in README_FIGURES}
     measured = dict.fromkeys(run.circumstances for run in found.runs if loads & {*run.loads})
     return f"{report.headlines(rows(found), README_FIGURES)}\nMeasured {' and '.join(measured)}.\n"
