@@ -63,8 +63,8 @@ class DataPlane(ReplicatedPlane):
     def pause(self, is_paused: bool) -> None:
         """Have the thread serve nobody, with all connections open, until that is taken back: for tests. QUICK."""
 
-    def set_ahead(self, ahead_ms: int, since_ms: int) -> None:
-        """For tests: run `ahead_ms` ahead of the machine, and shift records stamped since `since_ms`. Non-blocking."""
+    def set_ahead(self, advances: list[tuple[int, int]]) -> None:
+        """For tests: run ahead of the machine, as `MovableClock.advances` says, and shift records. Non-blocking."""
 
     def step(self, now_ms: int, wall_ms: int) -> None:
         """Without the thread: do what there is to do, for about a millisecond. Raises: OSError (the thread does it)."""

@@ -197,6 +197,10 @@ _RETRIABLE = frozenset(
 )
 
 
+class InvalidClientConfig(ValueError):
+    """The file that `OTTLA_CLIENT_CONFIG` names is malformed, or its settings contradict each other."""
+
+
 class KafkaError(Exception):
     """An error with Kafka's own code, as a broker answers it and a client raises it.
 

@@ -228,6 +228,27 @@ def test_a_record_is_retained_for_as_long_after_the_clock_has_advanced(brokers: 
         broker.assert_records(topic, [])
 
 
+def test_a_record_that_waits_in_the_producer_gets_the_time_at_which_it_was_sent() -> None:
+    with ottla.embedded() as broker:
+        with Producer(broker.bootstrap_servers, linger_ms=60_000) as producer:
+            for _ in range(3):
+                producer.send("times", b"x", partition=0)
+                broker.clock.advance(hours=1)
+        now_ms = time.time() * 1000
+        assert [round((record.timestamp_ms - now_ms) / 3_600_000) for record in broker.records("times")] == [0, 1, 2]
+
+
+@pytest.mark.parametrize("brokers", [1, 2])
+def test_the_client_file_of_another_cluster_does_not_apply(
+    brokers: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "client.properties").write_text("bootstrap.servers=other:9093\nsecurity.protocol=SSL\n")
+    monkeypatch.setenv("OTTLA_CLIENT_CONFIG", str(tmp_path / "client.properties"))
+    with ottla.embedded(brokers=brokers) as broker:
+        produce(broker, "letters", b"a")
+        broker.assert_records("letters", ["a"])
+
+
 @pytest.mark.parametrize("compression", ["none", "zstd"])
 def test_only_the_machines_current_time_is_shifted(compression: Any) -> None:
     with ottla.embedded() as broker:
@@ -290,6 +311,11 @@ def test_json_is_compared_by_value() -> None:
         lines = str(raised.value).splitlines()
         assert {'- {"id": 1}', '+ {"id": 1, "tags": ["é"]}', "- [1, 1]", "+ [1, true]", "+ b'text'"} <= set(lines)
         assert "- key=b'a', value=3" in lines
+        produce(broker, "binary", (55).to_bytes(4))  # "7" in UTF-32
+        with pytest.raises(AssertionError):
+            broker.assert_records("binary", [7], timeout_s=0)
+        with pytest.raises(TypeError, match="a list of records"):
+            broker.assert_records("json", first)
 
 
 def test_groups_and_offsets_are_compared() -> None:

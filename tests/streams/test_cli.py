@@ -39,6 +39,11 @@ def test_describes_as_text_and_as_a_picture(tmp_path: Path) -> None:
     assert {"topic lines", "topic words", "store counts"} <= titles
 
 
+def test_a_function_that_needs_arguments_is_rejected(tmp_path: Path) -> None:
+    (tmp_path / "app.py").write_text("def main(servers): ...")
+    assert "'servers'" in run("describe", f"{tmp_path / 'app.py'}:main", status=2)
+
+
 def test_says_what_a_deploy_changes(tmp_path: Path) -> None:
     (tmp_path / "before.py").write_text(BEFORE)
     (tmp_path / "after.py").write_text(BEFORE.replace("counts", "totals"))

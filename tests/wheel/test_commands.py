@@ -29,6 +29,8 @@ def test_a_secured_broker_is_found_by_its_client_file_and_checked_offline(instal
             ottla groups describe readers --json"""
         )
     assert "hello" in output.splitlines()
+    with installed.serving("ottla serve --secure --port 0 --data-dir data"):  # on another port
+        assert "orders" in installed.run("OTTLA_CLIENT_CONFIG=data/security/client.properties ottla topics list")
     assert "orders" in output.splitlines()[-1]
     installed.run("ottla check data")
     assert "hello" in installed.run("ottla dump data/orders-0/*.log --records")

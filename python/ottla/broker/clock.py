@@ -29,15 +29,15 @@ class MovableClock(trio.abc.Clock):
 
     def __init__(self) -> None:
         self.ahead_ms = 0
-        self.since_ms = 0
-        """When the clock was last moved, in Unix milliseconds on the machine's clock."""
+        self.advances: list[tuple[int, int]] = []
+        """Oldest first: the Unix millisecond on the machine's clock from which it applies, and `ahead_ms` then."""
         self._moved = trio.Event()
         self._resting: set[trio.lowlevel.Task] = set()
         self._at_work: set[trio.lowlevel.Task] = set()
         """Those that `advance` has woken, until they rest again."""
         self._all_rest = trio.Event()
-        self.on_moved: Callable[[int, int], None] = lambda _ahead_ms, _since_ms: None
-        """Receives `ahead_ms` and `since_ms`."""
+        self.on_moved: Callable[[list[tuple[int, int]]], None] = lambda _advances: None
+        """Receives `advances`."""
 
     def use(self) -> None:
         _movable.set(self)
@@ -68,11 +68,11 @@ class MovableClock(trio.abc.Clock):
         """Add time without waking any task: for a broker that is stopped or frozen."""
         if ms:
             self.ahead_ms += ms
-            self.since_ms = time_ns() // 1_000_000
+            self.advances.append((time_ns() // 1_000_000 + 1, self.ahead_ms))  # this millisecond is still before
 
     def notify(self) -> None:
         """Report the current shift to `on_moved`."""
-        self.on_moved(self.ahead_ms, self.since_ms)
+        self.on_moved(self.advances)
 
     async def advance(self, ms: int) -> None:
         """Let time pass at once; return when what is due then has been done, periodic checks included."""
@@ -97,7 +97,7 @@ def _ahead_ms() -> int:
     return 0 if clock is None else clock.ahead_ms
 
 
-def tell(on_moved: Callable[[int, int], None]) -> None:
+def tell(on_moved: Callable[[list[tuple[int, int]]], None]) -> None:
     """Have somebody with clocks of his own know how far this broker's are ahead of the machine's."""
     clock = _movable.get()
     if clock is not None:

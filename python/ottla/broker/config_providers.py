@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
-from ottla.common.properties import parse_properties
+from ottla.common.properties import decode_properties, parse_properties
 
 _VARIABLE: Final = re.compile(r"\$\{([^}]*?):(([^}]*?):)?([^}]*?)\}")
 """Source: Kafka's ConfigTransformer."""
@@ -107,7 +107,7 @@ def _file(parameters: Mapping[str, str], _environment: Mapping[str, str]) -> Pro
     check = _allowed_path(parameters)
 
     def get(path: str, key: str) -> str:
-        values = parse_properties(check(path).read_text())
+        values = parse_properties(decode_properties(check(path).read_bytes()))
         if key not in values:
             raise InvalidPlaceholder(f"{path} has no {key}")
         return values[key]

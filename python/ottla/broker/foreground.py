@@ -25,7 +25,7 @@ from ottla.broker.server import SWITCH_INTERVAL_S, Ready, Server
 from ottla.broker.settings import CLIENT_FILE
 from ottla.broker.worker import has_left_threads, not_closed
 from ottla.common.config import BrokerConfig, InvalidConfig
-from ottla.common.endpoints import InvalidEndpoint
+from ottla.common.endpoints import InvalidEndpoint, parse_endpoints
 from ottla.errors import KafkaError
 from ottla.metadata.delta import InconsistentMetadata
 from ottla.metadata.records import MalformedRecord
@@ -170,7 +170,7 @@ def _run(settings: Mapping[str, str]) -> int:
 
     def on_started(ready: Ready) -> None:
         if client_file is not None:
-            _show_client_file(Path(client_file), ready)
+            _show_client_file(Path(client_file), ready, settings.get("advertised.listeners", ""))
         spare_what_is_there()
 
     try:
@@ -192,12 +192,13 @@ def _run(settings: Mapping[str, str]) -> int:
     return status
 
 
-def _show_client_file(path: Path, ready: Ready) -> None:
-    """Write the address that was bound into the file of `--secure`, and print the file."""
+def _show_client_file(path: Path, ready: Ready, advertised: str) -> None:
+    """Write the advertised address, or the one that was bound, into the file of `--secure`, and print the file."""
     from ottla.broker.security.secured import LISTENER, write_address
 
-    write_address(path, ready.listeners[LISTENER])
-    print(f"Clients need these settings, which are in {path}:\n\n{path.read_text()}", flush=True)
+    bound = ready.listeners[LISTENER]
+    listener = next((one for one in parse_endpoints(advertised) if one.name == LISTENER and one.port), bound)
+    print(f"Clients need these settings, which are in {path}:\n\n{write_address(path, listener)}", flush=True)
 
 
 def _end_at_once(status: int) -> NoReturn:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from ottla.broker.config_providers import InvalidPlaceholder, fill_in
-from ottla.common.properties import parse_properties
+from ottla.common.properties import decode_properties, parse_properties
 
 ENVIRONMENT_PREFIX: Final = "OTTLA_"
 CLIENT_FILE: Final = "--secure"
@@ -41,8 +41,8 @@ def load_settings(
     Raises: OSError (the file), InvalidSetting.
     """
     try:
-        settings = parse_properties(file.read_text()) if file is not None else {}
-    except ValueError as error:  # InvalidProperties, or bytes that are no text
+        settings = parse_properties(decode_properties(file.read_bytes())) if file is not None else {}
+    except ValueError as error:
         raise InvalidSetting(f"{file}: {error}") from error
     for name, value in (environment or {}).items():
         if name.startswith(ENVIRONMENT_PREFIX) and name not in OTHERS_VARIABLES:

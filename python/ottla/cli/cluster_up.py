@@ -95,7 +95,11 @@ def run(*, brokers: int, port: int, data_dir: Path) -> None:
     console = Console()
     console.print(f"starting {brokers} brokers in {data_dir} ...")
     try:
-        cluster.start()
+        try:
+            cluster.start()
+        except BrokerFailed as error:
+            hint = " Choose other ports with --port." if "already in use" in str(error) else ""
+            raise OSError(f"{str(error).strip()}{hint}") from error
         console.print(f"bootstrap servers: {cluster.bootstrap_servers}")
         trio.run(_serve, cluster, console)
     except* KeyboardInterrupt:
@@ -143,7 +147,7 @@ async def _look_at(cluster: LocalCluster) -> ClusterState | None:
     for node in cluster.nodes.values():
         if node.is_running:
             with contextlib.suppress(KafkaError, OSError, BaseExceptionGroup), trio.move_on_after(ANSWER_S):
-                async with Admin(node.bootstrap_servers) as admin:
+                async with Admin(node.bootstrap_servers, security_protocol="PLAINTEXT") as admin:
                     return await look(admin)
     return None
 

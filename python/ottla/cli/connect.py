@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from ottla.cli import connect_doctor
-from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
+from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, BootstrapOverFile, with_servers
 from ottla.cli.output import print_done, print_json
 from ottla.common.extras import needs_extra
 from ottla.common.tls import urlopen
@@ -94,7 +94,7 @@ def _read(files: list[Path]) -> Any:
 @app.command()
 def run(
     files: Files,
-    bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
+    bootstrap_server: BootstrapOverFile = BOOTSTRAP_DEFAULT,
     port: Annotated[int, typer.Option(min=0, max=65_535, help="Of the REST API; 0 picks a free one.")] = 8083,
     offsets: Annotated[Path, typer.Option("--offsets", help="The file that keeps how far sources have come.")] = Path(
         "connect.offsets"
@@ -110,10 +110,9 @@ def run(
     if not found.connectors:
         raise typer.BadParameter("the files name no connector: one has a connector.class")
     texts = {
-        "bootstrap.servers": bootstrap_server,
         "listeners": f"http://127.0.0.1:{port}",
         "offset.storage.file.filename": str(offsets),
-        **found.worker,
+        **with_servers(found.worker, bootstrap_server),
     }
     texts.pop("group.id", None)
     for name, config in found.connectors.items():
@@ -130,12 +129,10 @@ def worker(
 
     Example: ottla connect worker connect-distributed.properties
     """
-    from ottla.client.environment import default_servers
-
     found = _read([file])
     if "group.id" not in found.worker:
         raise typer.BadParameter(f"{file} has no group.id: workers with the same one share the work")
-    _serve({"bootstrap.servers": default_servers(), **found.worker}, [])
+    _serve(with_servers(found.worker, BOOTSTRAP_DEFAULT), [])
 
 
 Connector = Annotated[str | None, typer.Option("--connector", "-c", help="Which one, where there are several.")]
@@ -181,7 +178,7 @@ def _parts(config: dict[str, str], worker_texts: dict[str, str], bootstrap_serve
     from ottla.connect.worker_config import Worker
 
     try:
-        settings = Worker({"bootstrap.servers": bootstrap_server, **worker_texts})
+        settings = Worker(with_servers(worker_texts, bootstrap_server))
         return make_parts(resolved(config, settings.texts), settings.texts), settings
     except ValueError as error:
         raise typer.BadParameter(str(error)) from error
@@ -222,7 +219,7 @@ def validate(files: Files, as_json: AsJson = False) -> None:
 @app.command()
 def preview(
     words: Annotated[list[str], typer.Argument(help="How many rows (10), and the files or the name of a connector.")],
-    bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
+    bootstrap_server: BootstrapOverFile = BOOTSTRAP_DEFAULT,
     connector: Connector = None,
     url: Url = "http://localhost:8083",
     patience: Annotated[float, typer.Option(help="Seconds to wait for the next row.")] = 5.0,
@@ -268,7 +265,7 @@ def preview(
 @app.command()
 def replay(
     words: Annotated[list[str], typer.Argument(help="Files, or the name of a connector.")],
-    bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT,
+    bootstrap_server: BootstrapOverFile = BOOTSTRAP_DEFAULT,
     connector: Connector = None,
     url: Url = "http://localhost:8083",
     as_json: AsJson = False,

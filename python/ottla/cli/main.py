@@ -93,7 +93,7 @@ def ottla(
 
 def main() -> None:
     """The entry point. Errors of a broker, the network or a file are one line on standard error and exit status 1."""
-    from ottla.errors import KafkaError
+    from ottla.errors import InvalidClientConfig, KafkaError
 
     if isinstance(sys.stdout, TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # names that the terminal's encoding does not have
@@ -109,10 +109,10 @@ def main() -> None:
     except MissingExtra as missing:
         print(f"ottla: {missing}", file=sys.stderr)
         sys.exit(2)
-    except (KafkaError, OSError, UnicodeEncodeError) as refused:
+    except (InvalidClientConfig, KafkaError, OSError, UnicodeEncodeError) as refused:
         _fail(refused)
     except BaseExceptionGroup as group:
-        expected, rest = group.split((KafkaError, OSError, KeyboardInterrupt))
+        expected, rest = group.split((InvalidClientConfig, KafkaError, OSError, KeyboardInterrupt))
         if expected is None or rest is not None:
             raise
         error = _first(expected)

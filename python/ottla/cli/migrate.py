@@ -13,7 +13,7 @@ from typing import Annotated
 
 import typer
 
-from ottla.cli.options import BOOTSTRAP_DEFAULT, BOOTSTRAP_DEFAULT_HELP, AsJson, resolve_servers
+from ottla.cli.options import BOOTSTRAP_DEFAULT, BOOTSTRAP_DEFAULT_HELP, AsJson, with_servers
 from ottla.cli.output import print_done, run
 
 app = typer.Typer(add_completion=False)
@@ -21,15 +21,15 @@ app = typer.Typer(add_completion=False)
 
 def _settings(servers: str, file: Path | None) -> Mapping[str, str]:
     """The settings in `file`. An address on the command line wins over the file's, and that over the default."""
-    from ottla.common.properties import InvalidProperties, parse_properties
+    from ottla.common.properties import InvalidProperties, decode_properties, parse_properties
 
     try:
-        found = parse_properties(file.read_text()) if file else {}
+        found = parse_properties(decode_properties(file.read_bytes())) if file else {}
     except InvalidProperties as error:
         raise typer.BadParameter(str(error)) from error
-    if servers == BOOTSTRAP_DEFAULT:
-        servers = found.get("bootstrap.servers", servers)
-    return {**found, "bootstrap.servers": resolve_servers(servers)}
+    if file:
+        found.setdefault("security.protocol", "PLAINTEXT")  # it replaces OTTLA_CLIENT_CONFIG, with its credentials
+    return with_servers(found, servers)
 
 
 @app.command()

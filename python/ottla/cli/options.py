@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Annotated
 
 import typer
@@ -14,14 +15,21 @@ BOOTSTRAP_DEFAULT_HELP = "OTTLA_BOOTSTRAP_SERVER, bootstrap.servers in OTTLA_CLI
 def resolve_servers(value: str) -> str:
     """Return the brokers that an option names, or the environment's. Raises: typer.BadParameter, OSError."""
     from ottla.client.environment import default_servers
-    from ottla.client.network import parse_servers
+    from ottla.client.network import InvalidServers, parse_servers
 
+    servers = default_servers() if value == BOOTSTRAP_DEFAULT else value
     try:
-        servers = default_servers() if value == BOOTSTRAP_DEFAULT else value
         parse_servers(servers)
-    except ValueError as error:
+    except InvalidServers as error:
         raise typer.BadParameter(str(error)) from error
     return servers
+
+
+def with_servers(settings: Mapping[str, str], value: str) -> dict[str, str]:
+    """Return a file's settings with `bootstrap.servers`: the option's, else the file's, else the environment's."""
+    if value == BOOTSTRAP_DEFAULT:
+        value = settings.get("bootstrap.servers", value)
+    return {**settings, "bootstrap.servers": resolve_servers(value)}
 
 
 Bootstrap = Annotated[
@@ -34,6 +42,16 @@ Bootstrap = Annotated[
         help="host:port of any broker; several are separated by commas.",
     ),
 ]
+BootstrapOverFile = Annotated[
+    str,
+    typer.Option(
+        "--bootstrap-server",
+        "-b",
+        show_default=f"the worker's bootstrap.servers, {BOOTSTRAP_DEFAULT_HELP}",
+        help="host:port of any broker; several are separated by commas.",
+    ),
+]
+"""For `with_servers`."""
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON instead of a table.")]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import importlib.util
+import inspect
 import re
 import shutil
 import sys
@@ -53,6 +54,10 @@ def load(source: str) -> Topology:
     except (OSError, ImportError, AttributeError) as error:
         raise typer.BadParameter(f"{source}: {error}") from error
     if callable(found):
+        try:
+            inspect.signature(found).bind()
+        except TypeError as error:
+            raise typer.BadParameter(f"{source} must return a topology without arguments: {error}") from error
         found = found()
     if isinstance(found, StreamsBuilder):
         found = found.build()

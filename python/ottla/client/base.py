@@ -20,8 +20,8 @@ class Client:
     """A client works inside one `async with` block. Different tasks may enter and leave it."""
 
     def __init__(self, servers: object, client_id: str, request_timeout_ms: int, security: SecuritySettings) -> None:
-        self._security = read_security(security)
         self._servers = parse_servers(cast(str, servers))
+        self._security = read_security(security, self._servers)
         self._client_id, self._request_timeout_ms = client_id, request_timeout_ms
         self._tasks = Tasks(self._on_error)
         self._network: Network | None = None

@@ -91,14 +91,13 @@ class ClientStatistics:
     """By API, such as FETCH."""
 
 
-def read_security(settings: SecuritySettings) -> Security | None:
-    """What connections need for TLS and SASL; None: nothing. Raises: ValueError, OSError (a file of certificates).
+def read_security(settings: SecuritySettings, servers: Sequence[tuple[str, int]]) -> Security | None:
+    """What connections need for TLS and SASL; None: nothing. Without any setting, the environment decides.
 
-    Who says nothing about it means what the environment does.
+    Raises: ValueError, OSError (a file of certificates).
     """
-    settings = settings or default_security()
     if not settings:
-        return None
+        return default_security(servers)
     from ottla.client.security import security_of
 
     return security_of(settings)

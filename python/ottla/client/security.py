@@ -51,7 +51,7 @@ def security_of(settings: SecuritySettings) -> Security:
 
     Raises: ValueError (they contradict one another, or a file has no certificate), OSError (a file cannot be read).
     """
-    protocol = settings.get("security_protocol") or "PLAINTEXT"
+    protocol = cast("str", settings.get("security_protocol", "PLAINTEXT"))
     if protocol not in get_args(Protocol):
         raise ValueError(f"security_protocol={protocol!r}: it is one of {', '.join(get_args(Protocol))}")
     has_tls, has_sasl = protocol.endswith("SSL"), protocol.startswith("SASL")

@@ -46,7 +46,7 @@ async def answers_in_plain_text(host: str, port: int) -> bool:
 def named(answer: bytes) -> str:
     """Say in words who begins an answer like this."""
     if answer[:1] in (bytes([TLS_ALERT]), bytes([TLS_HANDSHAKE])) and answer[1:2] == bytes([TLS_MAJOR_VERSION]):
-        return "expects TLS, and this connection is without: set security_protocol, or take a port in plain text"
+        return "expects TLS: set security_protocol or OTTLA_CLIENT_CONFIG, or use a plaintext port"
     if answer.upper().startswith((b"HTTP/", b"<!DOCTYPE", b"<HTML")):  # without a head, as HTTP 0.9 had it
         return "is a web server (HTTP), not a Kafka broker"
     return f"is no Kafka broker: it answers {answer[:40]!r}"

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import ssl
 from collections.abc import Callable
 
 from ottla.client.connection import Connection, ConnectionLost, NotKafka
+from ottla.client.environment import CONFIG_VARIABLE
 from ottla.client.strangers import answers_in_plain_text
 from ottla.errors import ErrorCode, KafkaError
 
@@ -25,6 +27,8 @@ async def connect_tls(
     except (ssl.SSLError, BrokenPipeError, ConnectionResetError) as error:
         if await answers_in_plain_text(host, port):
             text = f"{name} is a listener in plain text: take a security_protocol without SSL, or another port"
+            if os.environ.get(CONFIG_VARIABLE):
+                text += f" ({CONFIG_VARIABLE} is set)"
             raise NotKafka(text) from error
         if isinstance(error, ssl.SSLError):
             raise NotKafka(f"{name} and this client agree on no TLS: {error.reason or error}") from error

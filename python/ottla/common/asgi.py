@@ -2,12 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from starlette.datastructures import Headers
 from starlette.responses import JSONResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
+
+
+@contextmanager
+def naming_the_address(bind: str) -> Iterator[None]:
+    """Wrap the startup of a server. Raises: OSError with the address, which Hypercorn's own error lacks."""
+    try:
+        yield
+    except* OSError as errors:
+        error: BaseException = errors
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
+        raise OSError(f"cannot listen on {bind}: {getattr(error, 'strerror', None) or error}") from errors
 
 
 class KeepEncodedPaths:

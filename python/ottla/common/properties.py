@@ -43,7 +43,7 @@ def _unescape(text: str) -> str:
             continue
         digits = "".join(next(rest, "") for _ in range(4))
         if len(digits) != 4 or any(digit not in hexdigits for digit in digits):
-            raise InvalidProperties(f"\\u{digits} is no character")
+            raise InvalidProperties("\\u needs four hexadecimal digits; write a backslash as \\\\")
         out.append(chr(int(digits, 16)))
     return "".join(out)
 
@@ -56,6 +56,14 @@ def _split(line: str) -> tuple[str, str]:
     if rest[:1] in ("=", ":"):
         rest = rest[1:].lstrip(" \t\f")
     return _unescape(key), _unescape(rest)
+
+
+def decode_properties(data: bytes) -> str:
+    """The text of a properties file: UTF-8 with or without a byte order mark, or else Latin-1, as Java writes it."""
+    try:
+        return data.decode("utf-8-sig")
+    except UnicodeDecodeError:
+        return data.decode("latin-1")
 
 
 def parse_properties(text: str) -> dict[str, str]:

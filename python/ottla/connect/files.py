@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any
 
 from ottla.common.extras import needs_extra
-from ottla.common.properties import InvalidProperties, parse_properties
+from ottla.common.properties import InvalidProperties, decode_properties, parse_properties
 from ottla.connect.convert.text import float_text
 from ottla.connect.settings import ConfigError
 
@@ -61,7 +61,7 @@ def flattened(values: Mapping[str, Any], prefix: str = "") -> dict[str, str]:
 
 
 def _read_yaml(text: str) -> Any:
-    with needs_extra("connect", "YAML"):
+    with needs_extra("connect", "a YAML file"):
         import yaml
 
     try:
@@ -71,9 +71,9 @@ def _read_yaml(text: str) -> Any:
 
 
 def _parse(path: Path) -> Any:
-    text = path.read_text()
     if path.suffix == ".properties":
-        return parse_properties(text)
+        return parse_properties(decode_properties(path.read_bytes()))
+    text = path.read_text()
     return json.loads(text) if path.suffix == ".json" else _read_yaml(text)
 
 

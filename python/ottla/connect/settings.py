@@ -17,6 +17,7 @@ Other keys are ignored. The class variable `refused` lists those that must not b
 
 from __future__ import annotations
 
+import inspect
 import re
 import types
 from collections import Counter
@@ -163,12 +164,13 @@ def _checker(setting: Setting, choices: tuple[str, ...]) -> Callable[[Any], str 
 
 
 def _plain_type(hint: Any) -> Any:
-    """`T` of `Annotated[T, ...]` and of `T | None`."""
+    """`T` of `Annotated[T, ...]`, of `T | None`, and of `type Name = T` (Python 3.12)."""
     if get_origin(hint) is Annotated:
-        hint = get_args(hint)[0]
+        return _plain_type(get_args(hint)[0])
     if get_origin(hint) in (Union, types.UnionType):
         (hint,) = (part for part in get_args(hint) if part is not type(None))
-    return hint
+        return _plain_type(hint)
+    return _plain_type(hint.__value__) if type(hint).__name__ == "TypeAliasType" else hint
 
 
 def _setting_of(name: str, hint: Any) -> Setting:
@@ -182,7 +184,7 @@ def _described(config_type: Any) -> tuple[tuple[str, Any, ConfigKey], ...]:
     found = []
     hints = get_type_hints(config_type, include_extras=True)
     in_group: Counter[str | None] = Counter()
-    own = list(vars(config_type).get("__annotations__", ()))
+    own = list(inspect.get_annotations(config_type))
     for declared in sorted(
         fields(config_type), key=lambda field: field.name not in own
     ):  # what is inherited comes last

@@ -9,6 +9,7 @@ import trio
 from hypercorn.config import Config
 from hypercorn.trio import serve
 
+from ottla.common.asgi import naming_the_address
 from ottla.registry.rest import application
 from ottla.registry.topic import SchemasTopic
 
@@ -48,5 +49,6 @@ async def run(
         await nursery.start(stop_on_signal)
         nursery.start_soon(schemas.run)
         await schemas.ready.wait()
-        (address,) = await nursery.start(serve_http)
+        with naming_the_address(config.bind[0]):
+            (address,) = await nursery.start(serve_http)
         on_ready(address)

@@ -18,6 +18,7 @@ import trio
 
 from ottla.broker.clock import MovableClock
 from ottla.broker.server import Ready, Server, the_error
+from ottla.client.environment import embedded_plaintext
 from ottla.testing.faults import Faults, Front
 from ottla.testing.fork import Owner, is_file_in, is_socket_on
 from ottla.testing.inspector import Inspector
@@ -70,8 +71,8 @@ class Clock:
         The sessions of all members end that are longer ago than that, also of those that are alive: they join again.
 
         Records that a producer of any client stamps with the current time from now on carry the broker's time. The
-        broker cannot tell them from an explicit timestamp that lies between this call and the record's arrival, so it
-        shifts that too. Other timestamps are stored as they were sent.
+        broker cannot tell them from an explicit timestamp of the last ten seconds, so it shifts that too. Other
+        timestamps are stored as they were sent.
         """
         ms = round(1000 * (seconds + 60 * (minutes + 60 * (hours + 24 * days))))
         if ms < 0:
@@ -192,6 +193,11 @@ class EmbeddedBroker(Owner, Inspector):
                 self._front.close()
             raise BrokerFailed(f"the broker did not start: {outcome}") from outcome
         self._ready = outcome
+        if next(iter(outcome.listeners), None) == "PLAINTEXT":
+            embedded_plaintext.update(self._addresses())
+
+    def _addresses(self) -> set[tuple[str, int]]:
+        return {("127.0.0.1", self.port), ("localhost", self.port)}
 
     def stop(self) -> None:
         """Stop as `ottla serve` does when it is asked to. Raises: BrokerFailed (also if it had failed before)."""
@@ -262,6 +268,12 @@ class EmbeddedBroker(Owner, Inspector):
                 self.stop()
             finally:
                 self._remove_data()
+                self._unregister()
+
+    def _unregister(self) -> None:
+        """Not at `stop` or `kill`: a stopped broker keeps its address, and is still among its cluster's."""
+        if self._ready is not None:
+            embedded_plaintext.difference_update(self._addresses())
 
     async def __aenter__(self) -> EmbeddedBroker:
         return await in_thread(self.__enter__)

@@ -128,6 +128,7 @@ class EmbeddedCluster(Inspector):
         with contextlib.ExitStack() as each:  # in reverse: the controller ends last
             for node in (self.controller, *self.brokers.values()):
                 node.thaw()
+                each.callback(node._unregister)
                 if self._is_temporary:
                     each.callback(shutil.rmtree, node.data_dir, ignore_errors=True)
                 each.callback(node.kill if self._is_temporary else node.stop)

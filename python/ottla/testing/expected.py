@@ -59,7 +59,7 @@ def _line(expected: Expected, record: ConsumerRecord | None) -> str:
     for name, wanted in fields.items():
         value = wanted if record is None else getattr(record, name)
         if name not in _DATA_FIELDS:
-            texts[name] = repr(tuple(value) if name == "headers" else value)
+            texts[name] = repr(tuple(value) if isinstance(value, list) else value)
         elif _is_json(wanted):
             texts[name] = _canonical(wanted) if record is None else _parsed(value)
         else:
@@ -90,7 +90,7 @@ def _canonical(value: object) -> str:
 def _parsed(data: bytes | None) -> str:
     """JSON without its spelling (spaces, order of names, 1.0 for 1); other data as it is."""
     try:
-        return json.dumps(json.loads(data or b"", parse_float=_number), sort_keys=True, ensure_ascii=False)
+        return json.dumps(json.loads((data or b"").decode(), parse_float=_number), sort_keys=True, ensure_ascii=False)
     except ValueError:
         return repr(data)
 

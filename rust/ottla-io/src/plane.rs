@@ -167,7 +167,7 @@ impl Plane {
     /// Have the thread's clocks be so far ahead of the machine's: for tests, which let time pass.
     pub fn set_ahead(&self, shift: ClockShift) {
         let mut connections = self.lock();
-        connections.clock.set_ahead(shift.ahead_ms);
+        connections.clock.set_ahead(shift.ahead_ms(i64::MAX));
         connections.core.set_clock_shift(shift);
         drop(connections);
         self.wakeup.wake();

@@ -122,8 +122,8 @@ impl DataPlane {
         self.plane.pause(is_paused);
     }
 
-    fn set_ahead(&self, py: Python<'_>, ahead_ms: i64, since_ms: i64) {
-        py.detach(|| self.plane.set_ahead(ClockShift { ahead_ms, since_ms }));
+    fn set_ahead(&self, py: Python<'_>, advances: Vec<(i64, i64)>) {
+        py.detach(|| self.plane.set_ahead(ClockShift(advances.into())));
     }
 
     fn step(&self, py: Python<'_>, now_ms: i64, wall_ms: i64) -> PyResult<()> {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from dataclasses import dataclass
 from typing import Annotated, Literal
 
@@ -60,3 +61,13 @@ def test_a_form_can_be_drawn_from_the_keys() -> None:
     }
     assert {name: keys[name].type for name in kinds} == {name: ConfigType(kind) for name, kind in kinds.items()}
     assert keys["security"].recommended == ("none", "tls")
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="the `type` statement is new in Python 3.12")
+def test_a_class_with_a_type_alias_and_deferred_annotations() -> None:
+    """Without `from __future__ import annotations`, Python 3.14 has no `__annotations__` in a class's dictionary."""
+    source = "type Port = int\n@dataclass(frozen=True)\nclass Config(MailConfig):\n  port: Port | None = None"
+    names = dict(globals())
+    exec(compile(source, "config.py", "exec", dont_inherit=True), names)
+    assert keys_of(names["Config"])[0].name == "port"
+    assert read_config(names["Config"], {"host": "h", "port": "25"}).port == 25

@@ -78,7 +78,7 @@ class Network:
                 await trio.lowlevel.wait_readable(self._plane.fileno())
                 self._hand_on()
         finally:
-            tell(lambda _ahead_ms, _since_ms: None)
+            tell(lambda _advances: None)
 
     def serve(
         self,

@@ -30,6 +30,7 @@ from cryptography.x509.oid import NameOID
 from ottla.broker.replicas.data_dirs import SECURITY
 from ottla.common.config import InvalidConfig
 from ottla.common.endpoints import Endpoint, parse_endpoints
+from ottla.common.properties import InvalidProperties, decode_properties, parse_properties
 from ottla.common.protection import AUTHORIZER, STANDARD_AUTHORIZER
 from ottla.security.jaas import PLAIN_MODULE
 
@@ -85,19 +86,26 @@ def secure(settings: Mapping[str, str]) -> tuple[dict[str, str], Path]:
     return secured, directory / _CLIENT
 
 
-def write_address(path: Path, listener: Endpoint) -> None:
-    """Set `bootstrap.servers` in the file for clients, and keep its other lines. Blocking. Raises: OSError."""
+def write_address(path: Path, listener: Endpoint) -> str:
+    """Set `bootstrap.servers` in the file for clients, and return the file's text. Blocking. Raises: OSError."""
     host = "localhost" if listener.host in ("", "0.0.0.0", "::") else listener.host
     address = str(Endpoint(name=LISTENER, host=host, port=listener.port)).removeprefix(f"{LISTENER}://")
-    others = [line for line in path.read_text().splitlines() if not line.startswith("bootstrap.servers")]
-    _write(path, "".join(f"{line}\n" for line in (f"bootstrap.servers={address}", *others)).encode())
+    text = decode_properties(path.read_bytes())
+    if parse_properties(text).get("bootstrap.servers") != address:
+        others = [line for line in text.splitlines() if not line.lstrip().startswith("bootstrap.servers")]
+        text = "".join(f"{line}\n" for line in (f"bootstrap.servers={address}", *others))
+        _write(path, text.encode())
+    return text
 
 
 def _password(directory: Path) -> str:
     """The administrator's, which is made with the file for clients."""
     path = directory / _CLIENT
     if path.exists():
-        line = next((line for line in path.read_text().splitlines() if line.startswith("sasl.jaas.config=")), "")
+        try:
+            line = parse_properties(decode_properties(path.read_bytes())).get("sasl.jaas.config", "")
+        except InvalidProperties as error:
+            raise InvalidConfig(f"{path}: {error}") from error
         _, _, password = line.partition('password="')
         if password.endswith('";'):
             return password.removesuffix('";')
@@ -117,7 +125,8 @@ def _password(directory: Path) -> str:
 def _write(path: Path, data: bytes) -> None:
     """Write a file that only its owner can read, whole or not at all."""
     made = path.with_name(f"{path.name}.new")
-    descriptor = os.open(made, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    made.unlink(missing_ok=True)  # a file or link that is already there would keep its permissions
+    descriptor = os.open(made, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with os.fdopen(descriptor, "wb") as file:
         file.write(data)
         file.flush()

@@ -16,6 +16,7 @@ import trio
 from hypercorn.config import Config
 from hypercorn.trio import serve
 
+from ottla.common.asgi import naming_the_address
 from ottla.connect.runtime.clients import open_admin
 from ottla.connect.runtime.journal import Journal, JournalTopic, LocalJournal, TopicJournal
 from ottla.connect.runtime.members import WorkerMembership, follow_members
@@ -153,7 +154,8 @@ async def run(
                 worker = Worker(settings, journal)
                 operations = Operations(worker)
                 made: Any = application(worker, operations, cluster_id)
-                (address,) = await nursery.start(partial(serve, made, http, shutdown_trigger=stop.wait))
+                with naming_the_address(http.bind[0]):
+                    (address,) = await nursery.start(partial(serve, made, http, shutdown_trigger=stop.wait))
                 worker.worker_id = worker_id(settings, address.removeprefix("http://"))
                 if settings.config.group_id is not None:
                     await nursery.start(_join, settings, worker)

@@ -156,7 +156,7 @@ impl DataPlane {
 
     /// Translate the timestamps of produced records to a clock that a test has advanced.
     pub fn set_clock_shift(&mut self, shift: ClockShift) {
-        self.clock_shift = (shift.ahead_ms != 0).then_some(shift);
+        self.clock_shift = (!shift.0.is_empty()).then_some(shift);
     }
 
     /// A connection was accepted.

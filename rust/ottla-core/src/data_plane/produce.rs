@@ -300,7 +300,7 @@ impl DataPlane {
                 Some(Check {
                     records,
                     context,
-                    clock_shift: self.clock_shift,
+                    clock_shift: self.clock_shift.clone(),
                 })
             })
             .collect()

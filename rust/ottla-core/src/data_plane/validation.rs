@@ -82,7 +82,7 @@ impl Check {
                 expansion_limit_bytes: QUICK_EXPANSION_BYTES_MAX,
                 ..self.context
             },
-            clock_shift: self.clock_shift,
+            clock_shift: self.clock_shift.clone(),
         };
         match quick.run() {
             Err(rejection) if rejection.code == MESSAGE_TOO_LARGE => Err(self),
