@@ -16,8 +16,6 @@ from tests.golden.lab import Lab, NotAdvertised, all_probes, differences
 from tests.golden.record import as_stored, expected, load
 
 PROBES = all_probes()
-SETTINGS = {"offsets.topic.num.partitions": "5"}
-"""Each of these partitions scans all topics when one is created, and the probes create hundreds."""
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +27,7 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
             yield prepared(lab)
         return
     data_dir: Path = tmp_path_factory.mktemp("golden") / "data"
-    with BrokerProcess(data_dir, settings=SETTINGS) as broker:
+    with BrokerProcess(data_dir) as broker:
         with closing(Lab(("127.0.0.1", broker.port))) as lab:
             yield prepared(lab)
 

@@ -38,20 +38,24 @@ class Topics:
         self._hashes: dict[uuid.UUID, tuple[TopicImage, int]] = {}
         self._last: tuple[frozenset[str], int] = (frozenset(), 0)
         """What was asked for last: the members of a group come one after the other."""
+        self._changed: tuple[MetadataImage | None, frozenset[str]] = (None, frozenset())
+        """The last result of `changed_since`: every partition of the coordinator makes the same call."""
         if before is not None:
             if self._racks == before._racks:
                 self._hashes = {i: known for i, known in before._hashes.items() if i in image.topics}
             if image.topic_ids.keys() <= before.image.topic_ids.keys():
                 self.newest_topics_offset = before.newest_topics_offset
 
-    def changed_since(self, before: Topics) -> set[str]:
+    def changed_since(self, before: Topics) -> frozenset[str]:
         """Names of topics that came, went, or may have other partitions or racks than before."""
         now, then = self.image.topics, before.image.topics
         if now is then and self._racks == before._racks:
-            return set()
-        everything = self._racks != before._racks
-        changed = {t.name for topic_id, t in now.items() if everything or then.get(topic_id) is not t}
-        return changed | {t.name for topic_id, t in then.items() if topic_id not in now}
+            return frozenset()
+        if self._changed[0] is not before.image:
+            everything = self._racks != before._racks
+            changed = {t.name for topic_id, t in now.items() if everything or then.get(topic_id) is not t}
+            self._changed = before.image, frozenset(changed | {t.name for i, t in then.items() if i not in now})
+        return self._changed[1]
 
     def ids_of(self, names: Iterable[str]) -> frozenset[uuid.UUID]:
         """The ids of those of `names` that exist."""
