@@ -3,6 +3,7 @@
 #   make run          build Ottla and show the demo
 #   make quick        lints and unit tests, in a minute
 #   make test         the Rust and Python tests, and SEEDS simulated clusters
+#   make test SLOW=1  also the longest tests and those that measure latency, as in CI
 #   make simulation   200 simulated clusters, and the planted bugs that they must find
 #   make check        formatters, types, lints and dependencies
 #   make check-wheel  the installed wheel, on each of PYTHONS
@@ -64,32 +65,31 @@ CARGO_TEST := cargo test --quiet --profile quick --workspace
 
 # The Rust tests and the simulation use the processors while the Python tests wait.
 test: announce-test $(NATIVE) $(TEST_DEPS)
-	@$(MAKE) --no-print-directory --jobs=3 test-rust $(if $(filter 0,$(SEEDS)),,test-simulation) test-python
+	@$(MAKE) --no-print-directory --jobs=4 test-rust $(if $(filter 0,$(SEEDS)),,test-simulation) test-python
 
 announce-test:
-	@echo "make test takes up to 10 minutes on two cores, after the build of \`make run\`. \`make quick\` takes one."
+	@echo "make test takes up to $(if $(SLOW),15,10) minutes on two cores, after the build of \`make run\`. \`make quick\` takes one."
 
 test-rust:
-	OTTLA_SIM_RUNS=10 $(CARGO_TEST)
+	+$(if $(SLOW),$(CARGO_TEST),OTTLA_SIM_RUNS=10 $(CARGO_TEST) -- --skip recovery_crashes)
 
 test-simulation: $(NATIVE) $(TEST_DEPS)
 	nice -n 19 $(BIN)/python -m tests.sim.cluster 0 --count $(SEEDS)
 
 simulation: $(NATIVE) $(TEST_DEPS)
 	@$(MAKE) --no-print-directory test-simulation SEEDS=200
-	nice -n 19 $(CARGO_TEST) --test '*_sim'
 	nice -n 19 $(BIN)/python -m pytest -m seeds tests/sim
 
 # PYTEST_ARGS may select tests of one kind only: then pytest says 5 of the other.
 MAY_BE_NONE := $(if $(PYTEST_ARGS),|| [ $$? -eq 5 ])
-ORDINARY := not soak and not seeds and not check
+ORDINARY := not soak and not seeds and not check$(if $(SLOW),, and not slow)
 OURS := --ignore tests/compat --ignore tests/systems --ignore tests/wheel
 SLOWEST := --durations 15 --durations-min 1
 
 test-python: $(NATIVE) $(TEST_DEPS)
 	$(BIN)/python -m pytest -m "$(ORDINARY) and not alone" $(OURS) --numprocesses $(TEST_WORKERS) \
 	  $(SLOWEST) $(PYTEST_ARGS) $(MAY_BE_NONE)
-	$(BIN)/python -m pytest -m alone $(OURS) $(SLOWEST) $(PYTEST_ARGS) $(MAY_BE_NONE)
+	$(if $(SLOW),$(BIN)/python -m pytest -m alone $(OURS) $(SLOWEST) $(PYTEST_ARGS) $(MAY_BE_NONE))
 
 # The one wheel is built from the source distribution, so both are checked. It shares compiled dependencies with .venv.
 DIST := target/dist
@@ -225,7 +225,7 @@ $(BIN)/maturin $(BIN)/uv: constraints.txt | $(BIN)/python
 # Installed editable, so that only a change of Rust sources needs a build.
 $(NATIVE): pyproject.toml constraints.txt $(RUST_SOURCES) | $(BIN)/maturin
 	$(CHECK_TOOLS)
-	$(STEP) "Building Ottla (the first time takes some minutes)" env PIP_CONSTRAINT=constraints.txt \
+	$(STEP) "Building Ottla (the first time takes some minutes)" env PIP_CONSTRAINT=constraints.txt PIP_COMPILE=0 \
 	  $(BIN)/maturin develop --profile $(PROFILE)
 	@rm -f .venv/.native-*
 	@touch $@

@@ -32,3 +32,5 @@ jobs:
         if: matrix.target == 'check-wheel'
         run: sudo apt-get update -qq && sudo apt-get install -y -qq libkrb5-dev
       - run: make ${{ matrix.target }}
+        env:
+          SLOW: "1"

@@ -217,6 +217,7 @@ def test_deletion_can_be_switched_off(data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize("ending", ["terminate", "kill"])
+@pytest.mark.slow
 def test_metadata_survive_and_every_start_raises_the_leader_epoch(data_dir: Path, ending: str) -> None:
     with BrokerProcess(data_dir) as broker:
         with Wire(broker.port) as wire:

@@ -455,6 +455,7 @@ def mortal(data_dir: Path) -> Iterator[BrokerProcess]:
         yield running
 
 
+@pytest.mark.slow
 def test_consume_ends_in_time_when_the_broker_dies_and_the_directory_is_sound(
     mortal: BrokerProcess, ottla: Ottla, data_dir: Path
 ) -> None:

@@ -145,6 +145,7 @@ def add_fault(faults: Faults, chance: random.Random) -> None:
 
 
 @pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 40))])
+@pytest.mark.slow
 def test_through_lost_requests_and_restarts(seed: int) -> None:
     chance = random.Random(seed)
     with ottla.embedded(faults=True, port=free_ports(1)[0], settings=SHORT_SESSIONS) as broker:

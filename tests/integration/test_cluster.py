@@ -132,6 +132,7 @@ def test_the_cluster_goes_on_when_its_controller_is_killed(cluster: LocalCluster
     wait_until(lambda: len(brokers_of(others[0])) == 3)
 
 
+@pytest.mark.slow
 def test_a_broker_without_a_controller_follows_and_a_stranger_is_refused(tmp_path: Path) -> None:
     settings = PATIENT | {"offsets.topic.replication.factor": "1"}
     with LocalCluster(tmp_path, brokers=2, controllers=1, settings=settings) as pair:

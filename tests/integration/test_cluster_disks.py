@@ -34,6 +34,7 @@ int fdatasync(int descriptor) {
 """
 
 
+@pytest.mark.slow
 def test_a_leader_that_forgot_a_segment_fetches_it_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     preload(FORGETFUL_DISK, tmp_path, monkeypatch)
     monkeypatch.setenv("FORGETS", f"node-1/t-0/{0:020}.log")

@@ -227,6 +227,7 @@ def test_a_commit_wins_over_the_transaction_that_is_open(port: int) -> None:
         assert fetch(wire, "wins", stable=True) == 5
 
 
+@pytest.mark.slow
 def test_acknowledged_commits_survive_kill_9(tmp_path: Path) -> None:
     acknowledged: dict[str, int] = {}
     groups = [f"group-{i}" for i in range(8)]

@@ -39,6 +39,7 @@ def lines_of(file: Path) -> list[str]:
     return file.read_text().splitlines() if file.exists() else []
 
 
+@pytest.mark.slow
 def test_answers_as_kafka_connect_does(servers: str, tmp_path: Path) -> None:
     """Some 170 calls that were sent to Kafka Connect 4.3.1, in the same order."""
     with distributed(servers, tmp_path) as worker:
@@ -48,6 +49,7 @@ def test_answers_as_kafka_connect_does(servers: str, tmp_path: Path) -> None:
             assert differences(chapter, worker.rest.answers) == []
 
 
+@pytest.mark.slow
 def test_a_file_flows_through_a_topic_into_another(servers: str, tmp_path: Path) -> None:
     """Alone, from a YAML file, through a restart: each line once."""
     source, target, config = tmp_path / "in.txt", tmp_path / "out.txt", tmp_path / "lines.yaml"
@@ -94,6 +96,7 @@ def test_connectors_outlive_a_killed_worker(servers: str, tmp_path: Path) -> Non
         assert json.dumps(answer).count("survivor") > 1
 
 
+@pytest.mark.slow
 def test_dead_letters_are_kept_and_sent_again(servers: str, tmp_path: Path) -> None:
     """A sink goes on behind what it cannot read; when it can, `replay` brings the rest."""
     target, config = tmp_path / "out.txt", tmp_path / "sink.json"
@@ -133,6 +136,7 @@ def test_dead_letters_are_kept_and_sent_again(servers: str, tmp_path: Path) -> N
     assert lines_of(target)[-1] == "no json"
 
 
+@pytest.mark.slow
 def test_exactly_once_source_through_kills(servers: str, tmp_path: Path) -> None:
     """The worker and its task are killed again and again: readers of committed records see each line once."""
     source, count = tmp_path / "in.txt", 3_000
@@ -163,6 +167,7 @@ def test_exactly_once_source_through_kills(servers: str, tmp_path: Path) -> None
     assert found == [b"%d" % number for number in range(count)]
 
 
+@pytest.mark.slow
 def test_workers_share_the_work_and_take_over(servers: str, tmp_path: Path) -> None:
     """Either one takes requests; when one is killed the other has all tasks."""
     settings = {"group_id": "shared", "config_storage_topic": "shared-configs", "session_timeout_ms": "6000"}

@@ -42,6 +42,7 @@ def read(servers: str, topic: str, count: int) -> list[Any]:
     return [json.loads(value) for value in found]
 
 
+@pytest.mark.slow
 def test_logs_through_rotation_and_restart(servers: str, tmp_path: Path) -> None:
     log = tmp_path / "access.log"
     lines = [f'::1 - - [20/Dec/2026:12:00:01 +0000] "GET /{n} HTTP/1.1" 200 1\n' for n in range(8)]
@@ -178,6 +179,7 @@ def test_mails(servers: str, tmp_path: Path) -> None:
     assert "{disk=sd2}" in mails[0]
 
 
+@pytest.mark.slow
 def test_files_hold_each_record_once_through_kills(servers: str, tmp_path: Path) -> None:
     target, count = tmp_path / "files", 500
     settings = {

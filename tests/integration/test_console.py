@@ -183,6 +183,7 @@ def test_why_gives_the_command_that_ends_a_transaction(servers: str) -> None:
     wait_until(lambda: why() == [])
 
 
+@pytest.mark.slow
 def test_a_cluster_that_loses_a_broker(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, brokers=2, controllers=1) as cluster:
         servers = cluster.nodes[1].bootstrap_servers

@@ -115,6 +115,7 @@ def test_log_directories_are_described_with_their_partitions(broker: EmbeddedBro
 
 
 @pytest.mark.parametrize("ending", ["terminate", "kill"])
+@pytest.mark.slow
 def test_a_broker_comes_back_with_everything(data_dir: Path, ending: str) -> None:
     broker = BrokerProcess(data_dir).start()
     with Wire(broker.port) as wire:

@@ -98,6 +98,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
         yield running
 
 
+@pytest.mark.slow
 def test_nothing_acknowledged_is_lost_when_a_follower_a_leader_and_the_controller_are_killed(
     cluster: LocalCluster,
 ) -> None:
@@ -130,6 +131,7 @@ def test_nothing_acknowledged_is_lost_when_a_follower_a_leader_and_the_controlle
     trio.run(main)
 
 
+@pytest.mark.slow
 def test_brokers_that_are_stopped_one_after_the_other_hand_over_first(cluster: LocalCluster) -> None:
     async def main() -> None:
         servers = cluster.bootstrap_servers

@@ -321,6 +321,7 @@ def commit_offset(wire: Wire, offset: int) -> ErrorCode:
     ],
     ids=["offset far below", "offset far above", "value"],
 )
+@pytest.mark.slow
 def test_a_coordinator_whose_log_is_damaged_is_named_with_the_place(tmp_path: Path, at: int, said: str) -> None:
     data_dir = tmp_path / "data"
     broker = BrokerProcess(data_dir, settings={"offsets.topic.num.partitions": "1"})

@@ -166,6 +166,7 @@ def wait_until_closed(broker: BrokerProcess, wanted: int) -> None:
         time.sleep(0.1)
 
 
+@pytest.mark.slow
 def test_idle_connections_cost_little_harm_nobody_and_are_closed(tmp_path: Path, count: int) -> None:
     settings = {"connections.max.idle.ms": str(IDLE_MS)}
     with BrokerProcess(tmp_path / "data", settings=settings) as broker, contextlib.ExitStack() as stack:

@@ -89,6 +89,7 @@ def battle(data_dir: Path, *, seed: int, kills: int, seconds: float) -> int:
     return count
 
 
+@pytest.mark.slow
 def test_what_was_promised_is_kept_through_some_kills(tmp_path: Path) -> None:
     assert battle(tmp_path / "data", seed=1, kills=3, seconds=60) == 3
 

@@ -80,6 +80,7 @@ def check_that_all_is_there(wire: Wire, placed: dict[str, list[str]]) -> None:
 
 
 @pytest.mark.parametrize("is_clean", [True, False], ids=["stopped", "killed"])
+@pytest.mark.slow
 def test_what_is_on_a_dead_disk_waits_for_it_and_all_else_is_served(disks: Disks, is_clean: bool) -> None:
     broker = disks.broker
     with broker, Wire(broker.port) as wire:
@@ -112,6 +113,7 @@ def test_what_is_on_a_dead_disk_waits_for_it_and_all_else_is_served(disks: Disks
 
 
 @pytest.mark.parametrize("is_clean", [True, False], ids=["stopped", "killed"])
+@pytest.mark.slow
 def test_what_is_on_a_disk_that_is_not_mounted_is_not_made_anew(disks: Disks, is_clean: bool) -> None:
     """Below its mount point is a fresh directory, at the second start, too."""
     broker = disks.broker

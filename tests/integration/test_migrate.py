@@ -8,6 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 import ottla
 from ottla.client import NewTopic, OffsetAndMetadata, ResourceType, TopicPartition
 from ottla.client.offsets import LATEST
@@ -77,6 +79,7 @@ def test_a_record_that_fits_its_topic_only_when_compressed(tmp_path: Path) -> No
         assert migrate(one.bootstrap_servers, two.bootstrap_servers, "--to-config", str(file))["records"] == 1
 
 
+@pytest.mark.slow
 def test_records_settings_and_groups_move_and_a_second_run_resumes() -> None:
     with ottla.embedded() as one, ottla.embedded() as two, Admin(two.bootstrap_servers) as admin:
         fill(old := one.bootstrap_servers)

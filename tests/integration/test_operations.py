@@ -41,6 +41,7 @@ def wipe(node: BrokerProcess) -> None:
     shutil.rmtree(node.data_dir)
 
 
+@pytest.mark.slow
 def test_a_node_that_lost_its_disk_is_refused_and_then_replaced(tmp_path: Path) -> None:
     with LocalCluster(tmp_path, settings=PATIENT) as cluster:
         one, two, three = cluster.nodes.values()
@@ -64,6 +65,7 @@ def test_a_node_that_lost_its_disk_is_refused_and_then_replaced(tmp_path: Path) 
         wait_values(three, "t", VALUES)
 
 
+@pytest.mark.slow
 def test_a_lone_broker_grows_and_its_controller_is_replaced_under_load(tmp_path: Path) -> None:
     cluster = LocalCluster(
         tmp_path, brokers=1, settings=PATIENT | {"metadata.log.max.record.bytes.between.snapshots": "200"}

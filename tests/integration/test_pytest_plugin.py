@@ -35,12 +35,14 @@ def test_pytest_finds_the_plugin_where_ottla_is_installed() -> None:
 
 
 @pytest.mark.parametrize("scope", ["function", "session"])
+@pytest.mark.slow
 def test_a_broker_is_shared_as_far_as_is_said(tmp_path: Path, scope: str) -> None:
     ini = f"[pytest]\nottla_broker_scope = {scope}\n"
     status, output = run_pytest(tmp_path, SHARED.format(is_shared=scope == "session"), ini=ini)
     assert status == 0, output
 
 
+@pytest.mark.slow
 def test_processes_of_xdist_have_brokers_of_their_own(tmp_path: Path) -> None:
     code = """
 import pytest
@@ -74,6 +76,7 @@ def test(ottla_broker):
     assert "inspector.py" not in output, "the traceback ends in the test"
 
 
+@pytest.mark.slow
 def test_a_hundred_tests_take_seconds(tmp_path: Path) -> None:
     """5 s on two idle cores are the goal. Others may compute beside this test: it looks at the process's own time."""
     code = """

@@ -165,6 +165,7 @@ def test_every_broker_shows_a_lone_replica_on_a_lost_disk_as_offline(tmp_path: P
         wait_until(lambda: "configuration_overridden key=min.insync.replicas" in two.output_path.read_text())
 
 
+@pytest.mark.slow
 def test_metrics_follow_a_failure_and_the_preferred_leader_returns(cluster: LocalCluster) -> None:
     one, two, three = cluster.nodes.values()
     create(one, "strict", [3, 1], [b"a"], min_insync_replicas="2")

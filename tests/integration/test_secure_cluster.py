@@ -163,6 +163,7 @@ def test_idle_connections_do_not_keep_a_node_out(mutual: LocalCluster, authority
 
 
 @pytest.mark.parametrize("session_ms", [0, pytest.param(3000, marks=pytest.mark.soak)])
+@pytest.mark.slow
 def test_nodes_log_in_by_scram_and_again_before_their_sessions_end(
     tmp_path: Path, authority: Authority, session_ms: int
 ) -> None:

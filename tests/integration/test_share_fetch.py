@@ -51,6 +51,7 @@ def produce(broker: BrokerProcess, *counts: int) -> None:
             assert wire.produce("t", *(b"%d" % i for i in range(count))).error_code is ErrorCode.NONE
 
 
+@pytest.mark.slow
 def test_what_was_acknowledged_outlives_the_broker(broker: BrokerProcess) -> None:
     produce(broker, 10)
     with member(broker) as one:
@@ -73,6 +74,7 @@ def test_what_was_acknowledged_outlives_the_broker(broker: BrokerProcess) -> Non
         assert third.fetch() == [(10, 10, 1)]
 
 
+@pytest.mark.slow
 def test_records_in_the_place_of_lost_ones_are_delivered(broker: BrokerProcess, tmp_path: Path) -> None:
     """A power failure has taken the end of the log and left what the group said of it."""
     produce(broker, *[1] * 10)

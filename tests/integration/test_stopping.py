@@ -8,6 +8,8 @@ import struct
 import time
 from pathlib import Path
 
+import pytest
+
 from ottla._native import build_batch
 from ottla.protocol.header import encode_request_frame
 from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
@@ -49,6 +51,7 @@ def requests_that_take_long() -> list[bytes]:
     ]
 
 
+@pytest.mark.slow
 def test_a_stop_under_load_is_clean_and_quick(tmp_path: Path) -> None:
     data_dir = tmp_path / "data"
     with BrokerProcess(data_dir, settings=SETTINGS) as broker:

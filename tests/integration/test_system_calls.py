@@ -122,6 +122,7 @@ def write_together(broker: BrokerProcess) -> None:
         assert wire.values("together") == [b"%d" % number for number in range(APPENDS)]
 
 
+@pytest.mark.slow
 def test_what_was_promised_is_kept_where_calls_are_short_or_interrupted(tmp_path: Path, weak_calls: Path) -> None:
     with BrokerProcess(tmp_path / "together") as broker:
         write_together(broker)

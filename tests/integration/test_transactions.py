@@ -60,6 +60,7 @@ def test_committed_records_are_seen_and_aborted_ones_are_not(wire: Wire) -> None
     assert producer.epoch == 6, "each transaction has an epoch of its own"
 
 
+@pytest.mark.slow
 def test_an_acknowledged_commit_outlives_the_broker(data_dir: Path) -> None:
     """Killed as soon as the decision is acknowledged: what is missing of its markers is written after the restart."""
     broker = BrokerProcess(data_dir).start()

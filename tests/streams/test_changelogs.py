@@ -65,6 +65,7 @@ def moves_freely(case: Case) -> bool:
     )
 
 
+@pytest.mark.slow
 def test_results_are_the_same_however_often_a_task_moves(monkeypatch: pytest.MonkeyPatch) -> None:
     staying = [(case, run(case, kafka_exact=False)["output"]) for case in cases() if moves_freely(case)]
     monkeypatch.setattr("tests.streams.neutral.TopologyTestDriver", MovingDriver)

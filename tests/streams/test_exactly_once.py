@@ -139,6 +139,7 @@ def work(broker: BrokerProcess | None) -> Work:
     return Work(servers)
 
 
+@pytest.mark.slow
 def test_results_come_once_through_kills(broker: BrokerProcess | None, work: Work, tmp_path: Path) -> None:
     instances = [Instance(work.servers, tmp_path) for _ in range(2)]
     try:

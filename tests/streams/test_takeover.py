@@ -80,5 +80,6 @@ def takeover_s(directory: Path, end: str, protocol: str = "classic") -> float:
 
 
 @pytest.mark.parametrize("protocol", ["classic", pytest.param("streams", marks=pytest.mark.soak)])
+@pytest.mark.slow
 def test_a_standby_fences_the_transaction_of_a_killed_instance(tmp_path: Path, protocol: str) -> None:
     assert takeover_s(tmp_path, "kill", protocol) * 1000 < NEVER_MS

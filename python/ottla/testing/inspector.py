@@ -109,7 +109,7 @@ class Inspector:
             in_any_order: None: only where the topic has several partitions, whose records have no common order.
         """
         __tracebackhide__ = True
-        if isinstance(expected, Mapping | str | bytes):
+        if isinstance(expected, Mapping):
             raise TypeError(f"expected is a list of records: did you mean [{expected!r}]?")
         wanted = list(expected)
 
