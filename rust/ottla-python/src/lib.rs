@@ -80,7 +80,12 @@ mod _native {
     fn build_info(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
         let info = PyDict::new(py);
         info.set_item("version", env!("CARGO_PKG_VERSION"))?;
-        info.set_item("profile", if cfg!(debug_assertions) { "debug" } else { "release" })?;
+        let profile = match env!("OTTLA_OPT_LEVEL") {
+            _ if cfg!(debug_assertions) => "debug",
+            "3" => "release",
+            _ => "quick",
+        };
+        info.set_item("profile", profile)?;
         Ok(info)
     }
 }
