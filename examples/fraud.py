@@ -49,4 +49,7 @@ def main(servers: str, state_dir: str = "fraud-state") -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    try:
+        main(*sys.argv[1:])
+    except KafkaError as error:
+        sys.exit(str(error))

@@ -17,6 +17,7 @@ import sys
 
 from ottla.client import NewTopic
 from ottla.client.sync import Admin
+from ottla.errors import KafkaError
 from ottla.streams import Materialized, Streams, StreamsBuilder, Topology
 
 TOPICS = {"orders", "db.shop.customers", "shipments"}
@@ -50,4 +51,7 @@ def main(servers: str, state_dir: str = "orders-state") -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    try:
+        main(*sys.argv[1:])
+    except KafkaError as error:
+        sys.exit(str(error))

@@ -26,6 +26,7 @@ def topology() -> Topology:
 
 
 def main(servers: str, state_dir: str = "word-count-state") -> None:
+    print(f"connecting to {servers}", file=sys.stderr)
     with Admin(servers) as admin:
         for name in ("lines", "words"):
             try:
@@ -43,4 +44,7 @@ def main(servers: str, state_dir: str = "word-count-state") -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    try:
+        main(*sys.argv[1:])
+    except KafkaError as error:
+        sys.exit(str(error))

@@ -21,7 +21,8 @@ def naming_the_address(bind: str) -> Iterator[None]:
         error: BaseException = errors
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
-        raise OSError(f"cannot listen on {bind}: {getattr(error, 'strerror', None) or error}") from errors
+        reason = getattr(error, "strerror", None) or error
+        raise OSError(f"cannot listen on {bind}: {reason}. Choose another port (see --help).") from errors
 
 
 class KeepEncodedPaths:
