@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
+from ottla.broker.coordinators.runtime import LOST_WRITE_PAUSE_MS
 from ottla.coordinator.shard import CoordinatorRecord, Instant, LoadedRecord, Outcome, Reply, Shard
 from ottla.coordinator.transaction import records
 from ottla.coordinator.transaction.config import TransactionConfig
@@ -91,6 +92,10 @@ class TransactionBench:
         while (deadline_ms := self.shard.next_deadline_ms()) is not None and deadline_ms <= until_ms:
             self._at(max(deadline_ms, self.now.now_ms))
             self.tick()
+            if self.append_error is not None:  # a failed write is due again at once, and the runtime pauses
+                if self.now.now_ms + LOST_WRITE_PAUSE_MS > until_ms:
+                    break
+                self.jump(LOST_WRITE_PAUSE_MS)
         self._at(until_ms)
 
     def jump(self, milliseconds: int) -> None:

@@ -374,3 +374,15 @@ class TestThousandsAtOnce:
         written, _ = self.parts(bench)
         assert max(written) <= EVENTS_IN_A_TICK
         assert [name for name, _ in bench.machine.transactions()] == ["99"]
+
+
+def test_a_transaction_that_times_out_while_appends_fail_is_aborted_afterwards() -> None:
+    bench = TransactionBench()
+    _, producer_id, epoch = bench.init("tx")
+    assert bench.added(bench.send_add((producer_id, epoch))) is NONE
+    bench.append_error = ErrorCode.KAFKA_STORAGE_ERROR
+    bench.advance(TIMEOUT_MS + 1_000)
+    assert bench.endings == []
+    bench.append_error = None
+    bench.advance(1_000)
+    assert {ending.commit for ending in bench.endings} == {False}
