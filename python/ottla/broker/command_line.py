@@ -57,8 +57,17 @@ def settings_of(
     is_broker = "broker" in settings.get("process.roles", "broker")
     if is_broker and (host is not None or port is not None or "listeners" not in settings):
         settings["listeners"] = _listeners(settings, host, port)
+    if controller_port is None and (host or (not is_broker and "listeners" not in settings)):
+        own = [e for e in _parsed(settings) if e.name in _controller_names(settings)]
+        if not own and not is_broker:  # `roles.membership` gives a broker's controller the host of its clients
+            controller_port = _voter_port(settings)
+        elif len(own) == 1 and own[0].name == _controller_names(settings)[0] and own[0].host in ("0.0.0.0", "::"):
+            controller_port = own[0].port
     if controller_port is not None:
         settings["listeners"] = _with_controller(settings, host, controller_port)
+    for key in ("listeners", "ottla.http.listeners"):
+        if host and key in settings:  # an empty host would mean every address
+            settings[key] = settings[key].replace("://:", f"://[{host}]:" if ":" in host else f"://{host}:")
     return _secured(settings) if secure else settings
 
 
@@ -71,6 +80,16 @@ def _secured(settings: Mapping[str, str]) -> dict[str, str]:
     except InvalidConfig as error:
         raise InvalidSetting(str(error)) from error
     return secured | {CLIENT_FILE: str(file)}
+
+
+def _voter_port(settings: Mapping[str, str]) -> int | None:
+    """This node's port in `controller.quorum.voters`; None if it is not there."""
+    node_id = settings.get("node.id", settings.get("broker.id", "1")).strip()
+    for voter in settings.get("controller.quorum.voters", "").split(","):
+        port = voter.rpartition(":")[2].strip()
+        if voter.partition("@")[0].strip() == node_id and port.isdecimal():
+            return int(port)
+    return None
 
 
 def _controller_names(settings: Mapping[str, str]) -> list[str]:

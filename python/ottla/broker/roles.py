@@ -136,7 +136,9 @@ def membership(config: BrokerConfig, *, node_id: int) -> Membership | None:
     if is_controller and listener is None:
         if len(voters) == 1 and is_broker:
             return None
-        listener = Endpoint(name=names[0] if names else "CONTROLLER", host="", port=voters[node_id][1])
+        first = next(iter(parse_endpoints(config.text("listeners") or "")), None)
+        address = first.host if first else "127.0.0.1"  # never more addresses than clients get
+        listener = Endpoint(name=names[0] if names else "CONTROLLER", host=address, port=voters[node_id][1])
     controller_security(config)
     if not is_controller or listener is None:
         return Membership(node_id=node_id, is_broker=is_broker, voters=voters, listener=None)

@@ -1,0 +1,27 @@
+"""`--host` limits every port of a node."""
+
+from __future__ import annotations
+
+import pytest
+
+from ottla.broker.command_line import parse
+from ottla.broker.roles import membership
+from ottla.common.config import BrokerConfig
+
+VOTERS = ["--quorum-voters", "1@localhost:19093,2@localhost:19094"]
+
+
+@pytest.mark.parametrize("roles", ["broker,controller", "controller"])
+@pytest.mark.parametrize(("options", "host"), [([], "127.0.0.1"), (["--host", "127.0.0.2"], "127.0.0.2")])
+def test_the_controller_listens_on_the_host(roles: str, options: list[str], host: str) -> None:
+    member = membership(BrokerConfig.load(parse([*VOTERS, "--roles", roles, *options])), node_id=1)
+    assert member is not None
+    assert member.listener is not None
+    assert (member.listener.host, member.listener.port) == (host, 19093)
+
+
+def test_listeners_without_a_host_get_it() -> None:
+    others = ["--set", "listeners=A://:1,B://:2,CONTROLLER://0.0.0.0:3", "--set", "ottla.http.listeners=http://:4"]
+    settings = parse(["--host", "127.0.0.1", *others])
+    assert settings["listeners"] == "A://127.0.0.1:1,B://127.0.0.1:2,CONTROLLER://127.0.0.1:3"
+    assert settings["ottla.http.listeners"] == "http://127.0.0.1:4"
