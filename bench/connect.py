@@ -80,6 +80,7 @@ def measure(command: list[str], directory: Path, source: Path, converter: str) -
         admin.topics.create([NewTopic(name="lines", partitions=1)])
         settings = {"bootstrap.servers": broker.bootstrap, "group.id": "g", "listeners": f"http://127.0.0.1:{port}"}
         settings |= {"key.converter": converter, "value.converter": converter}
+        settings["ottla.allowed.paths"] = f"{directory},{source.parent}"
         for kind in ("config", "offset", "status"):
             settings |= {f"{kind}.storage.topic": kind, f"{kind}.storage.replication.factor": "1"}
         (file := directory / "worker.properties").write_text("".join(f"{k}={v}\n" for k, v in settings.items()))

@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -65,6 +66,7 @@ def distributed(servers: str, directory: Path, **settings: str) -> Iterator[Conn
         "offset.flush.interval.ms": "500",
         "heartbeat.interval.ms": "500",
         "session.timeout.ms": "6000",
+        "ottla.allowed.paths": f"{tempfile.gettempdir()},{directory.parent}",
     }
     properties |= {name.replace("_", "."): text for name, text in settings.items()}
     directory.mkdir(exist_ok=True)

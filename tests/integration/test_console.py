@@ -248,7 +248,8 @@ def test_top_in_a_pipe_and_on_a_terminal(servers: str) -> None:
 
 
 def test_dev_needs_no_slow_parser() -> None:
-    assert parse(dev_app, ["--no-samples"]).keywords == {"port": 9092, "data_dir": None, "no_samples": True}
+    defaults = {"port": 9092, "data_dir": None, "allow_path": None, "plugin_path": None}
+    assert parse(dev_app, ["--no-samples"]).keywords == defaults | {"no_samples": True}
 
 
 def test_dev_starts_four_parts_and_cleans_up_at_ctrl_c(tmp_path: Path) -> None:

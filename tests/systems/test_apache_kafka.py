@@ -93,6 +93,7 @@ def test_java_workers_are_taken_over_and_take_back(tmp_path: Path, exactly_once:
         settings |= {"listeners": f"http://127.0.0.1:{port}", "exactly.once.source.support": exactly_once}
         settings |= {f"{part}.converter": "org.apache.kafka.connect.json.JsonConverter" for part in ("key", "value")}
         settings["plugin.discovery"] = "service_load"
+        settings["ottla.allowed.paths"] = str(tmp_path)
         for kind in ("config", "offset", "status"):
             settings |= {f"{kind}.storage.topic": kind, f"{kind}.storage.replication.factor": "1"}
         file = java.write_properties(tmp_path / "worker.properties", settings)

@@ -122,7 +122,7 @@ class Hanging(FileStreamSource):
 
 def test_a_task_that_hangs_ends_with_its_killed_worker(servers: str, tmp_path: Path) -> None:
     (tmp_path / "hanging.py").write_text(HANGING)
-    with distributed(servers, tmp_path) as worker:
+    with distributed(servers, tmp_path, plugin_path=str(tmp_path), ottla_allowed_paths="") as worker:
         put(worker, "hanging", connector_class="hanging:Hanging", topic="t")
         wait_until((tmp_path / "hangs").exists, "the task does not start")
         (task,) = psutil.Process(worker.process.pid).children()

@@ -29,8 +29,13 @@ Provider = Callable[[str, str], str]
 """Returns the value for a path and a key. Raises: InvalidPlaceholder, OSError."""
 
 
-def fill_in(settings: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the settings with all placeholders replaced. Raises: InvalidPlaceholder, which names the key."""
+def fill_in(
+    settings: Mapping[str, str], environment: Mapping[str, str], values: set[str] | None = None
+) -> dict[str, str]:
+    """Return the settings with all placeholders replaced, and add each value that a provider returns to `values`.
+
+    Raises: InvalidPlaceholder, which names the key and quotes nothing that a provider has read.
+    """
     providers = {
         name: _provider(name, settings, environment)
         for name in (part.strip() for part in settings.get(PROVIDERS, "").split(","))
@@ -46,9 +51,14 @@ def fill_in(settings: Mapping[str, str], environment: Mapping[str, str]) -> dict
                     return found[0]  # of a plugin, perhaps
                 raise InvalidPlaceholder(f"{key} has {found[0]}, and {PROVIDERS} does not name {name}")
             try:
-                return provider(path, wanted)
-            except (OSError, ValueError) as error:
+                provided = provider(path, wanted)
+            except (OSError, InvalidPlaceholder) as error:
                 raise InvalidPlaceholder(f"{key} has {found[0]}: {error}") from error
+            except ValueError:  # a parser's message quotes the file
+                raise InvalidPlaceholder(f"{key} has {found[0]}: {path} is malformed; check its format") from None
+            if values is not None:
+                values.add(provided)
+            return provided
 
         return _VARIABLE.sub(value, text)
 

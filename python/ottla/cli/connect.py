@@ -22,7 +22,7 @@ app.add_typer(connect_doctor.app, name="doctor")
 Files = Annotated[list[Path], typer.Argument(help="Connectors as JSON, YAML or properties; a worker's settings too.")]
 
 
-def _serve(texts: dict[str, str], connectors: list[dict[str, str]]) -> None:
+def _serve(texts: dict[str, str], found: Any, files: list[Path]) -> None:
     """Run a worker until somebody ends it."""
     import gc
     import logging
@@ -44,12 +44,13 @@ def _serve(texts: dict[str, str], connectors: list[dict[str, str]]) -> None:
         print(f"connect worker listening on {address}", flush=True)
 
     async def main() -> None:
-        settings = Worker(texts)
+        settings = Worker(texts, found.worker_as_written)
         gc.freeze()
         gc.enable()
         async with open_admin(settings.consumer_settings()) as admin:
             await reach(admin.network, settings.config.bootstrap_servers, timeout_ms=REACH_TIMEOUT_MS)
-        await run(settings, connectors, on_ready=say)
+        connectors = [] if settings.config.group_id else list(found.connectors.values())
+        await run(settings, connectors, files=files, on_ready=say)
 
     try:
         trio.run(main)
@@ -69,19 +70,23 @@ def _refuse(error: BaseException) -> None:
 
 
 def _read(files: list[Path]) -> Any:
+    """Read the operator's files. Until a worker restricts it, this process has the operator's rights."""
     import sys
+    from dataclasses import replace
 
-    if "" not in sys.path:
-        sys.path.insert(0, "")  # connectors and functions of one's own may lie beside their configuration
+    sys.path[:] = filter(None, sys.path)  # `python -c` puts the current folder first
+    from ottla.connect.access import set_default
     from ottla.connect.files import read_files
     from ottla.connect.settings import keys_of
     from ottla.connect.tasks import resolved
     from ottla.connect.validation import known_keys, typos
-    from ottla.connect.worker_config import WorkerConfig
+    from ottla.connect.worker_config import Worker, WorkerConfig
 
     try:
         found = read_files(files)
-        found.worker = resolved(found.worker, found.worker)
+        found.worker_as_written, found.worker = found.worker, resolved(found.worker, found.worker)
+        paths = {name: found.worker.get(name, "") for name in ("plugin.path", "ottla.allowed.paths")}
+        set_default(replace(Worker(paths).access(files), is_operator=True))
         for _, message in typos(
             found.worker, [*(key.name for key in keys_of(WorkerConfig)), *known_keys(found.worker)]
         ):
@@ -118,7 +123,7 @@ def run(
     for name, config in found.connectors.items():
         for _, message in typos(config, known_keys(config)):
             raise typer.BadParameter(f"{name}: {message}")
-    _serve(texts, list(found.connectors.values()))
+    _serve(texts, found, files)
 
 
 @app.command()
@@ -132,7 +137,7 @@ def worker(
     found = _read([file])
     if "group.id" not in found.worker:
         raise typer.BadParameter(f"{file} has no group.id: workers with the same one share the work")
-    _serve(with_servers(found.worker, BOOTSTRAP_DEFAULT), [])
+    _serve(with_servers(found.worker, BOOTSTRAP_DEFAULT), found, [file])
 
 
 Connector = Annotated[str | None, typer.Option("--connector", "-c", help="Which one, where there are several.")]
@@ -155,10 +160,17 @@ def _chosen(words: list[str], wanted: str | None, url: str) -> tuple[dict[str, s
     import urllib.request
     from urllib.parse import quote
 
-    address = f"{url.rstrip('/')}/connectors/{quote(words[0], safe='')}/config"
+    from ottla.connect.access import Access, set_default
+
+    address = f"{url.rstrip('/')}/connectors/{quote(words[0], safe='')}"
     try:
-        with urlopen(address, timeout=30) as answer:
+        with urlopen(f"{address}/config", timeout=30) as answer:
             config = json.load(answer)
+        with urlopen(f"{address}/access", timeout=30) as response:
+            set_default(Access(**json.load(response)))  # the connector has no more rights here than in its worker
+        with urlopen(f"{address}/config", timeout=30) as response:
+            if json.load(response) != config:
+                raise typer.BadParameter(f"{words[0]} was changed while it was read: try again")
         with urlopen(f"{url.rstrip('/')}/converters", timeout=30) as answer:
             converters = json.load(answer)
         if hidden := [name for name, text in (converters | config).items() if text == "[hidden]"]:
@@ -174,12 +186,12 @@ def _chosen(words: list[str], wanted: str | None, url: str) -> tuple[dict[str, s
 def _parts(config: dict[str, str], worker_texts: dict[str, str], bootstrap_server: str) -> Any:
     """The connector's parts and the worker's settings. Raises typer.BadParameter."""
     from ottla.connect.runtime.parts import make_parts
-    from ottla.connect.tasks import resolved
+    from ottla.connect.tasks import checked
     from ottla.connect.worker_config import Worker
 
     try:
         settings = Worker(with_servers(worker_texts, bootstrap_server))
-        return make_parts(resolved(config, settings.texts), settings.texts), settings
+        return make_parts(checked(config, settings.texts), settings.texts), settings
     except ValueError as error:
         raise typer.BadParameter(str(error)) from error
 

@@ -134,13 +134,17 @@ def _run_samples(servers: str, stop: threading.Event) -> None:
             print(f"ottla: the sample data has stopped: {error}", file=sys.stderr)
 
 
-def _worker_settings(servers: str, url: str) -> str:
+def _worker_settings(servers: str, url: str, allowed: Sequence[Path], plugins: Sequence[Path]) -> str:
     topics = "".join(
         f"{name}.storage.topic=connect-{name}\n{name}.storage.replication.factor=1\n"
         for name in ("config", "offset", "status")
     )
     partitions = "offset.storage.partitions=1\nstatus.storage.partitions=1\n"
-    return f"bootstrap.servers={servers}\ngroup.id=connect\nlisteners={url}\n{topics}{partitions}"
+    folders = "".join(
+        f"{name}=" + ",".join(str(path.absolute()).replace("\\", "\\\\") for path in paths) + "\n"
+        for name, paths in (("ottla.allowed.paths", allowed), ("plugin.path", plugins))
+    )
+    return f"bootstrap.servers={servers}\ngroup.id=connect\nlisteners={url}\n{topics}{partitions}{folders}"
 
 
 @app.command()
@@ -152,6 +156,12 @@ def dev(
         Path | None, typer.Option("--data-dir", "-d", help="Where records are kept. Default: gone at the end.")
     ] = None,
     no_samples: Annotated[bool, typer.Option("--no-samples", help=f"Write no sample data into {TOPIC}.")] = False,
+    allow_path: Annotated[
+        list[Path] | None, typer.Option(help="A folder in which connectors may read and write. May be repeated.")
+    ] = None,
+    plugin_path: Annotated[
+        list[Path] | None, typer.Option(help="A folder with your own connectors and transforms. May be repeated.")
+    ] = None,
 ) -> None:
     """Start a broker, a schema registry, a Connect worker and the console, until Ctrl-C.
 
@@ -184,7 +194,7 @@ def dev(
             parts.announce("console", console)
             if not no_samples:
                 sampler.start()
-            settings.write_text(_worker_settings(servers, worker))
+            settings.write_text(_worker_settings(servers, worker, allow_path or (), plugin_path or ()))
             parts.start("schema registry", "registry", "-b", servers, "--port", ports[2])
             parts.start("connect worker", "connect", "worker", str(settings))
             parts.announce("schema registry", registry)

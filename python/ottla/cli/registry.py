@@ -21,6 +21,9 @@ def registry(
     host: Annotated[str, typer.Option(help="The address to listen on.")] = "127.0.0.1",
     port: Annotated[int, typer.Option(min=0, max=65_535, help="0 picks a free one.")] = 8081,
     topic: Annotated[str, typer.Option(help="Where schemas are kept; made if it is missing.")] = "_schemas",
+    allow_host: Annotated[
+        list[str] | None, typer.Option(help="A DNS name under which clients reach the registry. May be repeated.")
+    ] = None,
 ) -> None:
     """Run a schema registry with Confluent's API, for Avro, JSON Schema and Protobuf.
 
@@ -39,6 +42,6 @@ def registry(
     async def main() -> None:
         async with Admin(bootstrap_server) as admin:
             await reach(admin.network, bootstrap_server, timeout_ms=REACH_TIMEOUT_MS)
-        await run(bootstrap_server, host=host, port=port, topic=topic, on_ready=say)
+        await run(bootstrap_server, host=host, port=port, topic=topic, allowed_hosts=allow_host or (), on_ready=say)
 
     trio.run(main)

@@ -35,6 +35,8 @@ class Configurations:
 
     worker: dict[str, str] = field(default_factory=dict)
     connectors: dict[str, dict[str, str]] = field(default_factory=dict)
+    worker_as_written: dict[str, str] = field(default_factory=dict)
+    """`worker` before config providers filled it in."""
 
 
 def _text(name: str, value: Any) -> str:

@@ -1,8 +1,7 @@
 """What there is of connectors, converters, transforms and predicates, and under which names.
 
 Java's class names are names here, so that configurations load unchanged. A class of one's own is found by its entry
-point, or as
-`package.module:Class`. Modules are imported when a plugin is used.
+point, or as `package.module:Class` where `ottla.connect.access` allows it. Modules are imported when a plugin is used.
 """
 
 from __future__ import annotations
@@ -15,6 +14,8 @@ from importlib import import_module
 from importlib.metadata import entry_points
 from importlib.metadata import version as version_of
 from typing import Any, Final, Literal, cast
+
+from ottla.connect.access import load_named
 
 Kind = Literal["source", "sink", "converter", "header_converter", "transformation", "predicate"]
 
@@ -50,12 +51,14 @@ class Plugin:
     name: str
     place: str
     also: tuple[str, ...] = ()
+    is_registered: bool = True
+    """Built in or an entry point. False: a configuration named it as `package.module:Class`."""
 
     def load(self) -> Any:
         """The class. Raises UnknownPlugin, which names a library that is missing."""
         module, _, attribute = self.place.partition(":")
         try:
-            return getattr(import_module(module), attribute)
+            return getattr(import_module(module), attribute) if self.is_registered else load_named(self.place)
         except ModuleNotFoundError as error:
             extra = _EXTRAS.get(module.removeprefix("ottla.connect.connectors."), "connect")
             way_out = f": pip install 'ottla[{extra}]'" if module.startswith("ottla.") else ""
@@ -196,20 +199,22 @@ def _installed() -> Iterator[Plugin]:
                 yield plugin
 
 
-def _described(place: str, kind: Kind | None = None, also: tuple[str, ...] = ()) -> Plugin | None:
+def _described(
+    place: str, kind: Kind | None = None, also: tuple[str, ...] = (), *, is_registered: bool = True
+) -> Plugin | None:
     """The plugin of a Python class; None: it cannot be imported, or is none."""
     from ottla.connect.api import Connector, SinkTask
 
     name = place.replace(":", ".")
     try:
-        found = Plugin("source", name, place).load()
+        found = Plugin("source", name, place, (), is_registered).load()
     except UnknownPlugin:
         return None
     if kind is None and isinstance(found, type) and issubclass(found, Connector):
         kind = "sink" if issubclass(found.task_type, SinkTask) else "source"
         shown = found.class_names[0] if found.class_names else name
-        return Plugin(kind, shown, place, (name, *found.class_names, *also))
-    return Plugin(kind, name, place, also) if kind is not None else None
+        return Plugin(kind, shown, place, (name, *found.class_names, *also), is_registered)
+    return Plugin(kind, name, place, also, is_registered) if kind and hasattr(found, "config_type") else None
 
 
 @cache
@@ -236,9 +241,11 @@ def find(name: str, *kinds: Kind) -> Plugin:
     if found := [p for p in candidates if name in _short_names(p)]:
         return found[0]
     kind = None if set(kinds) & {"source", "sink"} else (kinds or (None,))[0]
-    if ":" in name and (described := _described(name, kind)) is not None:
+    if ":" in name and (described := _described(name, kind, is_registered=False)) is not None:
         return described
     known = ", ".join(sorted({p.name for p in candidates}))
     near = get_close_matches(name, [n for p in candidates for n in (p.name, *p.also, *_short_names(p))], 1, 0.8)
     hint = f" (did you mean {near[0]}?)" if near else ""
+    if ":" in name:
+        hint = " (a class of your own must be importable, and over REST defined in the worker's plugin.path)"
     raise UnknownPlugin(f"there is no {' or '.join(kinds) or 'plugin'} {name!r}{hint}; there are {known}")

@@ -22,11 +22,17 @@ MAGIC: Final = 0
 _PREFIX: Final = struct.Struct(">bI")
 
 
+def _check_urls(urls: tuple[str, ...]) -> str | None:
+    """urllib would also read `file:` URLs."""
+    is_http = all(url.lower().startswith(("http://", "https://")) for url in urls)
+    return None if is_http else "each URL must begin with http:// or https://"
+
+
 @dataclass(frozen=True, kw_only=True)
 class RegistryConfig:
     """Under the names that Confluent's converters have."""
 
-    schema_registry_url: Annotated[tuple[str, ...], Setting("Where the schema registry is.")]
+    schema_registry_url: Annotated[tuple[str, ...], Setting("Where the schema registry is.", check=_check_urls)]
     auto_register_schemas: Annotated[bool, Setting("New schemas are registered; else they have to be there.")] = True
     basic_auth_user_info: Annotated[Secret | None, Setting("`user:password` of the registry.")] = None
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import Final
+from typing import Any, Final
+from urllib.parse import quote, unquote
 
 from ottla.connect.plugins import UnknownPlugin, find
 from ottla.connect.settings import HIDDEN, ConfigType, keys_of
@@ -31,6 +32,37 @@ def masked(config: Mapping[str, str]) -> dict[str, str]:
     """The configuration with `[hidden]` for its secrets. A reference to a config provider is not a secret."""
     hidden = secrets_of(config)
     return {k: HIDDEN if k in hidden and not v.startswith("${") else v for k, v in config.items()}
+
+
+def without_provided(text: str, values: Iterable[str]) -> str:
+    """Return a message with `[hidden]` for the values of config providers.
+
+    The caller chooses the setting that a value goes into, so a message may quote it inside other text, in another
+    case, escaped, or split up as a list or a URL. Each of its words is therefore hidden too.
+    """
+    forms: set[str] = set()
+    for value in values:
+        for form in (value, unquote(value), quote(value, safe="", errors="replace"), repr(value), ascii(value)):
+            forms |= {part for part in re.findall(r"\w+", form) if len(part) >= LENGTH_MIN}
+        forms |= {value.strip(), repr(value)[1:-1], *(part.strip() for part in re.split(r"[,\n]", value))}
+    patterns = [
+        re.escape(form) if len(form) >= LENGTH_MIN else rf"(?<!\w){re.escape(form)}(?!\w)"
+        for form in sorted(filter(None, forms), key=len, reverse=True)
+    ]
+    return re.sub("|".join([re.escape(HIDDEN), *patterns]), HIDDEN, text, flags=re.IGNORECASE)
+
+
+def json_without_provided(content: Any, values: set[str]) -> Any:
+    """`without_provided` for the texts of a JSON value that hold a provided value, or an item of a provided list."""
+    if isinstance(content, dict):
+        return {name: json_without_provided(part, values) for name, part in content.items()}
+    if isinstance(content, list):
+        return [json_without_provided(part, values) for part in content]
+    items = (item.strip() for value in values for item in value.split(","))
+    is_provided = isinstance(content, str) and any(
+        item == content or (len(item) >= LENGTH_MIN and item in content) for item in items
+    )
+    return without_provided(content, values) if is_provided else content
 
 
 def scrubbed(text: str, secrets: Iterable[str]) -> str:

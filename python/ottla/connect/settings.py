@@ -21,11 +21,13 @@ import inspect
 import re
 import types
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import MISSING, dataclass, fields
 from enum import Enum, StrEnum
 from functools import cache
 from typing import Annotated, Any, Final, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+
+from ottla.connect.access import current, path_problem
 
 Importance = Literal["HIGH", "MEDIUM", "LOW"]
 Width = Literal["NONE", "SHORT", "MEDIUM", "LONG"]
@@ -109,6 +111,7 @@ class ConfigKey:
     dependents: tuple[str, ...] = ()
     check: Callable[[Any], str | None] | None = None
     recommended: tuple[str, ...] = ()
+    paths: Callable[[Any], Iterable[str]] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +121,8 @@ class Setting:
     `name` is the key where it is not the field's name with dots; `choices` are the only values that there are
     (in upper case, with `any_case`);
     `pattern` says what a text must match as a whole. `importance` is HIGH for what is required and MEDIUM for the rest.
+    `paths` returns the local files, folders and sockets that a value names (see `ottla.connect.paths`). They are
+    checked against the worker's `ottla.allowed.paths` before `check` runs.
     """
 
     documentation: str
@@ -133,6 +138,7 @@ class Setting:
     minimum: float | None = None
     maximum: float | None = None
     check: Callable[[Any], str | None] | None = None
+    paths: Callable[[Any], Iterable[str]] | None = None
 
 
 _TYPES: Final[Mapping[Any, ConfigType]] = {
@@ -216,6 +222,7 @@ def _described(config_type: Any) -> tuple[tuple[str, Any, ConfigKey], ...]:
             dependents=setting.dependents,
             check=_checker(setting, choices),
             recommended=choices,
+            paths=setting.paths,
         )
         in_group[setting.group] += 1
         found.append((declared.name, plain, key))
@@ -225,6 +232,16 @@ def _described(config_type: Any) -> tuple[tuple[str, Any, ConfigKey], ...]:
 def keys_of(config_type: type) -> tuple[ConfigKey, ...]:
     """The keys of a typed configuration, in the order of its fields."""
     return tuple(key for _, _, key in _described(config_type))
+
+
+def paths_problem(paths: Callable[..., Iterable[str]], *arguments: Any) -> str | None:
+    """Return why the connector may not use the paths that `paths(*arguments)` names; None if it may."""
+    if current().is_operator:
+        return None
+    try:
+        return next(filter(None, map(path_problem, paths(*arguments))), None)
+    except ValueError as error:
+        return str(error)
 
 
 def parse_value(key: ConfigKey, text: str | None) -> Any:
@@ -237,7 +254,9 @@ def parse_value(key: ConfigKey, text: str | None) -> Any:
         value = _parse(key.type, text)
     except ValueError as error:
         raise ConfigError(key.name, f"Invalid value {text} for configuration {key.name}: {error}") from None
-    problem = key.check(value) if key.check is not None else None
+    problem = paths_problem(key.paths, value) if key.paths is not None else None
+    if problem is None and key.check is not None:
+        problem = key.check(value)
     if problem is not None:
         shown = HIDDEN if key.type is ConfigType.PASSWORD else text
         raise ConfigError(key.name, f"Invalid value {shown} for configuration {key.name}: {problem}")

@@ -6,32 +6,65 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
-from ottla.broker.config_providers import PROVIDERS, fill_in
+from ottla.broker.config_providers import PROVIDERS, InvalidPlaceholder, fill_in
 from ottla.connect.api import ConnectError, Connector, SinkTask
 from ottla.connect.connector_config import ConnectorKind, read_common
+from ottla.connect.paths import client_paths
 from ottla.connect.plugins import find
-from ottla.connect.settings import InvalidConfig, read_config
+from ottla.connect.settings import ConfigError, InvalidConfig, paths_problem, read_config
 
 
-def resolved(config: Mapping[str, str], worker: Mapping[str, str]) -> dict[str, str]:
-    """The configuration with what config providers say in place of `${file:...}` and the like. Raises ValueError."""
+def resolved(config: Mapping[str, str], worker: Mapping[str, str], values: set[str] | None = None) -> dict[str, str]:
+    """Return the configuration with `${file:...}` and the like filled in by the worker's config providers.
+
+    Args:
+        config: Its own `config.providers*` settings enable nothing.
+        worker: The worker's settings.
+        values: Receives what the providers returned, for `secrets.without_provided`.
+
+    Raises:
+        InvalidPlaceholder: A reference cannot be filled in.
+    """
     providers = {name: text for name, text in worker.items() if name.startswith(PROVIDERS)}
-    found = fill_in({**config, **providers}, os.environ)
-    return {name: text for name, text in found.items() if name in config}
+    own = {name: text for name, text in config.items() if not name.startswith(PROVIDERS)}
+    found = fill_in(own | providers, os.environ, values)
+    for name in ("name", "transforms", "predicates"):  # responses repeat these in the names of other things
+        if found.get(name) != config.get(name):
+            raise InvalidPlaceholder(f"{name} cannot come from a config provider: write its value out")
+    return {name: found[name] if name in own else text for name, text in config.items()}
+
+
+def client_path_errors(texts: Mapping[str, str]) -> list[ConfigError]:
+    """Return an error for each setting of a Kafka client that names a file which the connector may not use."""
+    return [
+        ConfigError(name, f"Invalid value for configuration {name}: {problem}")
+        for name, text in texts.items()
+        if (problem := paths_problem(client_paths, name, text))
+    ]
+
+
+def checked(config: Mapping[str, str], worker: Mapping[str, str], values: set[str] | None = None) -> dict[str, str]:
+    """`resolved`, for callers that open Kafka clients. Raises InvalidConfig for `client_path_errors`."""
+    texts = resolved(config, worker, values)
+    if errors := client_path_errors(texts):
+        raise InvalidConfig(errors)
+    return texts
 
 
 def kind_of(connector: type[Connector[Any]]) -> ConnectorKind:
     return "sink" if issubclass(connector.task_type, SinkTask) else "source"
 
 
-def task_configs(config: Mapping[str, str], worker: Mapping[str, str]) -> list[dict[str, str]]:
+def task_configs(
+    config: Mapping[str, str], worker: Mapping[str, str], values: set[str] | None = None
+) -> list[dict[str, str]]:
     """What each task of a connector is told: the connector's settings, as they were written, and its own.
 
     Raises whatever the connector raises, InvalidConfig, ConnectError.
     """
     plugin = find(config["connector.class"], "source", "sink")
     connector_type = plugin.load()
-    texts = resolved(config, worker)
+    texts = checked(config, worker, values)
     common, errors = read_common(kind_of(connector_type), texts)
     if errors:
         raise InvalidConfig(errors)
@@ -40,4 +73,5 @@ def task_configs(config: Mapping[str, str], worker: Mapping[str, str]) -> list[d
     if len(made) > tasks_max and common["tasks.max.enforce"]:
         raise ConnectError(f"the connector makes {len(made)} tasks, and tasks.max is {tasks_max}")
     task_class = plugin.name.removesuffix("Connector") + "Task"
+    made = [{k: config[k] if text == texts.get(k) else text for k, text in own.items()} for own in made]
     return [{**config, **own, "task.class": task_class} for own in made]

@@ -16,7 +16,7 @@ from ottla.connect.connector_config import ConnectorKind, connector_keys
 from ottla.connect.errors import RestError, bad_request
 from ottla.connect.pipeline import SIMPLE_HEADERS, below, names
 from ottla.connect.plugins import Plugin, UnknownPlugin
-from ottla.connect.secrets import masked, scrubbed
+from ottla.connect.secrets import masked, scrubbed, without_provided
 from ottla.connect.settings import (
     HIDDEN,
     REQUIRED,
@@ -29,7 +29,7 @@ from ottla.connect.settings import (
     read_config,
     refusals,
 )
-from ottla.connect.tasks import kind_of, resolved
+from ottla.connect.tasks import client_path_errors, kind_of, resolved
 from ottla.connect.worker_config import WorkerConfig
 
 Json = dict[str, Any]
@@ -124,8 +124,9 @@ class _Validation:
         self._plugin, self._connector = plugin, plugin.load()
         self._worker, self._written = worker, config
         self.problem: str | None = None
+        self.provided: set[str] = set()
         try:
-            self.config: Mapping[str, str] = resolved(config, worker)
+            self.config: Mapping[str, str] = resolved(config, worker, self.provided)
         except InvalidPlaceholder as error:
             self.config, self.problem = config, str(error)
         self.kind: ConnectorKind = kind_of(self._connector)
@@ -141,6 +142,9 @@ class _Validation:
         for error in refusals(self._connector.config_type, self.config):
             self.found[error.name] = Checked(ConfigKey(error.name, ConfigType.STRING, None), None, [error.message])
         self._check_overrides()
+        for error in client_path_errors(self.config):
+            key = ConfigKey(error.name, ConfigType.STRING, None)
+            self.found[error.name] = Checked(key, self.config[error.name], [error.message])
         self._check_converters()
         if self.kind == "sink":
             self._check_topics()
@@ -157,7 +161,8 @@ class _Validation:
         """The answer shows references to config providers, never what they stand for."""
         shown = {name: text for name, text in masked(self._written).items() if text != self.config[name]}
         for name, checked in self.found.items():
-            checked.errors = [scrubbed(error, map(self.config.__getitem__, shown)) for error in checked.errors]
+            errors = (scrubbed(error, map(self.config.__getitem__, shown)) for error in checked.errors)
+            checked.errors = [without_provided(error, self.provided) for error in errors]
             if name in shown and checked.value != HIDDEN:
                 checked.value = shown[name]
 
@@ -319,7 +324,12 @@ def validate(
 ) -> Json:
     """The answer of the REST API: definitions, values and errors of all keys."""
     validation = _Validation(plugin, config, worker)
-    validation.run(is_exactly_once=is_exactly_once)
+    try:
+        validation.run(is_exactly_once=is_exactly_once)
+    except Exception as error:
+        if not validation.provided:
+            raise
+        raise RestError(500, without_provided(f"{type(error).__name__}: {error}", validation.provided)) from None
     found = list(validation.found.values())
     groups = dict.fromkeys(checked.key.group for checked in found if checked.key.group is not None)
     return {

@@ -4,12 +4,15 @@ them.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import os
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Annotated, Final
 
 from ottla.client.core.configuration import CONSUMER, PRODUCER, Table
-from ottla.connect.settings import ConfigError, Setting, read_config
+from ottla.connect.access import ALLOWED_PATHS, Access, is_below
+from ottla.connect.settings import ConfigError, InvalidConfig, Setting, read_config
 
 KEY_CONVERTER: Final = "org.apache.kafka.connect.storage.StringConverter"
 _SECURITY: Final = ("security.", "sasl.", "ssl.")
@@ -55,6 +58,14 @@ class WorkerConfig:
         str, Setting("Which client settings a connector may change: All, Allowlist, Principal or None.")
     ] = "All"
     connector_client_config_override_allowlist: Annotated[tuple[str, ...], Setting("Those of Allowlist.")] = ()
+    plugin_path: Annotated[tuple[str, ...], Setting("Folders with the modules that connectors may name.")] = ()
+    allowed_paths: Annotated[
+        tuple[str, ...],
+        Setting("Folders in which connectors created over REST may read and write.", name=ALLOWED_PATHS),
+    ] = ()
+    allowed_hosts: Annotated[
+        tuple[str, ...], Setting("More DNS names under which clients reach the REST API.", name="ottla.allowed.hosts")
+    ] = ()
     rest_extension_classes: Annotated[str, Setting("Java's extensions cannot be loaded.")] = ""
     task_restarts_max: Annotated[
         int,
@@ -92,14 +103,40 @@ class WorkerConfig:
 class Worker:
     """A worker's settings, typed and as they were written."""
 
-    def __init__(self, texts: Mapping[str, str]) -> None:
-        """Raises InvalidConfig."""
+    def __init__(self, texts: Mapping[str, str], written: Mapping[str, str] | None = None) -> None:
+        """Raises InvalidConfig. `written` has the settings before config providers filled them in."""
+        self.written = written or {}
         own = dict(texts)
         own.setdefault("key.converter", KEY_CONVERTER)
         if "value.converter" not in own:
             own |= {"value.converter": VALUE_CONVERTER, "value.converter.schemas.enable": "false"}
         self.texts: Mapping[str, str] = own
         self.config = read_config(WorkerConfig, own)
+
+    def access(self, files: Sequence[Path] = ()) -> Access:
+        """Return the rights of connectors that arrive over REST.
+
+        Args:
+            files: The configuration files on the command line.
+
+        Raises:
+            InvalidConfig: `ottla.allowed.paths` and `plugin.path` overlap.
+        """
+        allowed = [os.path.realpath(path) for path in self.config.allowed_paths if path]
+        plugins = [os.path.realpath(path) for path in self.config.plugin_path if path]
+        for folder in allowed:
+            for other in plugins:
+                if is_below(folder, [other]) or is_below(other, [folder]):
+                    text = f"{ALLOWED_PATHS} has {folder} and plugin.path has {other}, so a sink could write code"
+                    raise InvalidConfig([ConfigError(ALLOWED_PATHS, f"{text}: use folders that do not overlap")])
+        own = [*files, self.config.offset_storage_file_filename, os.environ.get("OTTLA_CLIENT_CONFIG")]
+        folders = [*(file.parent for file in files), Path.cwd()] if files else []
+        return Access(
+            allowed_paths=allowed,
+            plugin_path=plugins,
+            operator_folders=list(dict.fromkeys(map(os.path.realpath, folders))),
+            worker_files=[os.path.realpath(file) for file in own if file],
+        )
 
     def client_settings(self, table: Table, prefix: str, *overrides: Mapping[str, str]) -> dict[str, str]:
         """Settings of a client: the worker's own, those with a prefix, and then the connector's."""

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from ipaddress import ip_address
 from typing import Final
-from urllib.parse import urlsplit
 
 from starlette.datastructures import Headers
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from ottla.common.asgi import is_cross_origin, is_known_host
 
 BODY_BYTES_MAX: Final = 4 << 20
 _POLICY: Final = (
@@ -26,7 +26,7 @@ _HEADERS: Final = (
 class Guard:
     def __init__(self, app: ASGIApp, hosts: Collection[str]) -> None:
         """Args: hosts: Names for the Host header beside localhost. IP addresses pass: DNS cannot rebind them."""
-        self._app, self._hosts = app, {"localhost", *(host.lower() for host in hosts)}
+        self._app, self._hosts = app, hosts
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async def send_with_headers(message: Message) -> None:
@@ -39,11 +39,10 @@ class Guard:
 
     def _refusal(self, method: str, headers: Headers) -> PlainTextResponse | None:
         host, is_read = headers.get("host", "").lower(), method in ("GET", "HEAD")
-        if not self._is_own(host):
+        if not is_known_host(host, self._hosts):
             return PlainTextResponse("The console does not answer to this host name. See --allow-host.\n", 403)
         is_link = is_read and headers.get("sec-fetch-dest") == "document"
-        is_foreign = headers.get("sec-fetch-site", "none") not in ("none", "same-origin") and not is_link
-        if is_foreign or headers.get("origin", f"http://{host}").lower() not in (f"http://{host}", f"https://{host}"):
+        if is_cross_origin(headers, allow_links=is_link):
             return PlainTextResponse("The console refuses requests from other origins.\n", 403)
         if is_read:
             return None
@@ -53,10 +52,3 @@ class Guard:
         if not length.isdecimal() or int(length) > BODY_BYTES_MAX or "transfer-encoding" in headers:
             return PlainTextResponse(f"A form needs a Content-Length of at most {BODY_BYTES_MAX} bytes.\n", 413)
         return None
-
-    def _is_own(self, host: str) -> bool:
-        try:
-            name = urlsplit(f"//{host}").hostname or ""
-            return "@" not in host and (name in self._hosts or bool(ip_address(name)))
-        except ValueError:
-            return False

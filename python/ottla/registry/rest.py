@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from importlib.metadata import version as version_of
 from typing import Any, Final, TypeVar
 from urllib.parse import unquote
@@ -311,10 +311,11 @@ async def _on_deep_nesting(request: Request, error: Exception) -> Response:
     return await _on_registry_error(request, invalid_schema("The schema is nested too deeply"))
 
 
-def application(topic: SchemasTopic) -> ASGIApp:
+def application(topic: SchemasTopic, hosts: Collection[str] = ()) -> ASGIApp:
     handlers: dict[Any, Any] = {
         RegistryError: _on_registry_error,
         HTTPException: _on_http_error,
         RecursionError: _on_deep_nesting,
     }
-    return RefuseWebSites(KeepEncodedPaths(Starlette(routes=_routes(Pages(topic)), exception_handlers=handlers)))
+    app = KeepEncodedPaths(Starlette(routes=_routes(Pages(topic)), exception_handlers=handlers))
+    return RefuseWebSites(app, hosts, setting="the registry's --allow-host")

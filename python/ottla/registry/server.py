@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import trio
 from hypercorn.config import Config
@@ -21,6 +21,7 @@ async def run(
     port: int,
     topic: str = "_schemas",
     timeout_ms: int = 10_000,
+    allowed_hosts: Sequence[str] = (),
     on_ready: Callable[[str], None],
 ) -> None:
     """Serve until SIGTERM or SIGINT. `on_ready` is told the address once the topic was read. Raises KafkaError."""
@@ -43,7 +44,8 @@ async def run(
                     stop.set()
 
         async def serve_http(task_status: trio.TaskStatus[list[str]]) -> None:
-            await serve(application(schemas), config, shutdown_trigger=stop.wait, task_status=task_status)  # type: ignore[arg-type]
+            app = application(schemas, [host, *allowed_hosts])
+            await serve(app, config, shutdown_trigger=stop.wait, task_status=task_status)  # type: ignore[arg-type]
             nursery.cancel_scope.cancel()
 
         await nursery.start(stop_on_signal)

@@ -49,7 +49,7 @@ class BrokerProcess:
     def launch(self) -> None:
         """Start, and do not wait."""
         log_dirs = self.settings.get("log.dirs", str(self.data_dir))
-        command = [sys.executable, "-m", "ottla.broker", "--data-dir", log_dirs, "--port", str(self.port)]
+        command = [sys.executable, "-P", "-m", "ottla.broker", "--data-dir", log_dirs, "--port", str(self.port)]
         for key, value in self.settings.items():
             command += ["--set", f"{key}={value}"]
         environment = {k: v for k, v in os.environ.items() if not k.startswith("OTTLA_")}

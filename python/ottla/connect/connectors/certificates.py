@@ -6,6 +6,7 @@ from typing import Final
 
 from ottla.common.tls import client_context
 from ottla.connect.api import Setting
+from ottla.connect.paths import local_path
 
 
 def check_certificates(path: str) -> str | None:
@@ -17,4 +18,4 @@ def check_certificates(path: str) -> str | None:
     return None
 
 
-TRUSTED: Final = Setting("The certificates that are trusted, a PEM file.", check=check_certificates)
+TRUSTED: Final = Setting("The certificates that are trusted, a PEM file.", check=check_certificates, paths=local_path)

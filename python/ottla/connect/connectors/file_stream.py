@@ -8,7 +8,6 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import accumulate
-from pathlib import Path
 from typing import IO, Annotated
 
 from ottla.connect.api import (
@@ -24,6 +23,7 @@ from ottla.connect.api import (
     SourceValues,
 )
 from ottla.connect.convert.text import text_of
+from ottla.connect.paths import allowed_path, local_path
 from ottla.connect.settings import ConfigType
 from ottla.connect.transform.headers import not_empty
 
@@ -34,9 +34,10 @@ FILENAME, POSITION = "filename", "position"
 
 @dataclass(frozen=True, kw_only=True)
 class FileStreamSourceConfig:
-    file: Annotated[str | None, Setting("The file to read; standard input where it is not set.", importance="HIGH")] = (
-        None
-    )
+    file: Annotated[
+        str | None,
+        Setting("The file to read; standard input where it is not set.", importance="HIGH", paths=local_path),
+    ] = None
     topic: Annotated[str, Setting("The topic to write to.", check=not_empty)]
     batch_size: Annotated[int, Setting("At most so many lines at a time.", importance="LOW", kind=ConfigType.INT)] = (
         2000
@@ -79,7 +80,7 @@ class FileStreamSourceTask(SourceTask[FileStreamSourceConfig]):
             self._file = sys.stdin.buffer
             return True
         try:
-            self._file = Path(path).open("rb", buffering=0)  # noqa: SIM115
+            self._file = allowed_path(path).open("rb", buffering=0)
         except FileNotFoundError:
             return False
         except OSError as error:
@@ -130,7 +131,8 @@ class FileStreamSource(Connector[FileStreamSourceConfig]):
 @dataclass(frozen=True, kw_only=True)
 class FileStreamSinkConfig:
     file: Annotated[
-        str | None, Setting("The file to append to; standard output where it is not set.", importance="HIGH")
+        str | None,
+        Setting("The file to append to; standard output where it is not set.", importance="HIGH", paths=local_path),
     ] = None
 
 
@@ -140,7 +142,7 @@ class FileStreamSinkTask(SinkTask[FileStreamSinkConfig]):
     def start(self) -> None:
         path = self.config.file
         try:
-            self._file = sys.stdout.buffer if path is None else Path(path).open("ab")  # noqa: SIM115
+            self._file = sys.stdout.buffer if path is None else allowed_path(path).open("ab")
         except OSError as error:
             raise ConnectError(f"{path} cannot be written: {error.strerror}") from error
 

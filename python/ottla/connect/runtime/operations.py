@@ -10,14 +10,12 @@ import trio
 
 from ottla.client import TopicPartition
 from ottla.client.core.records import OffsetAndMetadata
-from ottla.connect import tasks as making
-from ottla.connect.api import ConnectError, SinkTask
 from ottla.connect.errors import RestError, bad_request, not_found
-from ottla.connect.plugins import UnknownPlugin, find
+from ottla.connect.plugins import UnknownPlugin
 from ottla.connect.runtime.clients import open_admin
 from ottla.connect.runtime.worker import Worker
-from ottla.connect.secrets import masked
-from ottla.connect.settings import HIDDEN, InvalidConfig, read_config
+from ottla.connect.secrets import json_without_provided, masked, without_provided
+from ottla.connect.settings import HIDDEN, read_config
 from ottla.connect.validation import refuse_invalid
 from ottla.connect.worker.codec import TaskId
 from ottla.connect.worker.configs import (
@@ -61,15 +59,17 @@ class Operations:
         count = len(self._journal.configs.tasks.get(name, ())) if tasks is None else tasks
         return {
             "name": name,
-            "config": masked(config),
+            "config": self._masked(config),
             "tasks": [{"connector": name, "task": number} for number in range(count)],
             "type": self.type_of(config),
         }
 
-    @staticmethod
-    def type_of(config: Config) -> str:
+    def _masked(self, config: Config) -> dict[str, str]:
+        return self._worker.access_of(config).call(masked, config)
+
+    def type_of(self, config: Config) -> str:
         try:
-            return find(config.get("connector.class", ""), "source", "sink").kind
+            return self._worker.plugin_of(config).kind
         except UnknownPlugin:
             return "unknown"
 
@@ -173,16 +173,24 @@ class Operations:
             await self._journal.write_configs(deletion_records(name))
 
     def tasks(self, name: str) -> list[Json]:
-        self.config(name)
-        tasks = self._journal.configs.tasks.get(name, ())
-        return [{"id": {"connector": name, "task": i}, "config": masked(config)} for i, config in enumerate(tasks)]
+        # A task's share of a list that a config provider returned is shown as the reference.
+        references = {key: text for key, text in self._masked(self.config(name)).items() if "${" in text}
+        shown = [self._masked(config) for config in self._journal.configs.tasks.get(name, ())]
+        shown = [{key: references.get(key, text) for key, text in config.items()} for config in shown]
+        return [{"id": {"connector": name, "task": i}, "config": config} for i, config in enumerate(shown)]
 
     # topics
 
-    def topics(self, name: str) -> Json:
+    async def topics(self, name: str) -> Json:
         if not self._worker.settings.config.topic_tracking_enable:
             raise RestError(403, "Topic tracking is disabled.")
-        return {name: {"topics": list(self._journal.statuses.topics.get(name, {}))}}
+        topics = list(self._journal.statuses.topics.get(name, {}))
+        return {name: {"topics": await self._without_provided(name, topics)}}
+
+    async def _without_provided(self, name: str, content: list[Any]) -> Any:
+        if not any("${" in text for text in self._journal.configs.connectors.get(name, {}).values()):
+            return content
+        return json_without_provided(content, await self._worker.refresh_provided(name))
 
     async def reset_topics(self, name: str) -> None:
         settings = self._worker.settings.config
@@ -194,7 +202,7 @@ class Operations:
     # offsets
 
     def _is_sink(self, name: str) -> bool:
-        return issubclass(find(self.config(name)["connector.class"], "source", "sink").load().task_type, SinkTask)
+        return self._worker.plugin_of(self.config(name)).kind == "sink"
 
     def _group(self, name: str) -> str:
         return self.config(name).get("consumer.override.group.id", f"connect-{name}")
@@ -202,18 +210,17 @@ class Operations:
     async def offsets(self, name: str) -> Json:
         if not self._is_sink(name):
             found = [{"partition": p, "offset": o} for p, o in await self._journal.offsets_of(name)]
-            return {"offsets": found}
+            return {"offsets": await self._without_provided(name, found)}
         async with open_admin(self._worker.settings.consumer_settings()) as admin:
             committed = await admin.offsets.committed(self._group(name), None)
-        return {
-            "offsets": [
-                {
-                    "partition": {"kafka_topic": place.topic, "kafka_partition": place.partition},
-                    "offset": {"kafka_offset": at.offset},
-                }
-                for place, at in sorted(committed.items())
-            ]
-        }
+        found = [
+            {
+                "partition": {"kafka_topic": place.topic, "kafka_partition": place.partition},
+                "offset": {"kafka_offset": at.offset},
+            }
+            for place, at in sorted(committed.items())
+        ]
+        return {"offsets": await self._without_provided(name, found)}
 
     def _check_stopped(self, name: str) -> None:
         self.config(name)
@@ -246,18 +253,19 @@ class Operations:
         return "The offsets for this connector have been reset successfully"
 
     async def _alter_source(self, name: str, offsets: Offsets) -> None:
-        config, worker = self.config(name), self._worker.settings.texts
+        config, worker = self.config(name), self._worker
 
-        def check() -> None:
-            connector = find(config["connector.class"], "source").load()
-            made = connector(read_config(connector.config_type, making.resolved(config, worker)))
+        def check(texts: Mapping[str, str]) -> None:
+            connector = worker.plugin_of(config).load()
+            made = connector(read_config(connector.config_type, texts))
             for partition, offset in offsets:
                 made.check_offset(partition, offset)
 
         try:
-            await trio.to_thread.run_sync(check)
-        except (ConnectError, InvalidConfig) as error:
-            raise RestError(500, f"the connector refuses the offsets: {error}") from error
+            await trio.to_thread.run_sync(worker.access_of(config).call, check, await worker.resolve(name, config))
+        except Exception as error:
+            reason = without_provided(str(error), worker.provided(name))
+            raise RestError(500, f"the connector refuses the offsets: {reason}") from error
         await self._journal.write_offsets(name, [offset_record(name, p, o) for p, o in offsets])
 
     async def _alter_sink(self, name: str, offsets: Offsets) -> None:

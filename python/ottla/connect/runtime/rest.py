@@ -7,8 +7,9 @@ import logging
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
+from dataclasses import asdict
 from importlib.metadata import version as version_of
 from typing import Any, Final
 from urllib.parse import quote, unquote
@@ -23,13 +24,15 @@ from starlette.types import ASGIApp
 from ottla.common.asgi import KeepEncodedPaths, RefuseWebSites
 from ottla.common.tls import urlopen
 from ottla.connect import plugins
+from ottla.connect.api import ConnectError
 from ottla.connect.convert.text import float_text
 from ottla.connect.errors import RestError, bad_request
 from ottla.connect.plugins import UnknownPlugin
 from ottla.connect.runtime.loggers import LEVELS
 from ottla.connect.runtime.operations import Operations
 from ottla.connect.runtime.worker import Worker
-from ottla.connect.secrets import masked
+from ottla.connect.secrets import masked, without_provided
+from ottla.connect.settings import HIDDEN
 from ottla.connect.validation import definition, plugin_keys, validate
 from ottla.connect.worker.codec import TaskId
 from ottla.connect.worker.configs import TargetState, logger_record
@@ -183,14 +186,20 @@ class Pages:
 
     async def converters(self, request: Request) -> Response:
         """The worker's converters, for `preview` and `replay`: Kafka Connect has nothing like it."""
-        return answer(masked(self._worker.settings.converter_settings()))
+        settings = self._worker.settings
+        shown = masked(settings.converter_settings())
+        provided = [key for key in shown if settings.written.get(key, settings.texts[key]) != settings.texts[key]]
+        return answer(shown | dict.fromkeys(provided, HIDDEN))
+
+    async def access(self, request: Request) -> Response:
+        """A connector's rights, which `preview` and `replay` keep to. Kafka Connect has nothing like it."""
+        access = self._worker.access_of(self._operations.config(_name(request)))
+        return answer(asdict(access))
 
     async def replay(self, request: Request) -> Response:
         """Send a connector's dead letters through it again. Kafka Connect has nothing like it."""
-        from ottla.connect.api import ConnectError
         from ottla.connect.runtime.parts import make_parts
         from ottla.connect.runtime.replay import replay
-        from ottla.connect.tasks import resolved
 
         name, settings = _name(request), self._worker.settings
         config = self._operations.config(name)
@@ -198,15 +207,17 @@ class Pages:
             raise RestError(409, f"The dead letters of {name} are being replayed already.")
         self._replaying.add(name)
         try:
-            texts = await _in_thread(resolved, config, settings.texts)
-            sent, failed = await replay(
-                await _in_thread(make_parts, texts, settings.texts),
-                settings.consumer_settings(texts),
-                settings.producer_settings(texts),
-                on_failure=lambda letter, error: log.warning("%s: a dead letter failed again: %s", name, error),
-            )
-        except (ConnectError, ValueError) as error:
-            raise bad_request(str(error)) from error
+            texts = await self._worker.resolve(name, config)
+            with self._worker.access_of(config).applied():
+                sent, failed = await replay(
+                    await _in_thread(make_parts, texts, settings.texts),
+                    settings.consumer_settings(texts),
+                    settings.producer_settings(texts),
+                    on_failure=lambda letter, error: log.warning("%s: a dead letter failed again: %s", name, error),
+                )
+        except Exception as error:
+            status = 400 if isinstance(error, ConnectError | ValueError) else 500
+            raise RestError(status, without_provided(str(error), self._worker.provided(name))) from error
         finally:
             self._replaying.discard(name)
         return answer({"sent": sent, "failed": failed})
@@ -240,7 +251,7 @@ class Pages:
         return Response(status_code=204)
 
     async def topics(self, request: Request) -> Response:
-        return answer(self._operations.topics(_name(request)))
+        return answer(await self._operations.topics(_name(request)))
 
     async def reset_topics(self, request: Request) -> Response:
         await self._operations.reset_topics(_name(request))
@@ -408,6 +419,7 @@ def _routes(pages: Pages, forwarding: _Forwarding) -> list[Route]:
         one + "/tasks/{task}/restart": {"POST": pages.restart_task},
         one + "/restart": {"POST": pages.restart},
         one + "/replay": {"POST": pages.replay},
+        one + "/access": {"GET": pages.access},
         one + "/pause": {"PUT": pages.pause},
         one + "/resume": {"PUT": pages.resume},
         one + "/stop": {"PUT": pages.stop},
@@ -453,8 +465,8 @@ async def _on_http_error(request: Request, error: Exception) -> Response:
     return answer({"error_code": error.status_code, "message": text}, error.status_code)
 
 
-def application(worker: Worker, operations: Operations, cluster_id: str) -> ASGIApp:
-    """Serve a worker that has read its topics."""
+def application(worker: Worker, operations: Operations, cluster_id: str, hosts: Collection[str] = ()) -> ASGIApp:
+    """Serve a worker that has read its topics, under the DNS names `hosts` and those of this machine."""
     made = Starlette(
         routes=_routes(Pages(worker, operations, cluster_id), _Forwarding(worker)),
         exception_handlers={
@@ -464,4 +476,4 @@ def application(worker: Worker, operations: Operations, cluster_id: str) -> ASGI
             Exception: _on_failure,
         },
     )
-    return RefuseWebSites(KeepEncodedPaths(made))
+    return RefuseWebSites(KeepEncodedPaths(made), hosts, setting="the worker's ottla.allowed.hosts")

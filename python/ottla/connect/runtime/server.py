@@ -7,6 +7,7 @@ import signal
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -17,6 +18,7 @@ from hypercorn.config import Config
 from hypercorn.trio import serve
 
 from ottla.common.asgi import naming_the_address
+from ottla.connect.access import set_default
 from ottla.connect.runtime.clients import open_admin
 from ottla.connect.runtime.journal import Journal, JournalTopic, LocalJournal, TopicJournal
 from ottla.connect.runtime.members import WorkerMembership, follow_members
@@ -115,17 +117,23 @@ async def run(
     settings: WorkerSettings,
     connectors: Sequence[Mapping[str, str]] = (),
     *,
+    files: Sequence[Path] = (),
     on_ready: Callable[[str], None],
 ) -> None:
     """Serve until SIGTERM or SIGINT.
 
     Args:
-        connectors: Made at the start, for a worker alone.
+        connectors: Made at the start, for a worker alone. They are the operator's, and may use any file and module.
+        files: The configuration files, beside which the operator's modules may be.
         on_ready: Told the address once requests are answered.
     Raises: KafkaError, OSError, InvalidConfig, RestError for a connector that cannot be made.
     """
+    access = settings.access(files)
+    set_default(access)
     http = Config()
     http.bind = [listening_address(settings)]
+    advertised = settings.config.rest_advertised_host_name or ""
+    hosts = [http.bind[0].rpartition(":")[0], advertised, *settings.config.allowed_hosts]
     http.graceful_timeout = 1
     http.accesslog = None
     http.loglevel = "WARNING"
@@ -151,9 +159,9 @@ async def run(
             async with trio.open_nursery() as nursery:
                 if isinstance(journal, TopicJournal):
                     nursery.start_soon(journal.follow)
-                worker = Worker(settings, journal)
+                worker = Worker(settings, journal, access, connectors)
                 operations = Operations(worker)
-                made: Any = application(worker, operations, cluster_id)
+                made: Any = application(worker, operations, cluster_id, hosts)
                 with naming_the_address(http.bind[0]):
                     (address,) = await nursery.start(partial(serve, made, http, shutdown_trigger=stop.wait))
                 worker.worker_id = worker_id(settings, address.removeprefix("http://"))
@@ -161,7 +169,8 @@ async def run(
                     await nursery.start(_join, settings, worker)
                 is_serving = True
                 for config in connectors:
-                    await operations.put(config["name"], config)
+                    with replace(access, is_operator=True).applied():
+                        await operations.put(config["name"], config)
                 on_ready(address)
                 await worker.run(stop)
                 everything.cancel_scope.relative_deadline = CLOSE_TIMEOUT_S  # the brokers may be gone

@@ -22,6 +22,7 @@ from typing import Any, Final
 import trio
 
 from ottla.client import Consumer, Producer
+from ottla.connect.access import Access, set_default
 from ottla.connect.runtime import sink, source
 from ottla.connect.runtime.calls import Retries, described
 from ottla.connect.runtime.channel import Channel, Message
@@ -146,6 +147,7 @@ async def main(end: socket.socket) -> None:
     start = await channel.receive()
     if start is None:
         return
+    set_default(Access(**start["access"]))
     set_levels(start["loggers"])
     worker = WorkerLink(channel)
     async with trio.open_nursery() as nursery:

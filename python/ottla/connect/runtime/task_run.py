@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import signal
 import socket
+import subprocess
 import sys
 from collections.abc import Awaitable, Callable
 from typing import Final
@@ -12,7 +13,6 @@ from typing import Final
 import trio
 
 from ottla.connect.runtime.channel import Channel, Message
-from ottla.connect.secrets import scrubbed, secrets_of
 from ottla.connect.worker.codec import TaskId
 from ottla.connect.worker.progress import Progress, progress_text
 from ottla.connect.worker.restarts import Restarts
@@ -41,6 +41,7 @@ class TaskRun:
         *,
         answer: Answer,
         report: Report,
+        scrub: Callable[[str], str],
         restarts: Restarts,
         graceful_timeout_ms: int,
     ) -> None:
@@ -48,7 +49,9 @@ class TaskRun:
         make_start: What the process is told to do; it is asked for each start, as secrets may have changed.
         answer: Deals with a message of the task.
         report: Told of each state, with a trace where it is FAILED.
+        scrub: Removes secrets from a trace.
         """
+        self._scrub = scrub
         self.task = task
         self.progress: Progress | None = None
         self._progress_due_ms = 0
@@ -96,7 +99,7 @@ class TaskRun:
                     return
                 if trace is None:
                     continue  # a restart was asked for
-                self.is_failed = True
+                self.is_failed, trace = True, self._scrub(trace)
                 pause_ms = self._restarts.on_failure(now_ms())
                 again = "" if pause_ms is None else f"; it starts again in {pause_ms / 1000:g} s"
                 log.error("%s has failed%s: %s", self.task, again, trace.split("\n", 1)[0])
@@ -124,7 +127,8 @@ class TaskRun:
         ours, theirs = socket.socketpair()
         with theirs:
             process = await trio.lowlevel.open_process(
-                [sys.executable, "-m", MODULE, str(theirs.fileno())],
+                [sys.executable, "-P", "-m", MODULE, str(theirs.fileno())],
+                stdin=None if start["access"]["is_operator"] else subprocess.DEVNULL,
                 pass_fds=[theirs.fileno()],
                 start_new_session=True,  # signals to the worker's group are for the worker, which stops its tasks
             )
@@ -160,7 +164,7 @@ class TaskRun:
             return (
                 f"ProcessEnded: the process of the task {_how(process.returncode)}; its output is in the worker's log\n"
             )
-        return trace and scrubbed(trace, (start["config"][name] for name in secrets_of(start["config"])))
+        return trace
 
     def _on_progress(self, done: int, total: int | None, what: str) -> None:
         self.progress = self.progress or Progress()

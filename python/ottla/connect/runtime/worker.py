@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import asdict, replace
 from importlib.metadata import version as version_of
 from typing import Any, Final
 
@@ -12,13 +14,15 @@ import trio
 
 from ottla.client import Producer
 from ottla.connect import tasks as making
-from ottla.connect.plugins import UnknownPlugin, find
+from ottla.connect.access import Access
+from ottla.connect.plugins import Plugin, UnknownPlugin, find
 from ottla.connect.runtime.calls import described
 from ottla.connect.runtime.channel import Message
 from ottla.connect.runtime.departures import say_goodbye_for
 from ottla.connect.runtime.journal import Journal
 from ottla.connect.runtime.loggers import set_level
 from ottla.connect.runtime.task_run import TaskRun
+from ottla.connect.secrets import scrubbed, secrets_of, without_provided
 from ottla.connect.worker.assignment import Assignment, Members, assignment_of
 from ottla.connect.worker.codec import JournalRecord, TaskId
 from ottla.connect.worker.configs import Config, TargetState, fencing_record, task_records
@@ -42,8 +46,23 @@ class Worker:
     worker_id = ""
     """`host:port`, known when the port is."""
 
-    def __init__(self, settings: WorkerSettings, journal: Journal) -> None:
+    def __init__(
+        self,
+        settings: WorkerSettings,
+        journal: Journal,
+        access: Access | None = None,
+        operator_configs: Sequence[Mapping[str, str]] = (),
+    ) -> None:
+        """`access` restricts all connectors except those whose configuration is one of `operator_configs`."""
         self.settings, self.journal = settings, journal
+        self._access = access or settings.access()
+        self._operator_configs = list(operator_configs)
+        self._operator_tasks: dict[str, list[dict[str, str]]] = {}
+        """The task configurations that the operator's connectors have returned."""
+        self._provided: dict[str, set[str]] = {}
+        """By connector: the values that config providers have returned for it, including those since rotated."""
+        self._provided_to_worker: set[str] = set()
+        making.resolved(settings.written, settings.written, self._provided_to_worker)
         self.is_alone = settings.config.group_id is None
         self.members: Members | None = None
         """None, unless this worker is alone: others may have all that it had."""
@@ -65,6 +84,34 @@ class Worker:
         self._members_of_groups: dict[TaskId, tuple[str, str]] = {}
         """Group and member id of each sink's task that has partitions."""
         self._nudge = trio.Event()
+
+    def access_of(self, config: Mapping[str, str]) -> Access:
+        """Return the rights of a connector or of a task with exactly this configuration."""
+        is_operator = config in self._operator_configs or config in self._operator_tasks.get(config.get("name", ""), ())
+        return replace(self._access, is_operator=is_operator)
+
+    def plugin_of(self, config: Mapping[str, str]) -> Plugin:
+        """Return the plugin of a stored connector. Raises UnknownPlugin."""
+        return self.access_of(config).call(find, config.get("connector.class", ""), "source", "sink")
+
+    def provided(self, name: str) -> set[str]:
+        """Return the set that collects a connector's values from config providers. No response may show them."""
+        return self._provided.setdefault(name, set(self._provided_to_worker))
+
+    async def resolve(self, name: str, config: Mapping[str, str]) -> dict[str, str]:
+        """Fill in a stored configuration, and check the files of its clients. Raises ValueError."""
+        values: set[str] = set()
+        try:
+            call = self.access_of(config).call
+            return await trio.to_thread.run_sync(call, making.checked, config, self.settings.texts, values)
+        finally:
+            self.provided(name).update(values)
+
+    async def refresh_provided(self, name: str) -> set[str]:
+        """`provided`, also for a connector that runs on another worker."""
+        with suppress(ValueError):  # the connector has failed with the same error
+            await self.resolve(name, self.journal.configs.connectors.get(name, {}))
+        return self.provided(name)
 
     def nudge(self) -> None:
         """Have `run` look again."""
@@ -237,15 +284,19 @@ class Worker:
         with scope:
             if (config := self.journal.configs.connectors.get(name)) is None:
                 return
+            access, values = self.access_of(config), set[str]()
             try:
                 with trio.fail_after(START_TIMEOUT_S):
                     made = await trio.to_thread.run_sync(
-                        making.task_configs, config, self.settings.texts, abandon_on_cancel=True
+                        access.call, making.task_configs, config, self.settings.texts, values, abandon_on_cancel=True
                     )
             except Exception as error:
-                log.error("%s has failed: %s", name, error)
-                await self._report(name, State.FAILED, described(error))
+                self.provided(name).update(values.copy())
+                log.error("%s has failed: %s", name, self._scrubbed(name, config, str(error)))
+                await self._report(name, State.FAILED, self._scrubbed(name, config, described(error)))
                 return
+            if access.is_operator:
+                self._operator_tasks[name] = made
             await self._report(name, State.RUNNING, None)
             configs = self.journal.configs
             while name in configs.connectors and made != configs.tasks.get(name):
@@ -254,6 +305,10 @@ class Worker:
                 except KafkaError as error:
                     log.warning("the tasks of %s are not written yet: %s", name, error)
                     await trio.sleep(RETRY_S)
+
+    def _scrubbed(self, name: str, config: Mapping[str, str], text: str) -> str:
+        secrets = [config[key] for key in self.access_of(config).call(secrets_of, config)]
+        return without_provided(scrubbed(text, secrets), self.provided(name))
 
     async def restart(self, name: str, *, include_tasks: bool, only_failed: bool) -> None:
         """Restart what is this worker's of a connector."""
@@ -267,7 +322,7 @@ class Worker:
 
     def _is_transactional(self, name: str) -> bool:
         try:
-            plugin = find(self.journal.configs.connectors[name]["connector.class"], "source", "sink")
+            plugin = self.plugin_of(self.journal.configs.connectors[name])
         except (KeyError, UnknownPlugin):
             return False
         return self.settings.config.is_exactly_once and plugin.kind == "source"
@@ -280,7 +335,7 @@ class Worker:
         configs = self.journal.configs
         before, tasks = configs.fenced_tasks.get(name, 0), configs.tasks.get(name, ())
         try:
-            texts = await trio.to_thread.run_sync(making.resolved, configs.connectors[name], self.settings.texts)
+            texts = await self.resolve(name, configs.connectors[name])
         except ValueError:
             return  # the connector has failed with the same error
         for number in range(0 if before == len(tasks) == 1 else before):  # a lone task shuts out its predecessor
@@ -297,6 +352,7 @@ class Worker:
             lambda: self._start_message(task, config),
             answer=self._answer,
             report=self._report,
+            scrub=lambda trace: self._scrubbed(task.connector, config, trace),
             restarts=Restarts(restarts_max=settings.task_restarts_max, delay_ms=settings.task_restart_delay_ms),
             graceful_timeout_ms=settings.task_shutdown_graceful_timeout_ms,
         )
@@ -315,11 +371,12 @@ class Worker:
         settings = self.settings
         if (member := self._members_of_groups.pop(task, None)) is not None:
             await say_goodbye_for(settings.consumer_settings(), *member)  # does no harm where it has left
-        texts = await trio.to_thread.run_sync(making.resolved, config, settings.texts)
+        texts = await self.resolve(task.connector, config)
         message: dict[str, Any] = {
             "connector": task.connector,
             "task": task.task,
             "config": texts,
+            "access": asdict(self.access_of(config)),
             "worker": settings.converter_settings(),
             "producer": settings.producer_settings(texts),
             "consumer": {
@@ -392,7 +449,9 @@ class Worker:
 
     def _version(self, name: str) -> str:
         try:
-            return find(self.journal.configs.connectors[name]["connector.class"], "source", "sink").version
+            config = self.journal.configs.connectors[name]
+            with self.access_of(config).applied():
+                return self.plugin_of(config).version
         except (KeyError, UnknownPlugin):
             return version_of("ottla")
 

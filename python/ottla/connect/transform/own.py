@@ -8,9 +8,9 @@ import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import Decimal
-from importlib import import_module
 from typing import Annotated, Any, Final
 
+from ottla.connect.access import load_named
 from ottla.connect.api import ConnectRecord, DataError, Setting
 from ottla.connect.schema import BYTES, FLOAT64, INT64, STRING, Field, Schema, SchemaType, optional
 from ottla.connect.transform import R, Transform
@@ -18,10 +18,9 @@ from ottla.connect.transform import R, Transform
 
 def _function(place: str) -> Callable[..., Any]:
     """Raises ValueError, which says what is missing."""
-    module, _, name = place.partition(":")
     try:
-        found = getattr(import_module(module), name)
-    except (ImportError, AttributeError, ValueError) as error:
+        found = load_named(place)
+    except ImportError as error:
         raise ValueError(f"there is no function {place!r}, as package.module:function: {error}") from None
     if not callable(found):
         raise ValueError(f"{place!r} is no function")

@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import binascii
 import importlib
+import re
 from collections.abc import Mapping
 from functools import cached_property
 
@@ -97,7 +98,7 @@ def _add_well_known(pool: DescriptorPool, name: str) -> None:
     try:
         pool.FindFileByName(name)
     except KeyError:
-        if not name.startswith("google/protobuf/"):
+        if not re.fullmatch(r"google/protobuf/(compiler/)?\w+\.proto", name):
             raise SchemaError(f'"{name}" is imported, and not among the references') from None
         try:
             module = importlib.import_module(name.removesuffix(".proto").replace("/", ".") + "_pb2")

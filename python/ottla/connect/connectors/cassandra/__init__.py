@@ -23,6 +23,7 @@ from ottla.connect.connectors.cassandra.node import Node, explained
 from ottla.connect.connectors.cassandra.values import change_of, plain
 from ottla.connect.connectors.changes.envelope import TableId, source_of, times
 from ottla.connect.connectors.changes.task import LOST, WAIT_S, Batches, ChangesTask, now_ms
+from ottla.connect.paths import allowed_path
 
 _DONE: Final = -1
 _INDEX: Final = "_cdc.idx"
@@ -48,7 +49,7 @@ class CassandraTask(ChangesTask[CassandraConfig]):
         return {"snapshot": self.config.takes_snapshot, "deleted": 0, **ends}
 
     def _file(self, segment: str) -> Path:
-        return self._directory / f"{segment}.log"
+        return allowed_path(self._directory / Path(f"{segment}.log").name)  # offsets name segments too
 
     def _lost(self, offset: Json) -> list[str]:
         return [
@@ -61,7 +62,7 @@ class CassandraTask(ChangesTask[CassandraConfig]):
         for segment in sorted((file.name.removesuffix(_INDEX) for file in self._directory.glob("*" + _INDEX)), key=_id):
             # A crash may leave an index without COMPLETED. The node has then dropped its own link to the file.
             is_released = self._file(segment).exists() and self._file(segment).stat().st_nlink == 1
-            words = (self._directory / (segment + _INDEX)).read_text().split()
+            words = allowed_path(self._directory / (segment + _INDEX)).read_text().split()
             if not words and not is_released:  # the node is rewriting the index
                 break
             found[segment] = int(words[0]) if words else 2**31, is_released or "COMPLETED" in words

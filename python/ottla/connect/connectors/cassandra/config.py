@@ -8,17 +8,21 @@ from typing import Annotated
 from ottla.connect.api import Secret, Setting
 from ottla.connect.connectors.certificates import check_certificates
 from ottla.connect.connectors.changes.config import ChangesConfig, names
+from ottla.connect.paths import local_path
 
 
 @dataclass(frozen=True, kw_only=True)
 class CassandraConfig(ChangesConfig):
-    cdc_raw_directory: Annotated[str, Setting("The node's cdc_raw_directory, as the worker sees it.")]
+    cdc_raw_directory: Annotated[str, Setting("The node's cdc_raw_directory, as the worker sees it.", paths=local_path)]
     cassandra_host: Annotated[str, Setting("The same node's address for CQL.")] = "127.0.0.1"
     cassandra_port: Annotated[int, Setting("Its port.", minimum=1, maximum=65535)] = 9042
     cassandra_username: Annotated[str | None, Setting("A role with SELECT on the tables and system_views.")] = None
     cassandra_password: Annotated[Secret | None, Setting("The role's password.")] = None
     cassandra_ssl_ca: Annotated[
-        str | None, Setting("Connect with TLS, and trust the certificates of this file.", check=check_certificates)
+        str | None,
+        Setting(
+            "Connect with TLS, and trust the certificates of this file.", check=check_certificates, paths=local_path
+        ),
     ] = None
     table_include_list: Annotated[str | None, names("The tables with cdc=true to read, as KEYSPACE.TABLE")] = None
     table_exclude_list: Annotated[str | None, names("The tables to leave out")] = None

@@ -103,6 +103,8 @@ class FilesConfig:
             local = time_of(record, self.timestamp_field).astimezone(zone).replace(tzinfo=UTC)
             local -= (local - EPOCH) % timedelta(milliseconds=max(1, self.partition_duration_ms))
             path = _TIME.sub(lambda found: _date_format(found[1]).format(local), path)
+        if ".." in path.split("/"):  # a time pattern can hold literal text
+            raise DataError(f"path gives this record the directory {path}, which leaves the sink's: remove the ..")
         if len(path) > 255:
             raise DataError(f"path gives this record a directory of {len(path)} characters, and 255 are allowed")
         return path.strip("/")

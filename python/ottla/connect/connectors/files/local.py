@@ -13,11 +13,12 @@ from typing import Annotated
 from ottla.connect.api import ConnectError, Connector, Setting
 from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.connectors.files.task import FilesTask
+from ottla.connect.paths import allowed_path, local_path
 
 
 @dataclass(frozen=True, kw_only=True)
 class LocalConfig(FilesConfig):
-    directory: Annotated[str, Setting("Where the files go.")]
+    directory: Annotated[str, Setting("Where the files go.", paths=local_path)]
     path: Annotated[str, Setting("A record's subdirectory, with `{topic}`, `{value.FIELD}`, `{time:yyyy-MM-dd}`.")] = ""
 
 
@@ -45,7 +46,7 @@ class LocalStore:
     @contextmanager
     def _at(self, path: str) -> Iterator[Path]:
         try:
-            _make_directory((self._root / path).parent)
+            _make_directory(allowed_path(self._root / path).parent)
             yield self._root / path
         except OSError as error:
             text = f"directory {self._root} cannot be written: {error.strerror}; check its space and its permissions"
@@ -71,12 +72,12 @@ class LocalStore:
     def create(self, path: str, content: bytes) -> None:
         self.write(temporary := f"{path}-{uuid.uuid4().hex}", content)
         with self._at(path) as file, suppress(FileExistsError, FileNotFoundError):
-            file.hardlink_to(self._root / temporary)
+            file.hardlink_to(allowed_path(self._root / temporary))
             _sync(file.parent)
 
     def move(self, source: str, target: str) -> None:
         with self._at(target) as file, suppress(FileNotFoundError):
-            (self._root / source).replace(file)
+            allowed_path(self._root / source).replace(file)
             _sync(file.parent)
 
     def delete(self, path: str) -> None:

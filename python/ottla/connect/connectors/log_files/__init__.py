@@ -12,12 +12,15 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import IO, Annotated, Any
 
+from ottla.connect.access import path_problem
 from ottla.connect.api import ConfigError, ConnectError, Connector, Json, Setting, SourceRecord, SourceTask
 from ottla.connect.connectors.log_files.formats import FORMATS, LogFormat, regex_format
 from ottla.connect.connectors.log_files.rotation import HEAD_BYTES, FoundFile, Place, is_rotation, place_of, plan
+from ottla.connect.paths import allowed_path, local_path
 
 log = logging.getLogger("ottla.connect.log_files")
 
@@ -34,7 +37,7 @@ JOIN_PATIENCE_S = 1.0
 
 @dataclass(frozen=True, kw_only=True)
 class LogFileConfig:
-    files: Annotated[tuple[str, ...], Setting("The log files; `*` stands for any text.")]
+    files: Annotated[tuple[str, ...], Setting("The log files; `*` stands for any text.", paths=local_path)]
     topic: Annotated[str, Setting("The topic to write to.")]
     format: Annotated[str, Setting("What the lines are.", choices=(*FORMATS, "regex"))] = "text"
     pattern: Annotated[str, Setting("For format=regex: named groups become fields.")] = ""
@@ -83,12 +86,12 @@ class _Log:
         found = {}
         for path in glob.glob(glob.escape(self.path) + "*"):
             with suppress(FileNotFoundError):
-                if Path(path).is_file() and not path.endswith(COMPRESSED):
+                if Path(path).is_file() and not path.endswith(COMPRESSED) and not path_problem(path):
                     found[path] = Path(path).stat().st_ino
         return found
 
     def _seen(self, path: str, head_bytes: int) -> FoundFile:
-        with Path(path).open("rb") as file:
+        with allowed_path(path).open("rb") as file:
             status, head = os.fstat(file.fileno()), file.read(head_bytes)
         return FoundFile(
             path=path,
@@ -106,7 +109,7 @@ class _Log:
             with suppress(FileNotFoundError):
                 family = self.family()
                 made = plan(place, [self._seen(path, place.head_bytes) for path in sorted(family)])
-                self._next.extend((Path(path).open("rb"), position) for path, position in made.files)  # noqa: SIM115
+                self._next.extend((allowed_path(path).open("rb"), position) for path, position in made.files)
                 if self.family() == family:
                     break
         if made.is_lost and not is_read:
@@ -120,7 +123,7 @@ class _Log:
     def begin(self, *, at_end: bool) -> Place | None:
         """Open the log at its beginning, or behind its last whole line. None: it is gone."""
         with suppress(FileNotFoundError):
-            self._next.append((Path(self.path).open("rb"), 0))  # noqa: SIM115
+            self._next.append((allowed_path(self.path).open("rb"), 0))
         if not self._open():
             return None
         assert self._file is not None
@@ -242,6 +245,15 @@ class _Log:
         return text, place.to_offset() | {"position": self._position}
 
 
+def _matches(path: str, pattern: str) -> bool:
+    """Whether `glob` could return this path. An offset that was set over REST can name any file."""
+    parts, wanted = Path(path).parts, Path(pattern).parts
+    return len(parts) == len(wanted) and all(
+        part == want or (part not in ("..", "/") and fnmatchcase(part, want))
+        for part, want in zip(parts, wanted, strict=True)
+    )
+
+
 @contextmanager
 def _explained() -> Iterator[None]:
     try:
@@ -258,6 +270,7 @@ class LogFileTask(SourceTask[LogFileConfig]):
         self._format: LogFormat = regex_format(config.pattern) if config.format == "regex" else FORMATS[config.format]
         self._begins = re.compile(config.begins) if config.begins else self._format.begins
         self._logs: dict[str, _Log] = {}
+        self._skipped: set[str] = set()
         at_end = config.start == "end" and not self.context.offsets()
         with _explained():
             self._resume_renamed()
@@ -272,7 +285,7 @@ class LogFileTask(SourceTask[LogFileConfig]):
         """Follow the logs that were renamed and have no new file yet: their old files would pass for new logs."""
         for partition, offset in self.context.offsets():
             path, place = partition.get("file"), place_of(offset)
-            if path and place and not Path(path).exists() and any(map(Path(path).match, self.config.files)):
+            if path and place and not Path(path).exists() and any(_matches(path, p) for p in self.config.files):
                 made = _Log(path, self._begins, may_lose=self.config.on_data_loss == "warn")
                 if any(is_rotation(found, [path]) for found in made.family()):
                     self._logs[path] = made
@@ -285,6 +298,11 @@ class LogFileTask(SourceTask[LogFileConfig]):
         paths = {path for pattern in self.config.files for path in glob.glob(pattern)} | self._logs.keys()
         for path in sorted(paths - self._logs.keys()):
             if not Path(path).is_file() or path.endswith(COMPRESSED) or is_rotation(path, paths):
+                continue
+            if problem := path_problem(path):
+                if path not in self._skipped:
+                    log.warning("%s is skipped: %s", path, problem)
+                self._skipped.add(path)
                 continue
             self._logs[path] = made = _Log(path, self._begins, may_lose=self.config.on_data_loss == "warn")
             if place := place_of(self.context.offset({"file": path})):

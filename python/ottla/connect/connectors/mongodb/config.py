@@ -8,11 +8,14 @@ from typing import Annotated
 from ottla.connect.api import Json, Secret, Setting
 from ottla.connect.connectors.changes.config import ChangesConfig, is_listed, names
 from ottla.connect.connectors.changes.envelope import TableId
+from ottla.connect.paths import url_paths
 
 
 @dataclass(frozen=True, kw_only=True)
 class MongoDbConfig(ChangesConfig):
-    mongodb_connection_string: Annotated[Secret, Setting("mongodb://HOST:PORT/?replicaSet=NAME; TLS is set here too.")]
+    mongodb_connection_string: Annotated[
+        Secret, Setting("mongodb://HOST:PORT/?replicaSet=NAME; TLS is set here too.", paths=url_paths)
+    ]
     mongodb_user: Annotated[str | None, Setting("A user with the role readAnyDatabase.")] = None
     mongodb_password: Annotated[Secret | None, Setting("The user's password.")] = None
     mongodb_authsource: Annotated[str | None, Setting("The database that holds the user.")] = None

@@ -10,6 +10,7 @@ from ottla.connect.connectors.certificates import check_certificates
 from ottla.connect.connectors.changes.config import TablesConfig, is_listed, names
 from ottla.connect.connectors.changes.envelope import TableId
 from ottla.connect.connectors.changes.types import Modes
+from ottla.connect.paths import local_path
 
 _SYSTEM: Final = frozenset({"mysql", "information_schema", "performance_schema", "sys"})
 
@@ -34,7 +35,12 @@ class MySqlConfig(TablesConfig):
     ] = "preferred"
     database_ssl_ca: Annotated[
         str | None,
-        Setting("The certificates that are trusted, a PEM file.", group="Connection", check=check_certificates),
+        Setting(
+            "The certificates that are trusted, a PEM file.",
+            group="Connection",
+            check=check_certificates,
+            paths=local_path,
+        ),
     ] = None
     database_server_id: Annotated[
         int | None,

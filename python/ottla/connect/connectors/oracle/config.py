@@ -8,14 +8,19 @@ from typing import Annotated
 from ottla.connect.api import ConfigError, Secret, Setting
 from ottla.connect.connectors.changes.config import TablesConfig, is_listed, names
 from ottla.connect.connectors.changes.envelope import TableId
+from ottla.connect.paths import oracle_paths
 
 
 @dataclass(frozen=True, kw_only=True)
 class OracleConfig(TablesConfig):
-    database_hostname: Annotated[str, Setting("Where the server is.")] = "localhost"
+    database_hostname: Annotated[str, Setting("Where the server is.", paths=oracle_paths)] = "localhost"
     database_port: Annotated[int, Setting("Its port.", minimum=1, maximum=65535)] = 1521
-    database_dbname: Annotated[str, Setting("The service. For LogMiner in a container database, the root's.")] = ""
-    database_url: Annotated[Secret | None, Setting("A connect string in place of those three; tcps:// for TLS.")] = None
+    database_dbname: Annotated[
+        str, Setting("The service. For LogMiner in a container database, the root's.", paths=oracle_paths)
+    ] = ""
+    database_url: Annotated[
+        Secret | None, Setting("A connect string in place of those three; tcps:// for TLS.", paths=oracle_paths)
+    ] = None
     database_pdb_name: Annotated[str | None, Setting("The pluggable database that holds the tables.")] = None
     database_user: Annotated[str, Setting("The user. `ottla connect doctor oracle` lists the grants.")]
     database_password: Annotated[Secret, Setting("The user's password.")]

@@ -9,6 +9,7 @@ from typing import Annotated
 from ottla.connect.api import Secret, Setting
 from ottla.connect.connectors.changes.config import TablesConfig, is_listed, names
 from ottla.connect.connectors.changes.envelope import TableId
+from ottla.connect.paths import libpq_root_certificate, libpq_sockets, library_path
 
 
 def _check_name(text: str) -> str | None:
@@ -17,7 +18,7 @@ def _check_name(text: str) -> str | None:
 
 @dataclass(frozen=True, kw_only=True)
 class PostgresConfig(TablesConfig):
-    database_hostname: Annotated[str, Setting("Where the server is.")] = "localhost"
+    database_hostname: Annotated[str, Setting("Where the server is.", paths=libpq_sockets)] = "localhost"
     database_port: Annotated[int, Setting("Its port.", minimum=1, maximum=65535)] = 5432
     database_dbname: Annotated[str, Setting("The database to read.")]
     database_user: Annotated[str, Setting("A user with REPLICATION, and SELECT on the tables.")]
@@ -25,9 +26,11 @@ class PostgresConfig(TablesConfig):
     database_sslmode: Annotated[
         str, Setting("libpq's sslmode.", choices=("disable", "allow", "prefer", "require", "verify-ca", "verify-full"))
     ] = "prefer"
-    database_sslrootcert: Annotated[str | None, Setting("The trusted certificates, a PEM file.")] = None
-    database_sslcert: Annotated[str | None, Setting("The client's certificate, a PEM file.")] = None
-    database_sslkey: Annotated[str | None, Setting("The client's key, a PEM file.")] = None
+    database_sslrootcert: Annotated[
+        str | None, Setting("The trusted certificates, a PEM file.", paths=libpq_root_certificate)
+    ] = None
+    database_sslcert: Annotated[str | None, Setting("The client's certificate, a PEM file.", paths=library_path)] = None
+    database_sslkey: Annotated[str | None, Setting("The client's key, a PEM file.", paths=library_path)] = None
     plugin_name: Annotated[str, Setting("The output plugin.", choices=("pgoutput",))] = "pgoutput"
     slot_name: Annotated[str, Setting("The replication slot: one for each connector.", check=_check_name)] = "debezium"
     publication_name: Annotated[str, Setting("The publication to follow.", check=_check_name)] = "dbz_publication"

@@ -27,6 +27,7 @@ from ottla.connect.api import (
 )
 from ottla.connect.connectors.changes.envelope import topic_name
 from ottla.connect.connectors.redis.position import Position, Stream, beginning, behind, loss
+from ottla.connect.paths import url_paths
 
 log = logging.getLogger("ottla.connect.redis")
 
@@ -37,7 +38,7 @@ def _check_start(text: str) -> str | None:
 
 @dataclass(frozen=True, kw_only=True)
 class RedisConfig:
-    redis_uri: Annotated[Secret, Setting("redis://HOST:PORT/DATABASE, or rediss:// for TLS.")]
+    redis_uri: Annotated[Secret, Setting("redis://HOST:PORT/DATABASE, or rediss:// for TLS.", paths=url_paths)]
     redis_username: Annotated[str | None, Setting("A user who may read the streams.")] = None
     redis_password: Annotated[Secret | None, Setting("The password.")] = None
     redis_stream_name: Annotated[tuple[str, ...], Setting("The streams to read. Tasks share them.")]

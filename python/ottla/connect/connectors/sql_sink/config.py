@@ -7,6 +7,7 @@ from typing import Annotated
 from urllib.parse import SplitResult, urlsplit
 
 from ottla.connect.api import ConfigError, Secret, Setting
+from ottla.connect.paths import url_paths
 
 _INSERT_MODE = Setting("How a row is written.", choices=("INSERT", "UPSERT", "UPDATE"), any_case=True)
 _PK_MODE = Setting(
@@ -21,7 +22,9 @@ _EVOLVE = Setting("Add missing columns.")
 @dataclass(frozen=True, kw_only=True)
 class JdbcConfig:
     refused = ((r"field\.(in|ex)clude\.list$|fields\.blacklist$", "use fields.whitelist"),)
-    connection_url: Annotated[Secret, Setting("postgresql://HOST:PORT/DATABASE or mysql://...; jdbc: may come first.")]
+    connection_url: Annotated[
+        Secret, Setting("postgresql://HOST:PORT/DATABASE or mysql://...; jdbc: may come first.", paths=url_paths)
+    ]
     connection_user: Annotated[str | None, Setting("The user.")] = None
     connection_password: Annotated[Secret | None, Setting("The user's password.")] = None
     table_name_format: Annotated[str, Setting("[SCHEMA.]TABLE; ${topic} is the topic, with _ for dots.")] = "${topic}"

@@ -1,0 +1,168 @@
+"""Which files a connector may use, and which code it may name.
+
+A worker restricts its whole process with `set_default`. Only the connectors on the command line of `ottla connect run`
+are exempt, inside `Access.applied`. Outside a worker, the caller is the operator and nothing is restricted.
+"""
+
+from __future__ import annotations
+
+import importlib.util
+import os
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+from importlib.machinery import ModuleSpec, PathFinder
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+T = TypeVar("T")
+ALLOWED_PATHS: Final = "ottla.allowed.paths"
+_CODE_SUFFIXES: Final = (".py", ".pyc", ".so", ".pth", ".zip", ".dist-info", ".egg-info")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Access:
+    """The rights of one connector. All paths are absolute.
+
+    Attributes:
+        is_operator: The operator gave this configuration on the command line. It may use any file and any module.
+        allowed_paths: The worker's `ottla.allowed.paths`, with symbolic links resolved.
+        plugin_path: The worker's `plugin.path`.
+        operator_folders: Where the operator's own modules are. They are never on `sys.path`.
+        worker_files: The worker's configuration and offsets, which stay out of reach inside an allowed folder.
+    """
+
+    is_operator: bool = False
+    allowed_paths: Sequence[str] = ()
+    plugin_path: Sequence[str] = ()
+    operator_folders: Sequence[str] = ()
+    worker_files: Sequence[str] = ()
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        """Use these rights in the current Trio task or thread."""
+        token = _current.set(self)
+        try:
+            yield
+        finally:
+            _current.reset(token)
+
+    def call(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Call a function with these rights."""
+        with self.applied():
+            return function(*arguments)
+
+
+_default = Access(is_operator=True)
+_current: Final[ContextVar[Access]] = ContextVar("access")
+
+
+def current() -> Access:
+    """The rights that apply to the caller."""
+    return _current.get(_default)
+
+
+def set_default(access: Access) -> None:
+    """Set the rights of this process, and replace the current folder on the module path with `plugin.path`."""
+    global _default  # noqa: PLW0603
+    _default = access
+    sys.path[:] = dict.fromkeys([*filter(None, sys.path), *access.plugin_path])
+    if _OperatorFinder not in sys.meta_path:
+        sys.meta_path.append(_OperatorFinder)
+
+
+def is_below(path: str, folders: Sequence[str]) -> bool:
+    """Whether a resolved path is one of these resolved folders, or inside one."""
+    return any(map(Path(path).is_relative_to, folders))
+
+
+def path_problem(path: str | Path) -> str | None:
+    """Return why the connector may not use a path; None if it may. The result is the same for a missing file."""
+    access = current()
+    if access.is_operator:
+        return None
+    real = "" if "\0" in str(path) else os.path.realpath(path)
+    if not is_below(real, access.allowed_paths):
+        return f"the path is outside the worker's {ALLOWED_PATHS}: add its folder there, and restart the worker"
+    is_code = any(part.endswith(_CODE_SUFFIXES) for part in Path(real).parts) and is_below(
+        real, [os.path.realpath(folder) for folder in (*sys.path, *access.operator_folders)]
+    )
+    if is_code or real in access.worker_files:
+        return f"the path is the worker's own code or configuration, which {ALLOWED_PATHS} never allows: use another"
+    return None
+
+
+class _OperatorFinder:
+    """Finds the modules that the operator's connectors name, and those that such modules import, after all others."""
+
+    named: Final[set[str]] = set()
+
+    @classmethod
+    def find_spec(cls, name: str, path: Sequence[str] | None = None, target: Any = None) -> ModuleSpec | None:
+        access = current()
+        if path is not None or not access.is_operator or not access.operator_folders:
+            return None
+        frame = sys._getframe(1)
+        while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith(("importlib", "_frozen")):
+            frame = frame.f_back
+        if name not in cls.named and not _is_from(frame.f_globals, access.operator_folders):
+            return None  # a library that tries an optional import
+        return PathFinder.find_spec(name, list(access.operator_folders))
+
+
+def _is_from(namespace: Mapping[str, Any], folders: Sequence[str]) -> bool:
+    return _is_in(namespace.get("__name__", ""), namespace.get("__file__") or "", folders)
+
+
+def _is_in(module: str, location: str, folders: Sequence[str]) -> bool:
+    """Whether a module's top-level package is directly in one of the folders, not in a virtual environment below."""
+    top = module.partition(".")[0]
+    inside = (Path(location).relative_to(folder).parts for folder in folders if Path(location).is_relative_to(folder))
+    return any(parts and parts[0].partition(".")[0] == top for parts in inside)
+
+
+def _is_plugin_module(module: str, access: Access) -> bool:
+    """Check each level before the next: finding a submodule imports its package."""
+    parts = module.split(".")
+    if not all(part.isidentifier() and not part.startswith("__") for part in parts):
+        return False
+    for count in range(1, len(parts) + 1):
+        try:
+            spec = importlib.util.find_spec(".".join(parts[:count]))
+        except (ImportError, ValueError):
+            return False
+        if spec is None:
+            return False
+        locations = [spec.origin or ""] if spec.has_location else list(spec.submodule_search_locations or [""])
+        if not all(
+            _is_in(module, location, access.plugin_path)
+            and not is_below(os.path.realpath(location), access.allowed_paths)
+            for location in locations
+        ):
+            return False
+    return True
+
+
+def load_named(place: str) -> Any:
+    """Import the class or function that a configuration names as `package.module:name`.
+
+    Raises:
+        ImportError: It does not exist, or the connector may not name it. Nothing outside `plugin.path` is imported.
+    """
+    access = current()
+    module, _, name = place.partition(":")
+    rejected = ImportError("it is not defined in a module in the worker's plugin.path")
+    if not name.isidentifier() or not all(part.isidentifier() for part in module.split(".")):
+        raise ImportError("the form is package.module:name")
+    if access.is_operator:
+        _OperatorFinder.named.add(module.partition(".")[0])
+    elif name.startswith("_") or not _is_plugin_module(module, access):
+        raise rejected
+    found = getattr(importlib.import_module(module), name, None)
+    if access.is_operator and found is None:
+        raise ImportError(f"{module} has no {name}")
+    if not access.is_operator and not _is_plugin_module(str(getattr(found, "__module__", "")), access):
+        raise rejected
+    return found
