@@ -140,7 +140,7 @@ check: $(NATIVE) $(TEST_DEPS) $(CHECK_DEPS) $(DENY_ROOT)/bin/cargo-deny
 	$(BIN)/python -m mypy.stubtest --ignore-unused-allowlist --allowlist tests/arch/stubtest-allowlist.txt ottla._native
 	$(BIN)/lint-imports
 	$(BIN)/deptry python
-	$(BIN)/python -m ottla.protocol.generate --check
+	$(BIN)/python -m ottla._protocol.generate --check
 	$(BIN)/python -m pytest -m check tests/arch
 	cargo fmt --check
 	PATH="$(DENY_ROOT)/bin:$$PATH" cargo deny check bans licenses sources

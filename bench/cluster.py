@@ -25,11 +25,11 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from bench.report import Figures, median, rows, table
 from bench.scenarios.model import GB, ClusterScenario, Goal
 from bench.servers import ApacheKafka, Ottla, Server
-from ottla.protocol.header import encode_request_frame
-from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.header import encode_request_frame
+from ottla._protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
+from ottla._protocol.versions import ApiKey
+from ottla.broker.rpc.frames import framed
 from ottla.testing.cluster import free_ports
-from ottla.transport.frames import framed
 
 VALUE = os.urandom(1000)
 RECORDS_PER_SECOND = 3000

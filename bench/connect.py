@@ -22,7 +22,7 @@ import psutil
 
 from bench.servers import Ottla, free_port
 from ottla.client import NewTopic, TopicPartition
-from ottla.client.offsets import LATEST
+from ottla.client._admin.offsets import LATEST
 from ottla.client.sync import Admin
 
 KAFKA = "org.apache.kafka.connect."

@@ -15,9 +15,9 @@ import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
-from ottla.protocol.header import encode_response_frame
-from ottla.protocol.messages.produce import PartitionProduceResponse, ProduceResponse, TopicProduceResponse
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.header import encode_response_frame
+from ottla._protocol.messages.produce import PartitionProduceResponse, ProduceResponse, TopicProduceResponse
+from ottla._protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 
 VERSION = 13

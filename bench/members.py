@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from bench.wire import ask, check, framed
-from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
-from ottla.protocol.messages.heartbeat import HeartbeatRequest
-from ottla.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from ottla._protocol.messages.heartbeat import HeartbeatRequest
+from ottla._protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from ottla._protocol.versions import ApiKey
 
 CONSUMER_GROUP_HEARTBEAT, HEARTBEAT, LEAVE_GROUP = 1, 3, 3
 LEAVE_EPOCH = -1

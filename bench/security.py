@@ -26,14 +26,14 @@ import trustme
 
 from bench import wire
 from bench.servers import ApacheKafka, Ottla, Server, free_port
-from ottla.common.protection import AUTHORIZER, STANDARD_AUTHORIZER
-from ottla.protocol.header import decode_response_frame
-from ottla.protocol.messages.create_acls import AclCreation, CreateAclsRequest
-from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
-from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
-from ottla.protocol.versions import ApiKey
-from ottla.security.acl import Operation, PatternType, Permission, ResourceType
-from ottla.security.jaas import PLAIN_MODULE
+from ottla._auth.acl import Operation, PatternType, Permission, ResourceType
+from ottla._auth.jaas import PLAIN_MODULE
+from ottla._protocol.header import decode_response_frame
+from ottla._protocol.messages.create_acls import AclCreation, CreateAclsRequest
+from ottla._protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from ottla._protocol.messages.sasl_handshake import SaslHandshakeRequest
+from ottla._protocol.versions import ApiKey
+from ottla.broker.config.protection import AUTHORIZER, STANDARD_AUTHORIZER
 from tests.kit.certificates import Authority
 
 TOPIC: Final = "measured"

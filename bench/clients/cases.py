@@ -83,7 +83,7 @@ def confluent_consume(servers: str, topic: str, count: int) -> float:
 def _load_arrow() -> None:
     """Imports are not measured."""
     from ottla.client import RecordSlice
-    from ottla.client.arrow import record_batch
+    from ottla.client._consumer.arrow import record_batch
 
     record_batch(RecordSlice([]))
 

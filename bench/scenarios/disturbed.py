@@ -22,12 +22,12 @@ from bench.wire import (
     produce_frame,
     repeat,
 )
-from ottla.common.config import ResourceType
-from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
-from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from ottla._protocol.messages.delete_topics import DeleteTopicsRequest
+from ottla._protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
+from ottla._protocol.messages.metadata import MetadataRequest
+from ottla._protocol.versions import ApiKey
+from ottla.broker.config import ResourceType
 
 PROBE_INTERVAL_S = 0.02
 

@@ -22,7 +22,7 @@ import psutil
 
 from bench.servers import Ottla
 from ottla.client import NewTopic, TopicPartition
-from ottla.client.offsets import LATEST
+from ottla.client._admin.offsets import LATEST
 from ottla.client.sync import Admin, Consumer, Producer
 
 HERE = Path(__file__).parent

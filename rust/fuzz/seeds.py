@@ -11,11 +11,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from ottla._native import build_batch
-from ottla.protocol.header import encode_request_frame
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, ForgottenTopic
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from ottla.protocol.versions import API_VERSIONS, PRODUCE_VERSION_MIN, ApiKey
+from ottla._protocol.header import encode_request_frame
+from ottla._protocol.messages.api_versions import ApiVersionsRequest
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, ForgottenTopic
+from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla._protocol.versions import API_VERSIONS, PRODUCE_VERSION_MIN, ApiKey
 
 HERE = Path(__file__).parent
 GOLDEN = HERE.parents[1] / "tests" / "golden"

@@ -5,9 +5,9 @@ from __future__ import annotations
 import importlib
 import pkgutil
 
-from ottla.protocol.versions import API_VERSIONS, ApiKey
+from ottla._protocol.versions import API_VERSIONS, ApiKey
 
-handlers = importlib.import_module("ottla.broker.handlers")
+handlers = importlib.import_module("ottla.broker.network.handlers")
 dispatch = importlib.import_module("ottla.broker.network.dispatch")
 NATIVE = {ApiKey.PRODUCE, ApiKey.FETCH}
 """Served inside the native module, without a Python handler."""
@@ -15,7 +15,7 @@ NATIVE = {ApiKey.PRODUCE, ApiKey.FETCH}
 
 def handled() -> dict[ApiKey, str]:
     keys: dict[ApiKey, str] = {}
-    for module in pkgutil.iter_modules(handlers.__path__, "ottla.broker.handlers."):
+    for module in pkgutil.iter_modules(handlers.__path__, "ottla.broker.network.handlers."):
         for key in getattr(importlib.import_module(module.name), "HANDLERS", {}):
             assert key not in keys, f"{key.name} is handled in {keys[key]} and {module.name}"
             keys[key] = module.name

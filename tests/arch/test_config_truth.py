@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from ottla.common.config import BROKER_KEYS, TOPIC_KEYS
+from ottla.broker.config import BROKER_KEYS, TOPIC_KEYS
 
 ROOT: Final = Path(__file__).parents[2]
 TABLES: Final = ROOT / "python" / "ottla" / "common" / "config"

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from ottla.common.frozen import frozen
+from ottla._common.frozen import frozen
 
 ROOT = Path(__file__).parents[2]
 PLANTED = """
 from dataclasses import replace
 
-from ottla.common.frozen import frozen
+from ottla._common.frozen import frozen
 
 
 @frozen

@@ -39,8 +39,8 @@ def copied_tree(tmp_path: Path) -> Path:
 def test_planted_violations_are_noticed(copied_tree: Path) -> None:
     """What `make check` says of the package as it is means something."""
     planted = {
-        "errors.py": "from ottla.protocol import codec",
-        "common/planted.py": "import ottla.protocol.versions",
+        "errors.py": "from ottla._protocol import codec",
+        "common/planted.py": "import ottla._protocol.versions",
         "protocol/planted.py": "import time\nimport trio",
     }
     for module, source in planted.items():
@@ -49,10 +49,10 @@ def test_planted_violations_are_noticed(copied_tree: Path) -> None:
     result = lint_imports(copied_tree)
     assert result.returncode == 1, result.stdout + result.stderr
     for found in (
-        "ottla.errors -> ottla.protocol.codec",
-        "ottla.common.planted -> ottla.protocol.versions",
-        "ottla.protocol.planted -> time",
-        "ottla.protocol.planted -> trio",
+        "ottla.errors -> ottla._protocol.codec",
+        "ottla._common.planted -> ottla._protocol.versions",
+        "ottla._protocol.planted -> time",
+        "ottla._protocol.planted -> trio",
     ):
         assert found in result.stdout
 

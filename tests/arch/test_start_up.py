@@ -12,7 +12,7 @@ PACKAGE = Path(__file__).parents[2] / "python" / "ottla"
 ENTRY_POINTS = [name for name in ("broker/__main__.py", "cli/entry.py", "cli/main.py") if (PACKAGE / name).exists()]
 
 
-@pytest.mark.parametrize("entry_point", ["protocol/codec.py", *ENTRY_POINTS])
+@pytest.mark.parametrize("entry_point", ["_protocol/codec.py", *ENTRY_POINTS])
 def test_kio_is_not_imported(entry_point: str) -> None:
     """kio is where our messages are generated from; importing it costs more than all else that a broker imports."""
     module = "ottla." + entry_point.removesuffix(".py").replace("/", ".")
@@ -23,7 +23,7 @@ def test_kio_is_not_imported(entry_point: str) -> None:
 
 def test_a_broker_starts_without_the_libraries_that_explain_a_command_line() -> None:
     """They take a third of what a start takes; nor are groups imported before there are any."""
-    heavy = ("typer", "rich", "pydantic", "ottla.coordinator.group.machine")
+    heavy = ("typer", "rich", "pydantic", "ottla.broker.groups.core.machine")
     code = (
         "import sys, ottla.cli.entry, ottla.broker.foreground; from ottla.broker.command_line import parse; "
         f"parse(['--port', '0']); print(*[m for m in {heavy} if m in sys.modules])"
@@ -52,7 +52,7 @@ def test_a_plain_command_imports_no_more_than_it_needs() -> None:
     }
     parts = {name.split(".")[1] for name in modules if name.startswith("ottla.")}
     assert parts == {"_native", "cli", "client", "common", "errors", "protocol"}
-    messages = {name.rpartition(".")[2] for name in modules if name.startswith("ottla.protocol.messages.")}
+    messages = {name.rpartition(".")[2] for name in modules if name.startswith("ottla._protocol.messages.")}
     assert messages == {
         *("api_versions", "metadata", "find_coordinator", "describe_cluster", "describe_log_dirs"),
         *("create_topics", "delete_topics", "create_partitions", "delete_records"),

@@ -11,9 +11,9 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+from ottla._protocol.versions import API_VERSIONS, CONTROLLER_APIS, ApiKey
+from ottla.broker.config import DEVIATIONS
 from ottla.broker.network.dispatch import ADVERTISED
-from ottla.common.config import DEVIATIONS
-from ottla.protocol.versions import API_VERSIONS, CONTROLLER_APIS, ApiKey
 from tests.golden.deviations import DEVIATIONS as ANSWERS_THAT_DIFFER
 
 ROOT = Path(__file__).parents[2]

@@ -13,7 +13,7 @@ import pytest
 import trustme
 
 from ottla.client import Admin, Consumer, Producer
-from ottla.client.network import BOOTSTRAP_NODE
+from ottla.client._network.network import BOOTSTRAP_NODE
 from ottla.errors import ErrorCode, KafkaError
 from tests.compat.secure_kafka import PASSWORD, SESSION_MS, USER, SecureKafka, secure_kafka, token
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.common.properties import format_properties
+from ottla._config.properties import format_properties
 from ottla.testing.cluster import LocalCluster
 from tests.compat.tools import JavaTools
 from tests.kit.operating import (

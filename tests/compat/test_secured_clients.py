@@ -15,13 +15,13 @@ import pytest
 from kafka import KafkaConsumer, KafkaProducer
 from kafka.errors import TopicAuthorizationFailedError
 
+from ottla._auth.acl import NO_ID, Operation, PatternType, Permission, ResourceType
+from ottla._auth.jaas import parse_login
+from ottla._config.properties import parse_properties
+from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
 from ottla.broker.security.secured import ADMIN, secure
 from ottla.client import Admin
-from ottla.client.environment import CONFIG_VARIABLE
-from ottla.common.properties import parse_properties
-from ottla.metadata.held_records import AccessControlEntryRecord
-from ottla.security.acl import NO_ID, Operation, PatternType, Permission, ResourceType
-from ottla.security.jaas import parse_login
+from ottla.client._environment import CONFIG_VARIABLE
 from ottla.testing.broker import EmbeddedBroker
 
 CLIENT: Final = ("secured clients", confluent_kafka.__version__)

@@ -8,8 +8,8 @@ from collections.abc import Collection, Sequence
 
 import pytest
 
+from ottla._protocol.versions import ApiKey
 from ottla.broker.network.dispatch import ADVERTISED
-from ottla.protocol.versions import ApiKey
 
 needs_transactions = pytest.mark.skipif(
     ApiKey.ADD_PARTITIONS_TO_TXN not in ADVERTISED and not os.environ.get("OTTLA_COMPAT_BOOTSTRAP"),

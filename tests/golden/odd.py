@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from ottla.protocol.codec import encode_request
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.codec import encode_request
+from ottla._protocol.versions import ApiKey
 from tests.golden.lab import Answer, Lab, Probe, register_probe, versions
 
 AS_IT_IS: Final = "as it is"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 from tests.golden.deviations import DEVIATIONS
 from tests.golden.lab import Lab, NotAdvertised, all_probes, differences

@@ -7,8 +7,8 @@ import re
 import uuid
 from typing import Any
 
+from ottla._protocol.versions import API_VERSIONS, ApiKey
 from ottla.errors import ErrorCode
-from ottla.protocol.versions import API_VERSIONS, ApiKey
 from tests.golden.batch import summary_of_batches
 
 CLOSED = "the connection is closed"

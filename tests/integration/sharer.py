@@ -7,18 +7,18 @@ import time
 import uuid
 from typing import Any
 
-from ottla.errors import ErrorCode
-from ottla.protocol.messages import share_acknowledge
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.incremental_alter_configs import (
+from ottla._protocol.messages import share_acknowledge
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.messages.share_fetch import FetchPartition, FetchTopic, PartitionData, ShareFetchRequest
-from ottla.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla._protocol.messages.share_fetch import FetchPartition, FetchTopic, PartitionData, ShareFetchRequest
+from ottla._protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
 from tests.kit.wire import Wire
 

@@ -14,16 +14,16 @@ from pathlib import Path
 import pytest
 
 from ottla._native import build_batch
+from ottla._protocol.header import encode_request_frame
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from ottla._protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla._protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics
+from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
-from ottla.protocol.header import encode_request_frame
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 from tests.integration.innocent import Innocent
 from tests.kit.wire import Wire

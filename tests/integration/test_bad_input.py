@@ -12,17 +12,17 @@ from pathlib import Path
 
 import pytest
 
-from ottla.errors import ErrorCode
-from ottla.protocol.header import encode_request_frame
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.messages.offset_commit import (
+from ottla._protocol.header import encode_request_frame
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.metadata import MetadataRequest
+from ottla._protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
 from tests.kit.wire import ClosedByBroker, Wire
 

@@ -6,9 +6,9 @@ import pytest
 
 from bench.members import ClassicMember, ConsumerMember, Member, gather
 from bench.wire import ask, create_topic, find_coordinator
-from ottla.protocol.messages.describe_groups import DescribeGroupsRequest
-from ottla.protocol.messages.list_groups import ListGroupsRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
+from ottla._protocol.messages.list_groups import ListGroupsRequest
+from ottla._protocol.versions import ApiKey
 from ottla.testing.broker import EmbeddedBroker
 
 

@@ -18,13 +18,13 @@ from typing import Any
 import pytest
 
 from ottla import scan
+from ottla._protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
+from ottla._protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
+from ottla._protocol.versions import ApiKey
 from ottla.cli.main import COMMANDS, main
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
-from ottla.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
-from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess, EmbeddedBroker
 from tests.kit.wire import Wire
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.coordinator.partitioning import partition_of
+from ottla.broker.coordinator.core.partitioning import partition_of
 from ottla.errors import ErrorCode
 from ottla.testing.broker import EmbeddedBroker
 from tests.integration.test_cli import Ottla, ottla

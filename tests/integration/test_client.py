@@ -22,7 +22,7 @@ from ottla.client import (
     RecordMetadata,
     TopicPartition,
 )
-from ottla.client.producer import Compression
+from ottla.client._producer.producer import Compression
 from ottla.errors import ErrorCode, FencedError, KafkaError
 from ottla.testing.broker import EmbeddedBroker
 

@@ -18,7 +18,7 @@ import pytest
 
 import ottla
 from ottla.client import ClosedClient, TopicPartition
-from ottla.client.access import Acl, AclOperation, AclPermission, AclResource
+from ottla.client._admin.access import Acl, AclOperation, AclPermission, AclResource
 from ottla.client.sync import Admin, Consumer, Producer, ShareConsumer
 from ottla.errors import AuthenticationError, AuthorizationError, KafkaError, UnsupportedVersionError
 from ottla.testing.embedded import EmbeddedBroker

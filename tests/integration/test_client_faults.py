@@ -14,8 +14,9 @@ import anyio
 import pytest
 
 import ottla
-from ottla.client import Admin, Consumer, Producer, ResourceType, TopicPartition, running, sync
-from ottla.client import producer as producing
+from ottla.client import Admin, Consumer, Producer, ResourceType, TopicPartition, sync
+from ottla.client._consumer import running
+from ottla.client._producer import producer as producing
 from ottla.errors import FencedError, KafkaError
 from ottla.testing.cluster import free_ports
 from ottla.testing.embedded import EmbeddedBroker

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 import ottla
-from ottla.client.forks import ForkedClient
+from ottla.client._network.forks import ForkedClient
 from ottla.client.sync import Admin, Consumer, Producer
 
 

@@ -14,7 +14,7 @@ import pytest
 
 import ottla
 from ottla.client import Producer, ProducerRecord, TopicPartition, sync
-from ottla.client.thread import client_thread
+from ottla.client._network.thread import client_thread
 from ottla.errors import KafkaError
 from ottla.testing.embedded import EmbeddedBroker
 from tests.kit.waiting import wait_until

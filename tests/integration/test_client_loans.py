@@ -14,7 +14,7 @@ import pytest
 
 import ottla
 from ottla.client import sync
-from ottla.client.thread import client_thread
+from ottla.client._network.thread import client_thread
 from ottla.errors import ErrorCode, KafkaError
 from ottla.testing.embedded import EmbeddedBroker
 from tests.kit.waiting import wait_until

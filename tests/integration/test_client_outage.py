@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.client.network import Network
+from ottla.client._network.network import Network
 from ottla.client.sync import Admin
 from ottla.errors import KafkaError
 from ottla.testing.broker import EmbeddedBroker

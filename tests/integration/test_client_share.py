@@ -11,7 +11,7 @@ import pytest
 
 import ottla
 from ottla.client import Admin, NewTopic, Producer, ShareConsumer, sync
-from ottla.client.configs import ResourceType
+from ottla.client._admin.configs import ResourceType
 from ottla.errors import ErrorCode, KafkaError
 
 pytestmark = pytest.mark.anyio

@@ -10,16 +10,16 @@ from typing import Any
 import pytest
 import trio
 
-from ottla.broker.metadata.messages import CONTROLLER, HELLO, Hello, decode_outcome
+from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatRequest, BrokerHeartbeatResponse
+from ottla.broker.controller.messages import CONTROLLER, HELLO, Hello, decode_outcome
+from ottla.broker.rpc.peer import Peer
+from ottla.broker.rpc.values import decode_value, encode_value
 from ottla.client import Consumer, Producer
-from ottla.client.admin import Admin
-from ottla.client.topics import NewTopic
+from ottla.client._admin.admin import Admin
+from ottla.client._admin.topics import NewTopic
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.broker_heartbeat import BrokerHeartbeatRequest, BrokerHeartbeatResponse
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from ottla.testing.cluster import LocalCluster
-from ottla.transport.peer import Peer
-from ottla.transport.values import decode_value, encode_value
 from tests.kit.operating import PATIENT, create_topic, wait_formed
 from tests.kit.waiting import wait_until
 

@@ -8,13 +8,13 @@ from contextlib import suppress
 import pytest
 import trio
 
+from ottla._common.topic_partition import TopicPartition
+from ottla._protocol.messages import delete_records
+from ottla._protocol.messages import describe_share_group_offsets as share_offsets
+from ottla._protocol.versions import ApiKey
 from ottla.client import ShareConsumer
-from ottla.client.topics import NewTopic
-from ottla.common.topic_partition import TopicPartition
+from ottla.client._admin.topics import NewTopic
 from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages import delete_records
-from ottla.protocol.messages import describe_share_group_offsets as share_offsets
-from ottla.protocol.versions import ApiKey
 from ottla.testing.cluster import LocalCluster
 from tests.integration.sharer import configure
 from tests.integration.test_cluster import asked

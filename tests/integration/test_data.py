@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from ottla._native import build_batch
+from ottla._protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
+from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsRequest
+from ottla._protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
+from ottla._protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla._protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
-from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
-from ottla.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
-from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess, EmbeddedBroker
 from tests.kit.wire import ClosedByBroker, Wire
 

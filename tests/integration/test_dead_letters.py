@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from ottla._native import decode_batches
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.incremental_alter_configs import (
+from ottla._protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
 from tests.integration.sharer import ACCEPT, GROUP_CONFIGS, REJECT, Sharer, configure
 from tests.kit.waiting import wait_until

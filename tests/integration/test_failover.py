@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from ottla.broker.network.liveness import HOLD_S, LISTED_S
+from ottla._protocol.messages.api_versions import ApiVersionsRequest
+from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.liveness import HOLD_S, LISTED_S
 from ottla.client import Consumer, Producer
-from ottla.client.admin import Admin
-from ottla.client.topics import NewTopic
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.versions import ApiKey
+from ottla.client._admin.admin import Admin
+from ottla.client._admin.topics import NewTopic
 from ottla.testing.cluster import LocalCluster, free_ports
 from tests.kit.operating import PATIENT, create, create_topic, wait_formed
 from tests.kit.wire import ClosedByBroker, Wire

@@ -16,14 +16,14 @@ from pathlib import Path
 
 import pytest
 
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.offset_commit import (
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from tests.integration.innocent import Repeating
 from tests.kit.waiting import wait_until

@@ -8,18 +8,18 @@ from dataclasses import replace
 import pytest
 import trio
 
+from ottla._auth.acl import Operation, ResourceType
+from ottla._protocol.messages.add_partitions_to_txn import AddPartitionsToTxnRequest, AddPartitionsToTxnTopic
+from ottla._protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from ottla._protocol.messages.describe_topic_partitions import DescribeTopicPartitionsRequest
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.metadata import MetadataRequest
+from ottla._protocol.versions import ApiKey
+from ottla.broker.config.protection import AUTHORIZER, STANDARD_AUTHORIZER
 from ottla.client import Admin, sync
-from ottla.client.access import Acl
-from ottla.client.topics import NewTopic
-from ottla.common.protection import AUTHORIZER, STANDARD_AUTHORIZER
+from ottla.client._admin.access import Acl
+from ottla.client._admin.topics import NewTopic
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.add_partitions_to_txn import AddPartitionsToTxnRequest, AddPartitionsToTxnTopic
-from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
-from ottla.protocol.messages.describe_topic_partitions import DescribeTopicPartitionsRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.versions import ApiKey
-from ottla.security.acl import Operation, ResourceType
 from ottla.testing.broker import EmbeddedBroker
 from tests.integration.sharer import Sharer, configure
 from tests.kit.waiting import wait_until

@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 from ottla._native import RecordBatch, decode_batches
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla._protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from ottla.offline.check import Summary, check_directory
 from ottla.offline.finding import Severity
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 from tests.golden.batch import T0_MS
 from tests.golden.lab import Lab

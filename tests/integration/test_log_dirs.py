@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from ottla.common.topics import CONSUMER_OFFSETS
-from ottla.coordinator.partitioning import partition_of
+from ottla._common.topics import CONSUMER_OFFSETS
+from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsRequest
+from ottla._protocol.messages.describe_topic_partitions import DescribeTopicPartitionsRequest, TopicRequest
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla._protocol.versions import ApiKey
+from ottla.broker.coordinator.core.partitioning import partition_of
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
-from ottla.protocol.messages.describe_topic_partitions import DescribeTopicPartitionsRequest, TopicRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from tests.broken_disk import break_disk, give_back, mend_disk, take_away
 from tests.kit.wire import Wire

@@ -8,17 +8,17 @@ from pathlib import Path
 
 import pytest
 
-from ottla.client import OffsetAndMetadata, TopicPartition
-from ottla.client.configs import ResourceType
-from ottla.client.sync import Admin, Consumer
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.alter_replica_log_dirs import (
+from ottla._protocol.messages.alter_replica_log_dirs import (
     AlterReplicaLogDir,
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirTopic,
 )
-from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsRequest
+from ottla._protocol.versions import ApiKey
+from ottla.client import OffsetAndMetadata, TopicPartition
+from ottla.client._admin.configs import ResourceType
+from ottla.client.sync import Admin, Consumer
+from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
 from tests.kit.operating import create, wait_values, writing
 from tests.kit.waiting import wait_until

@@ -17,27 +17,27 @@ import trio
 from joserfc import jwt
 from joserfc.jwk import KeySet, RSAKey
 
-from ottla.broker.security.secured import ADMIN, secure
-from ottla.client import Producer
-from ottla.common.properties import parse_properties
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.alter_user_scram_credentials import (
+from ottla._auth.jaas import parse_login
+from ottla._auth.scram import MECHANISMS, ScramClient, salted_password
+from ottla._config.properties import parse_properties
+from ottla._protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
     ScramCredentialUpsertion,
 )
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.messages.create_delegation_token import CreatableRenewers, CreateDelegationTokenRequest
-from ottla.protocol.messages.describe_delegation_token import (
+from ottla._protocol.messages.api_versions import ApiVersionsRequest
+from ottla._protocol.messages.create_delegation_token import CreatableRenewers, CreateDelegationTokenRequest
+from ottla._protocol.messages.describe_delegation_token import (
     DescribeDelegationTokenOwner,
     DescribeDelegationTokenRequest,
 )
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
-from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
-from ottla.protocol.versions import ApiKey
-from ottla.security.jaas import parse_login
-from ottla.security.scram import MECHANISMS, ScramClient, salted_password
-from ottla.security.tokens import password_of
+from ottla._protocol.messages.metadata import MetadataRequest
+from ottla._protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from ottla._protocol.messages.sasl_handshake import SaslHandshakeRequest
+from ottla._protocol.versions import ApiKey
+from ottla.broker.security.core.tokens import password_of
+from ottla.broker.security.secured import ADMIN, secure
+from ottla.client import Producer
+from ottla.errors import ErrorCode
 from ottla.testing.broker import EmbeddedBroker
 from tests.kit.waiting import wait_until
 from tests.kit.wire import ClosedByBroker, Connection

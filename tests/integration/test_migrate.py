@@ -12,7 +12,7 @@ import pytest
 
 import ottla
 from ottla.client import NewTopic, OffsetAndMetadata, ResourceType, TopicPartition
-from ottla.client.offsets import LATEST
+from ottla.client._admin.offsets import LATEST
 from ottla.client.sync import Admin, Consumer, Producer
 from tests.integration.test_connect import OTTLA, wait_until
 

@@ -17,11 +17,11 @@ from typing import Any
 import pytest
 
 from ottla._native import build_batch, decode_batches
-from ottla.protocol.codec import decode_response, encode_request
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from ottla.protocol.messages.join_group import JoinGroupRequest
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.codec import decode_response, encode_request
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla._protocol.messages.join_group import JoinGroupRequest
+from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla._protocol.versions import ApiKey
 from tests.property.native_lab import NativeLab, now_ms, wall_ms
 
 MIB = 1 << 20

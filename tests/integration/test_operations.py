@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from ottla._protocol.messages.unregister_broker import UnregisterBrokerRequest
+from ottla._protocol.versions import ApiKey
 from ottla.client import TopicPartition
 from ottla.client.sync import Admin
 from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest
-from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from ottla.testing.cluster import LocalCluster
 from tests.kit.operating import PATIENT, create, metrics, new_node, ottla, partition, wait_in_sync, wait_values, writing

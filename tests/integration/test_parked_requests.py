@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from ottla._protocol.header import decode_response_frame
+from ottla._protocol.messages.api_versions import ApiVersionsRequest
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.heartbeat import HeartbeatRequest
+from ottla._protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
+from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
-from ottla.protocol.header import decode_response_frame
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.heartbeat import HeartbeatRequest
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
-from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import EmbeddedBroker
 from tests.kit.wire import Wire
 

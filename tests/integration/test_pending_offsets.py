@@ -10,25 +10,25 @@ from pathlib import Path
 
 import pytest
 
+from ottla._common.topics import CONSUMER_OFFSETS
 from ottla._native import build_batch
-from ottla.common.topics import CONSUMER_OFFSETS
-from ottla.coordinator.group import records
-from ottla.coordinator.group.records import OffsetCommitValue
-from ottla.coordinator.partitioning import partition_of
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.offset_fetch import (
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopics,
 )
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from ottla.protocol.messages.write_txn_markers import (
+from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla._protocol.messages.write_txn_markers import (
     WritableTxnMarker,
     WritableTxnMarkerTopic,
     WriteTxnMarkersRequest,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
+from ottla.broker.coordinator.core.partitioning import partition_of
+from ottla.broker.groups.core import records
+from ottla.broker.groups.core.records import OffsetCommitValue
+from ottla.errors import ErrorCode
 from tests.integration.test_transactional_writes import PRODUCER, Table, serving
 from tests.kit.wire import Wire
 

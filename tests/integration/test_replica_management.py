@@ -10,18 +10,18 @@ from pathlib import Path
 
 import pytest
 
+from ottla._protocol.messages import add_raft_voter, describe_quorum, elect_leaders, update_features
+from ottla._protocol.messages import alter_partition_reassignments as altering
+from ottla._protocol.messages.describe_cluster import DescribeClusterRequest
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla._protocol.messages.list_partition_reassignments import ListPartitionReassignmentsRequest
+from ottla._protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
+from ottla._protocol.messages.unregister_broker import UnregisterBrokerRequest
+from ottla._protocol.versions import API_VERSIONS, ApiKey
 from ottla.client import TopicPartition
-from ottla.client.configs import ResourceType
+from ottla.client._admin.configs import ResourceType
 from ottla.client.sync import Admin, Producer
 from ottla.errors import ErrorCode
-from ottla.protocol.messages import add_raft_voter, describe_quorum, elect_leaders, update_features
-from ottla.protocol.messages import alter_partition_reassignments as altering
-from ottla.protocol.messages.describe_cluster import DescribeClusterRequest
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from ottla.protocol.messages.list_partition_reassignments import ListPartitionReassignmentsRequest
-from ottla.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
-from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest
-from ottla.protocol.versions import API_VERSIONS, ApiKey
 from ottla.testing.cluster import LocalCluster
 from tests.broken_disk import break_disk, mend_disk
 from tests.kit.operating import (

@@ -15,18 +15,18 @@ from typing import Any
 import pytest
 
 from ottla._native import DataPlane, build_batch, decode_batches
-from ottla.broker.replicas.data_dirs import open_data_dirs
-from ottla.errors import ErrorCode
-from ottla.protocol.header import decode_response_frame, encode_request_frame
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData, ReplicaState
-from ottla.protocol.messages.produce import (
+from ottla._protocol.header import decode_response_frame, encode_request_frame
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData, ReplicaState
+from ottla._protocol.messages.produce import (
     PartitionProduceData,
     PartitionProduceResponse,
     ProduceRequest,
     TopicProduceData,
 )
-from ottla.protocol.versions import ApiKey
-from ottla.transport.frames import framed
+from ottla._protocol.versions import ApiKey
+from ottla.broker.rpc.frames import framed
+from ottla.broker.storage.data_dirs import open_data_dirs
+from ottla.errors import ErrorCode
 from tests.property.native_lab import now_ms, wall_ms
 
 SECONDS_MAX = 30.0

@@ -14,25 +14,25 @@ from typing import Any
 import pytest
 import trio
 
-from ottla.broker.metadata import messages
-from ottla.broker.metadata.admin_api import APIS
-from ottla.broker.security.controller_entrance import UNAUTHENTICATED_MAX
+from ottla._auth.acl import CLUSTER_NAME, Operation, ResourceType
+from ottla._auth.jaas import PLAIN_MODULE, SCRAM_MODULE
+from ottla._protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest, CreateTopicsResponse
+from ottla._protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from ottla._protocol.messages.sasl_handshake import SaslHandshakeRequest
+from ottla._protocol.versions import ApiKey
+from ottla.broker.config.endpoints import parse_endpoints
+from ottla.broker.controller import messages
+from ottla.broker.controller.listener_api import APIS
+from ottla.broker.rpc.frames import request_frame
+from ottla.broker.rpc.values import decode_value, encode_value
+from ottla.broker.security.controller_listener import UNAUTHENTICATED_MAX
 from ottla.broker.security.forwarding import Requester
 from ottla.client import Admin, Consumer, Producer
-from ottla.client.access import Acl
-from ottla.client.topics import NewTopic
-from ottla.common.endpoints import parse_endpoints
+from ottla.client._admin.access import Acl
+from ottla.client._admin.topics import NewTopic
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest, CreateTopicsResponse
-from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
-from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
-from ottla.protocol.versions import ApiKey
-from ottla.security.acl import CLUSTER_NAME, Operation, ResourceType
-from ottla.security.jaas import PLAIN_MODULE, SCRAM_MODULE
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import LocalCluster, free_ports
-from ottla.transport.frames import request_frame
-from ottla.transport.values import decode_value, encode_value
 from tests.golden.authorization.filled import filled, refusals
 from tests.golden.wire import newest
 from tests.kit.certificates import Authority

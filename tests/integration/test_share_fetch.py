@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.alter_share_group_offsets import (
+from ottla._protocol.messages.alter_share_group_offsets import (
     AlterShareGroupOffsetsRequest,
     AlterShareGroupOffsetsRequestPartition,
     AlterShareGroupOffsetsRequestTopic,
 )
-from ottla.protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
+from ottla._protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
 from tests.integration.sharer import ACCEPT, REJECT, RELEASE, Sharer, configure
 from tests.kit.wire import Wire

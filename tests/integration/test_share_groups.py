@@ -9,32 +9,32 @@ from typing import Any
 
 import pytest
 
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.alter_share_group_offsets import (
+from ottla._protocol.messages.alter_share_group_offsets import (
     AlterShareGroupOffsetsRequest,
     AlterShareGroupOffsetsRequestPartition,
     AlterShareGroupOffsetsRequestTopic,
 )
-from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
-from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
-from ottla.protocol.messages.delete_share_group_offsets import (
+from ottla._protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from ottla._protocol.messages.delete_groups import DeleteGroupsRequest
+from ottla._protocol.messages.delete_share_group_offsets import (
     DeleteShareGroupOffsetsRequest,
     DeleteShareGroupOffsetsRequestTopic,
 )
-from ottla.protocol.messages.describe_share_group_offsets import (
+from ottla._protocol.messages.describe_share_group_offsets import (
     DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsRequestGroup,
 )
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.incremental_alter_configs import (
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from ottla.protocol.messages.share_group_describe import ShareGroupDescribeRequest
-from ottla.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
-from ottla.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.share_group_describe import ShareGroupDescribeRequest
+from ottla._protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
+from ottla._protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
 from tests.kit.wire import Wire
 

@@ -7,21 +7,21 @@ import uuid
 from pathlib import Path
 from typing import Any
 
-from ottla.coordinator.partitioning import partition_of
-from ottla.coordinator.share.state import SharePartition
-from ottla.errors import ErrorCode
-from ottla.protocol.messages import (
+from ottla._protocol.messages import (
     delete_share_group_state,
     initialize_share_group_state,
     read_share_group_state,
     read_share_group_state_summary,
     write_share_group_state,
 )
-from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from ottla._protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla._protocol.versions import ApiKey
+from ottla.broker.coordinator.core.partitioning import partition_of
+from ottla.broker.share.core.coordinator.state import SharePartition
+from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess
 from tests.integration.test_cli import Ottla, ottla
 from tests.kit.wire import Wire

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.replicas.data_dirs import InvalidDataDirectory
+from ottla._protocol.header import encode_request_frame
+from ottla._protocol.messages.api_versions import ApiVersionsRequest
+from ottla._protocol.messages.describe_cluster import DescribeClusterRequest
+from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla._protocol.versions import ApiKey
+from ottla.broker.storage.data_dirs import InvalidDataDirectory
 from ottla.errors import ErrorCode
-from ottla.protocol.header import encode_request_frame
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.messages.describe_cluster import DescribeClusterRequest
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerFailed, BrokerProcess, EmbeddedBroker
 from tests.broken_disk import break_disk
 from tests.kit.wire import ClosedByBroker, Wire

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import trio
 
-from ottla.broker.server import Server
+from ottla.broker.node import Server
 from tests.kit.wire import Wire
 
 

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from ottla._native import build_batch
-from ottla.protocol.header import encode_request_frame
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.header import encode_request_frame
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla._protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla._protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 from tests.integration.workload import SETTINGS, Churn, clients
 from tests.kit.wire import Wire

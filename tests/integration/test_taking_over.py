@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from ottla._native import build_batch
-from ottla.metadata.held_records import ClientQuotaRecord, UserScramCredentialRecord
-from ottla.metadata.records import FeatureLevelRecord, MetadataRecord, decode_record, encode_record
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.metadata import MetadataRequest
+from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.core.held_records import ClientQuotaRecord, UserScramCredentialRecord
+from ottla.broker.metadata.core.records import FeatureLevelRecord, MetadataRecord, decode_record, encode_record
 from ottla.testing.broker import BrokerProcess
 from tests.kit.wire import Wire
 from tests.unit.metadata.test_records import GOLDEN, values_in

@@ -14,15 +14,15 @@ from pathlib import Path
 
 import pytest
 
+from ottla._protocol.messages import alter_configs, incremental_alter_configs
+from ottla._protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
+from ottla._protocol.messages.metadata import MetadataRequest
+from ottla._protocol.versions import ApiKey
+from ottla.broker.config import BrokerConfig, InvalidConfig, ResourceType
 from ottla.broker.security.listener_security import ListenerSecurity, controller_security
 from ottla.broker.security.secured import secure
 from ottla.broker.security.tls import ClientTls, ListenerTls
-from ottla.common.config import BrokerConfig, InvalidConfig, ResourceType
 from ottla.errors import ErrorCode
-from ottla.protocol.messages import alter_configs, incremental_alter_configs
-from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import free_ports
 from tests.kit import login_fuzzing

@@ -15,17 +15,17 @@ from typing import Any
 import pytest
 
 from ottla._native import build_batch, decode_batches
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from ottla.protocol.messages.write_txn_markers import (
+from ottla._protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla._protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla._protocol.messages.write_txn_markers import (
     WritableTxnMarker,
     WritableTxnMarkerTopic,
     WriteTxnMarkersRequest,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
 from ottla.testing.broker import EmbeddedBroker
 from tests.kit.wire import Wire
 

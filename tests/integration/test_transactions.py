@@ -11,16 +11,16 @@ from pathlib import Path
 
 import pytest
 
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from ottla.protocol.messages.describe_transactions import DescribeTransactionsRequest
-from ottla.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
-from ottla.protocol.messages.write_txn_markers import (
+from ottla._protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from ottla._protocol.messages.describe_transactions import DescribeTransactionsRequest
+from ottla._protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
+from ottla._protocol.messages.write_txn_markers import (
     WritableTxnMarker,
     WritableTxnMarkerTopic,
     WriteTxnMarkersRequest,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess, EmbeddedBroker
 from tests.integration.transactional import TransactionalProducer, committed_values
 from tests.kit.wire import Wire

@@ -9,11 +9,11 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from ottla._protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from ottla._protocol.versions import ApiKey
 from ottla.client import NewTopic, OffsetAndMetadata, TopicPartition
 from ottla.client.sync import Admin, Producer
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from ottla.protocol.versions import ApiKey
 from tests.integration.transactional import TransactionalProducer
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire

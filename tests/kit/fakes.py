@@ -10,9 +10,9 @@ from typing import Any
 import trio
 
 from ottla._native import build_batch
-from ottla.broker.coordinators.runtime import LostTail
-from ottla.broker.coordinators.share_settings import EARLIEST, LATEST
-from ottla.coordinator.shard import Batch, CoordinatorRecord, Instant
+from ottla.broker.coordinator.core.shard import Batch, CoordinatorRecord, Instant
+from ottla.broker.coordinator.runtime import LostTail
+from ottla.broker.share.settings import EARLIEST, LATEST
 from ottla.errors import ErrorCode, KafkaError
 
 WALL_START_MS = 1_750_000_000_000

@@ -12,22 +12,22 @@ from pathlib import Path
 from types import FunctionType
 from typing import Any, Final
 
+from ottla._auth.jaas import PLAIN_MODULE
+from ottla._auth.scram import AuthenticationFailed
+from ottla._protocol.errors import MalformedMessage
+from ottla._protocol.header import encode_request_frame
+from ottla._protocol.messages.api_versions import ApiVersionsRequest
+from ottla._protocol.messages.metadata import MetadataRequest
+from ottla._protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from ottla._protocol.messages.sasl_handshake import SaslHandshakeRequest
+from ottla._protocol.versions import ApiKey
+from ottla.broker.config import BrokerConfig
+from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.network.connection import Last, Refuse
 from ottla.broker.observability.metrics import Metrics
+from ottla.broker.rpc.frames import FrameBuffer, framed, parse_request
 from ottla.broker.security.authentication import TOKEN, Authentication, Gate
 from ottla.broker.security.listener_security import ListenerSecurity
-from ottla.common.config import BrokerConfig
-from ottla.metadata.image import MetadataImage
-from ottla.protocol.errors import MalformedMessage
-from ottla.protocol.header import encode_request_frame
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
-from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
-from ottla.protocol.versions import ApiKey
-from ottla.security.jaas import PLAIN_MODULE
-from ottla.security.scram import AuthenticationFailed
-from ottla.transport.frames import FrameBuffer, framed, parse_request
 
 LOGIN: Final = f"{PLAIN_MODULE} required username=node password=unguessable user_node=unguessable;"
 TOKENS: Final = {

@@ -13,11 +13,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla._protocol.versions import ApiKey
 from ottla.client import NewTopic
 from ottla.client.sync import Admin, Producer
 from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.versions import ApiKey
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import LocalCluster, free_ports
 from tests.kit.waiting import wait_until

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 import trio
 
+from ottla.broker.config.protection import AUTHORIZER, STANDARD_AUTHORIZER
 from ottla.client import Admin, Consumer, Producer
-from ottla.client.topics import NewTopic
-from ottla.common.protection import AUTHORIZER, STANDARD_AUTHORIZER
+from ottla.client._admin.topics import NewTopic
 from ottla.testing.cluster import LocalCluster
 from tests.kit.certificates import Authority
 from tests.kit.operating import may_be_repeated

@@ -9,20 +9,20 @@ from types import TracebackType
 from typing import Any, Self
 
 from ottla._native import build_batch, decode_batches
-from ottla.errors import ErrorCode
-from ottla.protocol.codec import MalformedMessage, decode_response, encode_request, is_flexible
-from ottla.protocol.header import decode_response_frame, encode_request_frame
-from ottla.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.messages.produce import (
+from ottla._protocol.codec import MalformedMessage, decode_response, encode_request, is_flexible
+from ottla._protocol.header import decode_response_frame, encode_request_frame
+from ottla._protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
+from ottla._protocol.messages.delete_topics import DeleteTopicsRequest
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData
+from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla._protocol.messages.produce import (
     PartitionProduceData,
     PartitionProduceResponse,
     ProduceRequest,
     TopicProduceData,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
 
 TIMEOUT_SECONDS = 15.0
 

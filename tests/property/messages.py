@@ -8,9 +8,9 @@ import uuid
 from random import Random
 from typing import Any
 
+from ottla._protocol.schema import FieldShape, Side, StructShape, message_shape, unified_field_name
+from ottla._protocol.versions import API_VERSIONS, PRODUCE_VERSION_MIN, ApiKey
 from ottla.errors import ErrorCode
-from ottla.protocol.schema import FieldShape, Side, StructShape, message_shape, unified_field_name
-from ottla.protocol.versions import API_VERSIONS, PRODUCE_VERSION_MIN, ApiKey
 
 _BITS = {f"{sign}int{bits}": bits for sign in ("", "u") for bits in (8, 16, 32, 64)}
 KNOWN_TO_KIO = tuple(code for code in ErrorCode if code < ErrorCode.GROUP_DELETION_FAILED)

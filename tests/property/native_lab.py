@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any
 from kio.serial import entity_reader
 
 from ottla._native import DataPlane, Partition
-from ottla.broker.replicas.data_dirs import open_data_dirs
-from ottla.protocol.codec import decode_response, encode_request, is_flexible
-from ottla.protocol.generate import kio_class
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.codec import decode_response, encode_request, is_flexible
+from ottla._protocol.generate import kio_class
+from ottla._protocol.versions import ApiKey
+from ottla.broker.storage.data_dirs import open_data_dirs
 
 if TYPE_CHECKING:
     from ottla._native import Request

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field, replace
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ottla.coordinator.group.assignors import ASSIGNORS, assign_range, assign_uniform
-from ottla.coordinator.group.assignors.model import MemberSpec, Target
+from ottla.broker.groups.core.assignors import ASSIGNORS, assign_range, assign_uniform
+from ottla.broker.groups.core.assignors.model import MemberSpec, Target
 
 TOPICS = [uuid.UUID(int=i) for i in range(1, 6)]
 RACKS = ["a", "b", "c"]

@@ -11,13 +11,13 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from ottla._native import FetchedRecords, RecordSlice, build_batch
+from ottla._protocol.header import encode_response_frame
+from ottla._protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
+from ottla._protocol.versions import ApiKey
 from ottla.client import OffsetAndMetadata, TopicPartition
-from ottla.client.core.progress import Progress
-from ottla.client.core.subscription import OffsetReset, Subscription
-from ottla.client.core.wire import Wire
-from ottla.protocol.header import encode_response_frame
-from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
-from ottla.protocol.versions import ApiKey
+from ottla.client._consumer.core.progress import Progress
+from ottla.client._consumer.core.subscription import OffsetReset, Subscription
+from ottla.client._network.core.wire import Wire
 
 PARTITIONS = [TopicPartition("a", 0), TopicPartition("a", 1), TopicPartition("b", 0)]
 partitions = st.sampled_from(PARTITIONS)

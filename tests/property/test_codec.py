@@ -10,16 +10,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from kio.serial import entity_reader, entity_writer
 
-from ottla.protocol.codec import (
+from ottla._protocol.codec import (
     MalformedMessage,
     decode_request,
     decode_response,
     encode_request,
     encode_response,
 )
-from ottla.protocol.generate import kio_class
-from ottla.protocol.schema import Side, message_shape
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.generate import kio_class
+from ottla._protocol.schema import Side, message_shape
+from ottla._protocol.versions import ApiKey
 from tests.property.messages import every_version, plain, plain_kio, random_message
 
 EVERY_VERSION = every_version()

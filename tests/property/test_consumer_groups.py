@@ -14,11 +14,11 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from ottla.coordinator.group import records
-from ottla.coordinator.group.config import ConsumerGroupConfig, GroupConfig
-from ottla.coordinator.group.consumer import ConsumerGroup
+from ottla._protocol.messages.offset_commit import OffsetCommitResponse
+from ottla.broker.groups.consumer.core.group import ConsumerGroup
+from ottla.broker.groups.core import records
+from ottla.broker.groups.core.config import ConsumerGroupConfig, GroupConfig
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.offset_commit import OffsetCommitResponse
 from tests.unit.coordinator.group.consumers import Consumer, ConsumerContext
 from tests.unit.coordinator.group.context import GROUP
 

@@ -9,22 +9,22 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from ottla.common.topics import collision_key
-from ottla.errors import ErrorCode
-from ottla.metadata.delta import MetadataDelta
-from ottla.metadata.records import NO_LEADER, decode_record, encode_record
-from ottla.protocol.messages import alter_configs, incremental_alter_configs
-from ottla.protocol.messages.allocate_producer_ids import AllocateProducerIdsRequest
-from ottla.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
-from ottla.protocol.messages.create_topics import (
+from ottla._common.topics import collision_key
+from ottla._protocol.messages import alter_configs, incremental_alter_configs
+from ottla._protocol.messages.allocate_producer_ids import AllocateProducerIdsRequest
+from ottla._protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
+from ottla._protocol.messages.create_topics import (
     CreatableReplicaAssignment,
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
 )
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from ottla.protocol.messages.elect_leaders import ElectLeadersRequest
-from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest
+from ottla._protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from ottla._protocol.messages.elect_leaders import ElectLeadersRequest
+from ottla._protocol.messages.unregister_broker import UnregisterBrokerRequest
+from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.records import NO_LEADER, decode_record, encode_record
+from ottla.errors import ErrorCode
 from tests.unit.controller.helpers import Cluster
 
 NAMES = st.sampled_from(["a", "b", "a.b", "a_b", "a-b", "", ".", "x y"])

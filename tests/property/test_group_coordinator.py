@@ -13,14 +13,14 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from ottla.coordinator.group import records
-from ottla.coordinator.group.classic import ClassicGroup, GroupState
-from ottla.coordinator.group.config import GroupConfig
-from ottla.coordinator.shard import coordinator_error
+from ottla._protocol.messages.join_group import JoinGroupResponse
+from ottla._protocol.messages.offset_commit import OffsetCommitResponse
+from ottla._protocol.messages.sync_group import SyncGroupResponse
+from ottla.broker.coordinator.core.shard import coordinator_error
+from ottla.broker.groups.classic.core.group import ClassicGroup, GroupState
+from ottla.broker.groups.core import records
+from ottla.broker.groups.core.config import GroupConfig
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.join_group import JoinGroupResponse
-from ottla.protocol.messages.offset_commit import OffsetCommitResponse
-from ottla.protocol.messages.sync_group import SyncGroupResponse
 from tests.unit.coordinator.group.context import GROUP, REBALANCE_MS, GroupContext, protocols, subscription
 
 PARTITIONS = 4

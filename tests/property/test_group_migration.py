@@ -14,15 +14,15 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from ottla.coordinator.group import records
-from ottla.coordinator.group.config import MigrationPolicy
-from ottla.coordinator.group.consumer import ConsumerGroup
-from ottla.coordinator.group.subscription import encode_assignment, parse_assignment
+from ottla._protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatResponse
+from ottla._protocol.messages.join_group import JoinGroupResponse
+from ottla._protocol.messages.leave_group import MemberIdentity
+from ottla._protocol.messages.sync_group import SyncGroupResponse
+from ottla.broker.groups.classic.core.subscription import encode_assignment, parse_assignment
+from ottla.broker.groups.consumer.core.group import ConsumerGroup
+from ottla.broker.groups.core import records
+from ottla.broker.groups.core.config import MigrationPolicy
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatResponse
-from ottla.protocol.messages.join_group import JoinGroupResponse
-from ottla.protocol.messages.leave_group import MemberIdentity
-from ottla.protocol.messages.sync_group import SyncGroupResponse
 from tests.unit.coordinator.group.consumers import Consumer, ConsumerContext, with_config
 from tests.unit.coordinator.group.context import GROUP, protocols
 

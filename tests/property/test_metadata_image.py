@@ -8,10 +8,10 @@ import uuid
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ottla.metadata.delta import MetadataDelta
-from ottla.metadata.difference import records_between
-from ottla.metadata.image import EMPTY_IMAGE, MetadataImage
-from ottla.metadata.records import (
+from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.difference import records_between
+from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage
+from ottla.broker.metadata.core.records import (
     RECORD_TYPES,
     AbortTransactionRecord,
     BeginTransactionRecord,

@@ -15,21 +15,21 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from ottla._native import build_batch, decode_batches
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.fetch import (
+from ottla._protocol.messages.fetch import (
     FetchPartition,
     FetchRequest,
     FetchTopic,
     ForgottenTopic,
     PartitionData,
 )
-from ottla.protocol.messages.produce import (
+from ottla._protocol.messages.produce import (
     PartitionProduceData,
     PartitionProduceResponse,
     ProduceRequest,
     TopicProduceData,
 )
-from ottla.protocol.versions import API_VERSIONS, PRODUCE_VERSION_MIN, ApiKey
+from ottla._protocol.versions import API_VERSIONS, PRODUCE_VERSION_MIN, ApiKey
+from ottla.errors import ErrorCode
 from tests.property.native_lab import NativeLab, wall_ms
 
 TOPICS = {"a": 2, "b": 1}

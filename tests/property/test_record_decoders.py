@@ -11,11 +11,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ottla._native import decode_batches
-from ottla.client.core.consumer_protocol import MalformedSubscription, decode_assignment, decode_subscription
-from ottla.coordinator.group import records as group_records
-from ottla.coordinator.group.record_schema import MalformedRecord as MalformedGroupRecord
-from ottla.coordinator.transaction import records as transaction_records
-from ottla.metadata import records as metadata_records
+from ottla.broker.coordinator.core.record_schema import MalformedRecord as MalformedGroupRecord
+from ottla.broker.groups.core import records as group_records
+from ottla.broker.metadata.core import records as metadata_records
+from ottla.broker.transactions.core import records as transaction_records
+from ottla.client._consumer.core.consumer_protocol import MalformedSubscription, decode_assignment, decode_subscription
 
 GOLDEN = Path(__file__).parents[1] / "golden"
 RECORDS = [

@@ -13,8 +13,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from ottla.coordinator.share.config import ShareCoordinatorConfig
-from ottla.coordinator.share.state import SharePartition
+from ottla.broker.share.core.coordinator.config import ShareCoordinatorConfig
+from ottla.broker.share.core.coordinator.state import SharePartition
 from ottla.errors import ErrorCode
 from tests.unit.coordinator.share.share_lab import KEY, ShareLab
 

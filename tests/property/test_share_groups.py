@@ -12,9 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from ottla.coordinator.group.assignors.model import MemberSpec
-from ottla.coordinator.group.assignors.simple import assign_simple
-from ottla.coordinator.group.config import GroupConfig, ShareGroupConfig
+from ottla.broker.groups.core.assignors.model import MemberSpec
+from ottla.broker.groups.core.assignors.simple import assign_simple
+from ottla.broker.groups.core.config import GroupConfig, ShareGroupConfig
 from ottla.errors import ErrorCode
 from tests.unit.coordinator.group.context import GROUP
 from tests.unit.coordinator.group.sharers import ShareContext

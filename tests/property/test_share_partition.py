@@ -9,11 +9,11 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from ottla.coordinator.share.state import StateBatch, combine
+from ottla.broker.share.core.acknowledgement import Acknowledgement, AcknowledgeType
+from ottla.broker.share.core.coordinator.state import StateBatch, combine
+from ottla.broker.share.core.partition import FetchedBatch, KeptBatch, SharePartition, ShareSettings, StateWrite
+from ottla.broker.share.core.records import RecordState
 from ottla.errors import KafkaError
-from ottla.share.acknowledgement import Acknowledgement, AcknowledgeType
-from ottla.share.partition import FetchedBatch, KeptBatch, SharePartition, ShareSettings, StateWrite
-from ottla.share.records import RecordState
 
 MEMBERS = ("a", "b", "c")
 SETTINGS = ShareSettings(record_lock_duration_ms=100, delivery_count_limit=4, partition_max_record_locks=12)

@@ -8,8 +8,8 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.share.acknowledgement import Acknowledgement
-from ottla.share.records import RecordState, Run, Runs
+from ottla.broker.share.core.acknowledgement import Acknowledgement
+from ottla.broker.share.core.records import RecordState, Run, Runs
 
 START, SIZE = 100, 30
 

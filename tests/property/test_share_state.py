@@ -7,7 +7,7 @@ import itertools
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.coordinator.share.state import StateBatch, combine
+from ottla.broker.share.core.coordinator.state import StateBatch, combine
 
 Offsets = dict[int, tuple[int, int]]
 

@@ -11,8 +11,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from ottla.coordinator.transaction.ending import Ending
-from ottla.coordinator.transaction.transaction import PREPARED, TransactionState
+from ottla.broker.transactions.core.ending import Ending
+from ottla.broker.transactions.core.transaction import PREPARED, TransactionState
 from ottla.errors import ErrorCode
 from tests.unit.coordinator.transaction.bench import TIMEOUT_MS, TransactionBench
 

@@ -11,22 +11,22 @@ from collections.abc import Callable, Generator
 from random import Random
 from typing import Any, NamedTuple, TypeAlias
 
-from ottla.coordinator.group.subscription import encode_assignment, parse_assignment
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.consumer_group_heartbeat import (
+from ottla._protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatRequestTopicPartitions,
 )
-from ottla.protocol.messages.end_txn import EndTxnRequest
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
-from ottla.protocol.messages.join_group import JoinGroupRequest
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequestGroup, OffsetFetchRequestTopics
-from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
-from ottla.protocol.messages.txn_offset_commit import (
+from ottla._protocol.messages.end_txn import EndTxnRequest
+from ottla._protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla._protocol.messages.join_group import JoinGroupRequest
+from ottla._protocol.messages.offset_fetch import OffsetFetchRequestGroup, OffsetFetchRequestTopics
+from ottla._protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from ottla._protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
+from ottla.broker.groups.classic.core.subscription import encode_assignment, parse_assignment
+from ottla.errors import ErrorCode
 from tests.sim.broker import GROUPS_AT, INPUT, NEW_RULES, OLD_RULES, OUTPUT, Answer, SimBroker
 from tests.unit.coordinator.group.consumers import topic_id
 from tests.unit.coordinator.group.context import protocols, subscription

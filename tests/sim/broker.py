@@ -14,28 +14,28 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
+from ottla._common.topics import CONSUMER_OFFSETS, TRANSACTION_STATE
 from ottla._native import DataPlane, build_batch, decode_batches
-from ottla.broker.coordinators.transaction_verifier import PRODUCE_ADDS_FROM, produce_error, transaction_error
-from ottla.broker.replicas.data_dirs import open_data_dirs
-from ottla.common.topics import CONSUMER_OFFSETS, TRANSACTION_STATE
-from ottla.coordinator.group.caller import Caller
-from ottla.coordinator.group.machine import GroupMachine
-from ottla.coordinator.group.topic_metadata import Topics
-from ottla.coordinator.shard import Instant, Outcome, Producer, Reply, TransactionEnd
-from ottla.coordinator.transaction.config import TransactionConfig
-from ottla.coordinator.transaction.ending import Ending
-from ottla.coordinator.transaction.machine import TransactionMachine
+from ottla._protocol.header import decode_response_frame, encode_request_frame
+from ottla._protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from ottla._protocol.messages.end_txn import EndTxnRequest
+from ottla._protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla._protocol.messages.join_group import JoinGroupRequest
+from ottla._protocol.messages.offset_fetch import OffsetFetchRequestGroup
+from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla._protocol.messages.sync_group import SyncGroupRequest
+from ottla._protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
+from ottla._protocol.versions import ApiKey
+from ottla.broker.coordinator.core.shard import Instant, Outcome, Producer, Reply, TransactionEnd
+from ottla.broker.groups.core.caller import Caller
+from ottla.broker.groups.core.machine import GroupMachine
+from ottla.broker.groups.core.topic_metadata import Topics
+from ottla.broker.storage.data_dirs import open_data_dirs
+from ottla.broker.transactions.core.config import TransactionConfig
+from ottla.broker.transactions.core.ending import Ending
+from ottla.broker.transactions.core.machine import TransactionMachine
+from ottla.broker.transactions.verifier import PRODUCE_ADDS_FROM, produce_error, transaction_error
 from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.header import decode_response_frame, encode_request_frame
-from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
-from ottla.protocol.messages.end_txn import EndTxnRequest
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
-from ottla.protocol.messages.join_group import JoinGroupRequest
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequestGroup
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from ottla.protocol.messages.sync_group import SyncGroupRequest
-from ottla.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
-from ottla.protocol.versions import ApiKey
 from tests.sim.shard import SimShard
 from tests.unit.coordinator.group.consumers import EAGER, image
 
@@ -269,7 +269,7 @@ class SimBroker:
         return answer
 
     def commit_offsets(self, request: TxnOffsetCommitRequest, rules: int) -> Answer:
-        """As `ottla.broker.handlers.txn_offset_commit` does it."""
+        """As `ottla.broker.groups.txn_offset_commit_api` does it."""
         producer_id, epoch, answer = request.producer_id, request.producer_epoch, Answer()
 
         def commit(guard: int) -> None:

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from ottla._native import Partition, decode_batches
-from ottla.broker.coordinators.coordinated_topic import NativePartitionLog
-from ottla.coordinator.replaying import to_replay
-from ottla.coordinator.shard import Instant, Machine, Outcome, Reply, Shard, TransactionEnd, Write
+from ottla.broker.coordinator.coordinated_topic import NativePartitionLog
+from ottla.broker.coordinator.core.replaying import to_replay
+from ottla.broker.coordinator.core.shard import Instant, Machine, Outcome, Reply, Shard, TransactionEnd, Write
 from ottla.errors import ErrorCode, KafkaError
 
 M = TypeVar("M", bound=Machine)

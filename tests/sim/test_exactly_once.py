@@ -16,8 +16,8 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
+from ottla._protocol.messages.offset_fetch import OffsetFetchRequestGroup, OffsetFetchRequestTopics
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequestGroup, OffsetFetchRequestTopics
 from tests.sim.application import GROUP, PARTITIONS, Application, Client, Disconnected, GivenUp
 from tests.sim.broker import INPUT, NEW_RULES, OLD_RULES, Answer, SimBroker
 

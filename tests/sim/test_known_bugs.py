@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from ottla.controller.isr_control import IsrControl
-from ottla.controller.partition_control import PartitionControl
-from ottla.protocol.messages.alter_partition import AlterPartitionRequest
+from ottla._protocol.messages.alter_partition import AlterPartitionRequest
+from ottla.broker.controller.core.isr_control import IsrControl
+from ottla.broker.controller.core.partition_control import PartitionControl
 from tests.sim.controller.broker import Broker
 from tests.sim.controller.replica import LAG_MAX_MS, Replica
 from tests.sim.controller.world import SESSION_MS, World

@@ -14,11 +14,11 @@ from random import Random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ottla.coordinator.share.config import ShareCoordinatorConfig
+from ottla.broker.share.core.acknowledgement import Acknowledgement, AcknowledgeType
+from ottla.broker.share.core.coordinator.config import ShareCoordinatorConfig
+from ottla.broker.share.core.partition import FetchedBatch, KeptBatch, SharePartition, ShareSettings, StateWrite
+from ottla.broker.share.core.records import RecordState
 from ottla.errors import ErrorCode, KafkaError
-from ottla.share.acknowledgement import Acknowledgement, AcknowledgeType
-from ottla.share.partition import FetchedBatch, KeptBatch, SharePartition, ShareSettings, StateWrite
-from ottla.share.records import RecordState
 from tests.unit.coordinator.share.share_lab import ShareLab
 
 MEMBERS = ("a", "b", "c")

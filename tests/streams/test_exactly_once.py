@@ -23,7 +23,7 @@ import pytest
 
 from bench.servers import ApacheKafka
 from ottla.client import NewTopic, TopicPartition
-from ottla.client.offsets import LATEST
+from ottla.client._admin.offsets import LATEST
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.testing.broker import BrokerProcess
 from ottla.testing.cluster import LocalCluster

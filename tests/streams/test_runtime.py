@@ -15,8 +15,8 @@ import anyio
 import pytest
 
 import ottla
-from ottla.client.core.membership import Membership, Outcome
-from ottla.client.partitioner import partition_for
+from ottla.client._consumer.core.membership import Membership, Outcome
+from ottla.client._producer.partitioner import partition_for
 from ottla.client.sync import Admin, Producer
 from ottla.streams import (
     KeyQuery,

@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 
-from ottla.security.jaas import KERBEROS_MODULE
+from ottla._auth.jaas import KERBEROS_MODULE
 from ottla.testing.cluster import free_ports
 from tests.kit.waiting import wait_until
 

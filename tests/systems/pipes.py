@@ -12,9 +12,9 @@ from typing import Any, Self
 
 import psutil
 
+from ottla._common.topic_partition import TopicPartition
 from ottla.client import NewTopic
 from ottla.client.sync import Admin, Consumer
-from ottla.common.topic_partition import TopicPartition
 from ottla.connect.api import SourceRecord
 from ottla.connect.convert.json import JsonConfig, JsonConverter
 from ottla.connect.plugins import find

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from ottla.client import Admin
-from ottla.client.topics import NewTopic
+from ottla.client._admin.topics import NewTopic
 from ottla.testing.broker import EmbeddedBroker
 from tests.kit.secure_cluster import ACLS
 

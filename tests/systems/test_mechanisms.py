@@ -12,16 +12,16 @@ from typing import Any, Final
 import pytest
 import trio
 
+from ottla._auth.jaas import OAUTH_MODULE, PLAIN_MODULE, SASL_MECHANISMS, SCRAM_MODULE
+from ottla._auth.kerberos import KerberosLogin
+from ottla._auth.oauth_client import ClientCredentials
+from ottla._protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from ottla._protocol.messages.sasl_handshake import SaslHandshakeRequest
+from ottla._protocol.versions import ApiKey
 from ottla.client import Consumer, Producer
 from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
-from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
-from ottla.protocol.versions import ApiKey
-from ottla.security.jaas import OAUTH_MODULE, PLAIN_MODULE, SASL_MECHANISMS, SCRAM_MODULE
 from ottla.testing.broker import BrokerFailed, BrokerProcess
 from ottla.testing.cluster import free_ports
-from ottla.transport.kerberos import KerberosLogin
-from ottla.transport.oauth import ClientCredentials
 from tests.compat.tools import JavaTools
 from tests.kit.certificates import Authority
 from tests.kit.secure_cluster import ACLS, PATIENCE_S, node_login, secure_cluster, use_every_link

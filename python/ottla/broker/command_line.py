@@ -8,9 +8,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
-from ottla.broker.settings import CLIENT_FILE, InvalidSetting, load_settings
-from ottla.common.config import InvalidConfig
-from ottla.common.endpoints import Endpoint, InvalidEndpoint, parse_endpoints
+from ottla.broker.config import InvalidConfig
+from ottla.broker.config.endpoints import Endpoint, InvalidEndpoint, parse_endpoints
+from ottla.broker.config.sources import CLIENT_FILE, InvalidSetting, load_settings
 
 HOST_DEFAULT: Final = "127.0.0.1"
 PORT_DEFAULT: Final = 9092

@@ -18,17 +18,17 @@ from typing import Final, NoReturn
 import trio
 
 from ottla._native import QuorumDamagedError, QuorumNotLeaderError, keep_freed_memory
+from ottla.broker.config import BrokerConfig, InvalidConfig
+from ottla.broker.config.endpoints import InvalidEndpoint, parse_endpoints
+from ottla.broker.config.sources import CLIENT_FILE
+from ottla.broker.metadata.core.delta import InconsistentMetadata
+from ottla.broker.metadata.core.records import MalformedRecord
+from ottla.broker.node import SWITCH_INTERVAL_S, Ready, Server
 from ottla.broker.observability.event_log import EventLog, configure_logging
 from ottla.broker.observability.output import finish_output, speak_without_waiting
-from ottla.broker.replicas.data_dirs import InvalidDataDirectory
-from ottla.broker.server import SWITCH_INTERVAL_S, Ready, Server
-from ottla.broker.settings import CLIENT_FILE
-from ottla.broker.worker import has_left_threads, not_closed
-from ottla.common.config import BrokerConfig, InvalidConfig
-from ottla.common.endpoints import InvalidEndpoint, parse_endpoints
+from ottla.broker.storage.data_dirs import InvalidDataDirectory
+from ottla.broker.threads import has_left_threads, not_closed
 from ottla.errors import KafkaError
-from ottla.metadata.delta import InconsistentMetadata
-from ottla.metadata.records import MalformedRecord
 
 log = EventLog("foreground")
 

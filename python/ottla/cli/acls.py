@@ -6,11 +6,7 @@ from typing import Annotated, Any
 
 import typer
 
-from ottla.cli.clients import open_admin
-from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
-from ottla.cli.output import print_done, print_rows, run
-from ottla.metadata.held_records import AccessControlEntryRecord
-from ottla.security.acl import (
+from ottla._auth.acl import (
     CLUSTER_NAME,
     NO_ID,
     WILDCARD,
@@ -22,7 +18,11 @@ from ottla.security.acl import (
     describe_acl,
     name_of,
 )
-from ottla.security.principals import USER
+from ottla._auth.principals import USER
+from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
+from ottla.cli.clients import open_admin
+from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
+from ottla.cli.output import print_done, print_rows, run
 
 app = typer.Typer(add_completion=False, no_args_is_help=True, help="Say who may do what: list, add and remove ACLs.")
 

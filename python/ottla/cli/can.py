@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import typer
 
+from ottla._auth.acl import WILDCARD, AclFilter, Authorizer, Decision, PatternType
+from ottla.broker.config import AUTHORIZER_KEYS
+from ottla.broker.config.protection import allows_without_acl, super_users
 from ottla.cli.acls import Host, OperationName, Resource, User, operation_of, principal_of, resource_of
 from ottla.cli.clients import open_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_done, run
 from ottla.client import Admin
-from ottla.client.configs import ResourceType
-from ottla.common.config import AUTHORIZER_KEYS
-from ottla.common.protection import allows_without_acl, super_users
+from ottla.client._admin.configs import ResourceType
 from ottla.errors import ErrorCode, KafkaError
-from ottla.security.acl import WILDCARD, AclFilter, Authorizer, Decision, PatternType
 
 app = typer.Typer(add_completion=False, help="Say whether a user may do something, and by which ACL.")
 

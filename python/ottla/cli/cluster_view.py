@@ -6,16 +6,16 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from ottla.client import Admin
-from ottla.errors import KafkaError
-from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest, DescribeLogDirsResponse
-from ottla.protocol.messages.describe_quorum import (
+from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsRequest, DescribeLogDirsResponse
+from ottla._protocol.messages.describe_quorum import (
     DescribeQuorumRequest,
     DescribeQuorumRequestPartitionData,
     DescribeQuorumRequestTopicData,
     DescribeQuorumResponse,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
+from ottla.client import Admin
+from ottla.errors import KafkaError
 
 
 @dataclass(slots=True)

@@ -8,11 +8,11 @@ from typing import Annotated, Any
 
 import typer
 
+from ottla._auth.tls import urlopen
+from ottla._common.extras import needs_extra
 from ottla.cli import connect_doctor
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, BootstrapOverFile, with_servers
 from ottla.cli.output import print_done, print_json
-from ottla.common.extras import needs_extra
-from ottla.common.tls import urlopen
 
 REACH_TIMEOUT_MS = 30_000
 """A supervisor may start the worker before the broker."""

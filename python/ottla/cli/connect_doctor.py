@@ -6,9 +6,9 @@ from typing import Annotated
 
 import typer
 
+from ottla._common.extras import needs_extra
 from ottla.cli.options import AsJson
 from ottla.cli.output import print_json
-from ottla.common.extras import needs_extra
 
 app = typer.Typer(no_args_is_help=True, help="Check whether a database is ready for its connector.")
 

@@ -10,8 +10,8 @@ from typing import Annotated
 
 import typer
 
+from ottla._common.extras import needs_extra
 from ottla.cli.options import BOOTSTRAP_DEFAULT, Bootstrap
-from ottla.common.extras import needs_extra
 
 app = typer.Typer(add_completion=False)
 

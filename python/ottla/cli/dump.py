@@ -122,8 +122,8 @@ def _record_decoder(directory: str) -> Callable[[bytes | None, bytes | None], Ro
 
 
 def _offsets_record(key: bytes | None, value: bytes | None) -> Row:
-    from ottla.coordinator.group import records as formats
-    from ottla.coordinator.group.record_schema import MalformedRecord
+    from ottla.broker.coordinator.core.record_schema import MalformedRecord
+    from ottla.broker.groups.core import records as formats
 
     try:
         decoded = formats.decode_key(key or b"")
@@ -140,7 +140,7 @@ def _offsets_record(key: bytes | None, value: bytes | None) -> Row:
 
 
 def _transaction_record(key: bytes | None, value: bytes | None) -> Row:
-    from ottla.coordinator.transaction import records as formats
+    from ottla.broker.transactions.core import records as formats
 
     try:
         decoded = formats.decode(key or b"", value)
@@ -158,8 +158,8 @@ def _transaction_record(key: bytes | None, value: bytes | None) -> Row:
 
 
 def _share_state_record(key: bytes | None, value: bytes | None) -> Row:
-    from ottla.coordinator.group.record_schema import MalformedRecord
-    from ottla.coordinator.share import records as formats
+    from ottla.broker.coordinator.core.record_schema import MalformedRecord
+    from ottla.broker.share.core.coordinator import records as formats
 
     try:
         decoded = formats.decode(key or b"", value)
@@ -179,7 +179,7 @@ def _share_state_record(key: bytes | None, value: bytes | None) -> Row:
 
 
 def _metadata_record(key: bytes | None, value: bytes | None) -> Row:
-    from ottla.metadata.records import MalformedRecord, decode_record
+    from ottla.broker.metadata.core.records import MalformedRecord, decode_record
 
     del key
     try:

@@ -12,8 +12,8 @@ from typing import Any, Final, NoReturn
 import typer
 from typer.core import TyperGroup
 
+from ottla._common.extras import MissingExtra
 from ottla.cli.plain import Unclear, parse
-from ottla.common.extras import MissingExtra
 
 COMMANDS: Final = {
     "serve": "Start a broker in the foreground.",

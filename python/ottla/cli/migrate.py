@@ -21,7 +21,7 @@ app = typer.Typer(add_completion=False)
 
 def _settings(servers: str, file: Path | None) -> Mapping[str, str]:
     """The settings in `file`. An address on the command line wins over the file's, and that over the default."""
-    from ottla.common.properties import InvalidProperties, decode_properties, parse_properties
+    from ottla._config.properties import InvalidProperties, decode_properties, parse_properties
 
     try:
         found = parse_properties(decode_properties(file.read_bytes())) if file else {}

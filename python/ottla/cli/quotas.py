@@ -6,10 +6,10 @@ from typing import Annotated, Any
 
 import typer
 
+from ottla.broker.security.core.quotas import CLIENT_ID, IP, KEYS_OF_CLIENTS, KEYS_OF_IPS, USER
 from ottla.cli.clients import open_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
 from ottla.cli.output import print_done, print_rows, run
-from ottla.security.quotas import CLIENT_ID, IP, KEYS_OF_CLIENTS, KEYS_OF_IPS, USER
 
 app = typer.Typer(add_completion=False, no_args_is_help=True, help="Bound what clients may use.")
 DEFAULT = "*"

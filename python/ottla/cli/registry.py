@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
+from ottla._common.extras import needs_extra
 from ottla.cli.options import BOOTSTRAP_DEFAULT, Bootstrap
-from ottla.common.extras import needs_extra
 
 REACH_TIMEOUT_MS = 30_000
 """A supervisor may start the registry before the broker."""

@@ -51,8 +51,8 @@ def serve(
     --quorum-voters 1@h1:9093,2@h2:9093,3@h3:9093 --data-dir ./data
     """
     from ottla.broker.command_line import settings_of
+    from ottla.broker.config.sources import InvalidSetting
     from ottla.broker.foreground import run
-    from ottla.broker.settings import InvalidSetting
 
     try:
         settings = settings_of(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from ottla.common.topic_partition import TopicPartition
+from ottla._common.topic_partition import TopicPartition
 
 
 @dataclass(slots=True)

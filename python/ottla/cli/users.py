@@ -7,11 +7,11 @@ from typing import Annotated, Any
 
 import typer
 
+from ottla._auth.scram import MECHANISMS, SCRAM_SHA_512
 from ottla.cli.clients import open_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_done, print_rows, run
 from ottla.errors import ErrorCode, KafkaError
-from ottla.security.scram import MECHANISMS, SCRAM_SHA_512
 
 app = typer.Typer(add_completion=False, no_args_is_help=True, help="Users who log in with a password, by SCRAM.")
 Name = Annotated[str, typer.Argument(help="The user's name.")]

@@ -7,42 +7,42 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from ottla._common.topic_partition import TopicPartition
     from ottla._native import ConsumerRecord, Delivery, RecordSlice
-    from ottla.client.admin import Admin
-    from ottla.client.configs import AlterOperation, ConfigEntry, ResourceType
-    from ottla.client.consumer import Consumer
-    from ottla.client.core.records import OffsetAndMetadata, ProducerRecord, RecordMetadata
-    from ottla.client.decoding import DecodeError
-    from ottla.client.deliveries import Deliveries
-    from ottla.client.forks import ForkedClient
-    from ottla.client.network import ClosedClient
-    from ottla.client.producer import Producer
-    from ottla.client.running import Retry
-    from ottla.client.share_consumer import ShareConsumer
-    from ottla.client.topics import NewTopic
-    from ottla.common.topic_partition import TopicPartition
+    from ottla.client._admin.admin import Admin
+    from ottla.client._admin.configs import AlterOperation, ConfigEntry, ResourceType
+    from ottla.client._admin.topics import NewTopic
+    from ottla.client._consumer.consumer import Consumer
+    from ottla.client._consumer.decoding import DecodeError
+    from ottla.client._consumer.running import Retry
+    from ottla.client._consumer.share_consumer import ShareConsumer
+    from ottla.client._network.forks import ForkedClient
+    from ottla.client._network.network import ClosedClient
+    from ottla.client._producer.deliveries import Deliveries
+    from ottla.client._producer.producer import Producer
+    from ottla.client._records import OffsetAndMetadata, ProducerRecord, RecordMetadata
 
 _MODULES = {
-    "Admin": "ottla.client.admin",
-    "AlterOperation": "ottla.client.configs",
-    "ConfigEntry": "ottla.client.configs",
-    "Consumer": "ottla.client.consumer",
+    "Admin": "ottla.client._admin.admin",
+    "AlterOperation": "ottla.client._admin.configs",
+    "ConfigEntry": "ottla.client._admin.configs",
+    "Consumer": "ottla.client._consumer.consumer",
     "ConsumerRecord": "ottla._native",
-    "Deliveries": "ottla.client.deliveries",
+    "Deliveries": "ottla.client._producer.deliveries",
     "Delivery": "ottla._native",
-    "NewTopic": "ottla.client.topics",
-    "OffsetAndMetadata": "ottla.client.core.records",
-    "Producer": "ottla.client.producer",
-    "ProducerRecord": "ottla.client.core.records",
-    "RecordMetadata": "ottla.client.core.records",
-    "ResourceType": "ottla.client.configs",
-    "Retry": "ottla.client.running",
-    "ShareConsumer": "ottla.client.share_consumer",
-    "DecodeError": "ottla.client.decoding",
-    "ClosedClient": "ottla.client.network",
-    "ForkedClient": "ottla.client.forks",
+    "NewTopic": "ottla.client._admin.topics",
+    "OffsetAndMetadata": "ottla.client._records",
+    "Producer": "ottla.client._producer.producer",
+    "ProducerRecord": "ottla.client._records",
+    "RecordMetadata": "ottla.client._records",
+    "ResourceType": "ottla.client._admin.configs",
+    "Retry": "ottla.client._consumer.running",
+    "ShareConsumer": "ottla.client._consumer.share_consumer",
+    "DecodeError": "ottla.client._consumer.decoding",
+    "ClosedClient": "ottla.client._network.network",
+    "ForkedClient": "ottla.client._network.forks",
     "RecordSlice": "ottla._native",
-    "TopicPartition": "ottla.common.topic_partition",
+    "TopicPartition": "ottla._common.topic_partition",
 }
 
 __all__ = [

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
-from ottla.common.extras import needs_extra
+from ottla._common.extras import needs_extra
 
 if TYPE_CHECKING:
     import ssl
@@ -84,7 +84,7 @@ def avro(
         auto_register: False: the schema must be in the subject already.
     """
     with needs_extra("avro", "this serializer"):
-        from ottla.client.avro import AvroCodec
+        from ottla.client._avro import AvroCodec
 
     codec = AvroCodec(registry_url, schema, subject, auto_register, ssl_context)
     return Serde(codec.serialize, codec.deserialize)

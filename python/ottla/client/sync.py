@@ -27,28 +27,28 @@ import anyio
 import anyio.to_thread
 from anyio.from_thread import BlockingPortal, start_blocking_portal
 
+from ottla._common.topic_partition import TopicPartition
 from ottla._native import ConsumerRecord, Delivery, RecordSlice
-from ottla.client import admin as _admin
-from ottla.client import consumer as _consumer
-from ottla.client import deliveries as _deliveries
-from ottla.client import producer as _producer
-from ottla.client import share_consumer as _share_consumer
-from ottla.client.access import AccessClient
-from ottla.client.base import Client
-from ottla.client.cluster import ClusterClient
-from ottla.client.configs import ConfigsClient
-from ottla.client.core.records import Headers, K, ProducerRecord, RecordMetadata, V
-from ottla.client.groups import GroupsClient
-from ottla.client.network import ClientStatistics
-from ottla.client.offsets import OffsetsClient
-from ottla.client.replicas import ReplicasClient
-from ottla.client.running import Order, Retry
-from ottla.client.signal import block
-from ottla.client.thread import call, client_thread
-from ottla.client.tokens import TokensClient
-from ottla.client.topics import TopicsClient
-from ottla.client.transactions import TransactionsClient
-from ottla.common.topic_partition import TopicPartition
+from ottla.client._admin import admin as _admin
+from ottla.client._admin.access import AccessClient
+from ottla.client._admin.cluster import ClusterClient
+from ottla.client._admin.configs import ConfigsClient
+from ottla.client._admin.groups import GroupsClient
+from ottla.client._admin.offsets import OffsetsClient
+from ottla.client._admin.replicas import ReplicasClient
+from ottla.client._admin.tokens import TokensClient
+from ottla.client._admin.topics import TopicsClient
+from ottla.client._admin.transactions import TransactionsClient
+from ottla.client._base import Client
+from ottla.client._consumer import consumer as _consumer
+from ottla.client._consumer import share_consumer as _share_consumer
+from ottla.client._consumer.running import Order, Retry
+from ottla.client._network.network import ClientStatistics
+from ottla.client._network.signal import block
+from ottla.client._network.thread import call, client_thread
+from ottla.client._producer import deliveries as _deliveries
+from ottla.client._producer import producer as _producer
+from ottla.client._records import Headers, K, ProducerRecord, RecordMetadata, V
 from ottla.errors import KafkaError
 
 __all__ = ["Admin", "Consumer", "Producer", "ShareConsumer"]

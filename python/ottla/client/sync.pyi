@@ -7,31 +7,31 @@ from typing import Any, Generic, Literal, Protocol, Self, Unpack
 
 from anyio.from_thread import BlockingPortal
 
+from ottla._auth.acl import Operation as AclOperation
+from ottla._auth.acl import ResourceType as AclResource
+from ottla._common.topic_partition import TopicPartition
 from ottla._native import ConsumerRecord, RecordSlice
-from ottla.client import producer as _producer
-from ottla.client.access import Acl
-from ottla.client.admin import ClusterDescription, LogDirDescription
-from ottla.client.cluster import Feature, QuorumDescription
-from ottla.client.configs import AlterOperation, ConfigEntry, ResourceType
-from ottla.client.core.assignors import Assignor
-from ottla.client.core.cluster import TopicView
-from ottla.client.core.records import Headers, K, OffsetAndMetadata, ProducerRecord, RecordMetadata, V
-from ottla.client.core.security_settings import SecuritySettings
-from ottla.client.decoding import OnDecodeError
-from ottla.client.group_descriptions import GroupDescription
-from ottla.client.groups import GroupListing, PartitionLag
-from ottla.client.network import ClientStatistics
-from ottla.client.offsets import ListedOffset
-from ottla.client.producer import Compression
-from ottla.client.replicas import Errors, Reassignment, ReplicaLogDir
-from ottla.client.running import Order, Retry
-from ottla.client.tokens import DelegationToken
-from ottla.client.topics import CreatedTopic, NewTopic
-from ottla.client.transactions import ProducerState, TransactionDescription, TransactionListing
-from ottla.common.topic_partition import TopicPartition
+from ottla.client._admin.access import Acl
+from ottla.client._admin.admin import ClusterDescription, LogDirDescription
+from ottla.client._admin.cluster import Feature, QuorumDescription
+from ottla.client._admin.configs import AlterOperation, ConfigEntry, ResourceType
+from ottla.client._admin.group_descriptions import GroupDescription
+from ottla.client._admin.groups import GroupListing, PartitionLag
+from ottla.client._admin.offsets import ListedOffset
+from ottla.client._admin.replicas import Errors, Reassignment, ReplicaLogDir
+from ottla.client._admin.tokens import DelegationToken
+from ottla.client._admin.topics import CreatedTopic, NewTopic
+from ottla.client._admin.transactions import ProducerState, TransactionDescription, TransactionListing
+from ottla.client._consumer.core.assignors import Assignor
+from ottla.client._consumer.decoding import OnDecodeError
+from ottla.client._consumer.running import Order, Retry
+from ottla.client._network.core.cluster import TopicView
+from ottla.client._network.network import ClientStatistics
+from ottla.client._producer import producer as _producer
+from ottla.client._producer.producer import Compression
+from ottla.client._records import Headers, K, OffsetAndMetadata, ProducerRecord, RecordMetadata, V
+from ottla.client._security_settings import SecuritySettings
 from ottla.errors import KafkaError
-from ottla.security.acl import Operation as AclOperation
-from ottla.security.acl import ResourceType as AclResource
 
 __all__ = ["Admin", "Consumer", "Producer", "ShareConsumer"]
 

@@ -40,7 +40,7 @@ from copy import copy
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar
 
-from ottla.common.topic_partition import TopicPartition
+from ottla._common.topic_partition import TopicPartition
 from ottla.connect.schema import (
     BOOLEAN,
     BYTES,

@@ -23,8 +23,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from ottla.common.extras import needs_extra
-from ottla.common.properties import InvalidProperties, decode_properties, parse_properties
+from ottla._common.extras import needs_extra
+from ottla._config.properties import InvalidProperties, decode_properties, parse_properties
 from ottla.connect.convert.text import float_text
 from ottla.connect.settings import ConfigError
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, unquote_plus, urlsplit
 
-from ottla.client.core.security_settings import SECURITY
+from ottla.client._security_settings import SECURITY
 from ottla.connect.access import path_problem
 from ottla.connect.api import ConnectError
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Annotated, Any, Final
 from urllib.parse import quote
 
-from ottla.common.tls import urlopen
+from ottla._auth.tls import urlopen
 from ottla.connect.api import DataError, RetriableError, Setting
 from ottla.connect.settings import Secret
 

@@ -6,7 +6,7 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
-from ottla.broker.config_providers import PROVIDERS, InvalidPlaceholder, fill_in
+from ottla._config.providers import PROVIDERS, InvalidPlaceholder, fill_in
 from ottla.connect.api import ConnectError, Connector, SinkTask
 from ottla.connect.connector_config import ConnectorKind, read_common
 from ottla.connect.paths import client_paths

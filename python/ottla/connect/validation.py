@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from ottla.broker.config_providers import InvalidPlaceholder
+from ottla._config.providers import InvalidPlaceholder
 from ottla.connect import plugins
 from ottla.connect.api import ConnectError
 from ottla.connect.connector_config import ConnectorKind, connector_keys

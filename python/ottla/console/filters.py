@@ -9,8 +9,8 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from ottla._common.expressions import InvalidExpression, compiled
 from ottla.client import ConsumerRecord
-from ottla.common.expressions import InvalidExpression, compiled
 
 FILTER_LENGTH_MAX: Final = 1000
 _COMPARISON: Final = re.compile(r"([\w.\[\]@$-]+)\s*(==|!=|>=|<=|=|>|<|~)\s*(.+)", re.DOTALL)

@@ -7,13 +7,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
-from ottla.client.group_descriptions import SHARE, GroupDescription
-from ottla.common.member_events import MemberChange
-from ottla.common.topic_partition import TopicPartition
+from ottla._common.member_events import MemberChange
+from ottla._common.topic_partition import TopicPartition
+from ottla._protocol.messages.describe_groups import MemberEvent
+from ottla.client._admin.group_descriptions import SHARE, GroupDescription
 from ottla.console.picture import SEVERITIES, Finding, GroupState, OpenTransaction, Picture, Severity
 from ottla.console.words import counted, duration, number, printable, size, some
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.describe_groups import MemberEvent
 
 LATE_MS: Final = 30_000
 """A transaction or a controller that is silent for longer is worth a warning."""

@@ -7,17 +7,17 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-from ottla.client.cluster import QuorumDescription
-from ottla.client.core.cluster import Broker, TopicView
-from ottla.client.group_descriptions import GroupDescription
-from ottla.client.groups import PartitionLag
-from ottla.client.replicas import Reassignment
-from ottla.client.transactions import ProducerState, TransactionDescription
-from ottla.common.member_events import MemberChange
-from ottla.common.topic_partition import TopicPartition
+from ottla._common.member_events import MemberChange
+from ottla._common.topic_partition import TopicPartition
+from ottla._protocol.messages.describe_groups import MemberEvent
+from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsResult
+from ottla.client._admin.cluster import QuorumDescription
+from ottla.client._admin.group_descriptions import GroupDescription
+from ottla.client._admin.groups import PartitionLag
+from ottla.client._admin.replicas import Reassignment
+from ottla.client._admin.transactions import ProducerState, TransactionDescription
+from ottla.client._network.core.cluster import Broker, TopicView
 from ottla.console.history import Series
-from ottla.protocol.messages.describe_groups import MemberEvent
-from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsResult
 
 EVENTS_MAX: Final = 200
 

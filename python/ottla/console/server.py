@@ -20,8 +20,8 @@ from starlette.responses import Response
 from starlette.routing import BaseRoute, Mount, Route
 from starlette.staticfiles import StaticFiles
 
+from ottla._http.asgi import KeepEncodedPaths
 from ottla.client import Admin
-from ottla.common.asgi import KeepEncodedPaths
 from ottla.console.guard import Guard
 from ottla.console.pages import cluster, connectors, groups, messages, schemas, streams, topics
 from ottla.console.site import STATIC, Options, PageError, Site

@@ -20,8 +20,8 @@ import jinja2
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
+from ottla._auth.tls import client_context
 from ottla.client import Admin
-from ottla.common.tls import client_context
 from ottla.console import drawing, health, markup, words
 from ottla.console.filters import BadInput
 from ottla.console.picture import Picture

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from graphlib import TopologicalSorter
 from typing import Any, Final, NamedTuple
 
-from ottla.protocol.messages.streams_group_describe import DescribedGroup
+from ottla._protocol.messages.streams_group_describe import DescribedGroup
 
 COLUMN: Final = 236
 ROW: Final = 66

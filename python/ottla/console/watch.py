@@ -14,20 +14,20 @@ from typing import Final
 
 import anyio
 
+from ottla._common.batch_times import PEEK_BYTES, first_timestamp_ms
+from ottla._common.topic_partition import TopicPartition
+from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
+from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsRequest
+from ottla._protocol.messages.fetch import FetchRequest
+from ottla._protocol.versions import ApiKey
 from ottla.client import Admin
-from ottla.client.offsets import EARLIEST, LATEST, MAX_TIMESTAMP
-from ottla.client.peek import FETCH_VERSION_MAX, fetch, list_offsets
-from ottla.client.transactions import ProducerState
-from ottla.common.batch_times import PEEK_BYTES, first_timestamp_ms
-from ottla.common.topic_partition import TopicPartition
+from ottla.client._admin.offsets import EARLIEST, LATEST, MAX_TIMESTAMP
+from ottla.client._admin.transactions import ProducerState
+from ottla.client._network.peek import FETCH_VERSION_MAX, fetch, list_offsets
 from ottla.console import health
 from ottla.console.history import Series
 from ottla.console.picture import GroupState, OpenTransaction, Picture, TopicState
 from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages.describe_groups import DescribeGroupsRequest
-from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
-from ottla.protocol.messages.fetch import FetchRequest
-from ottla.protocol.versions import ApiKey
 
 REQUEST_TIMEOUT_MS: Final = 5_000
 INTERVAL_S: Final = 2.0

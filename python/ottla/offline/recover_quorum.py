@@ -5,17 +5,17 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from ottla._common.frozen import frozen
+from ottla._common.topics import METADATA_PARTITION
 from ottla._native import Quorum, QuorumDamagedError, QuorumLog
 from ottla.broker.clock import wall_ms
-from ottla.broker.replicas.data_dirs import (
+from ottla.broker.storage.data_dirs import (
     META_PROPERTIES,
     InvalidDataDirectory,
     known_identity,
     lock_directory,
     metadata_directory_id,
 )
-from ottla.common.frozen import frozen
-from ottla.common.topics import METADATA_PARTITION
 
 REFUSALS: Final = (InvalidDataDirectory, QuorumDamagedError)
 """Their texts tell the operator what is wrong."""

@@ -11,10 +11,10 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
+from ottla._common.topic_partition import TopicPartition
 from ottla._native import FetchedRecords, RecordSlice
-from ottla.client.arrow import BATCH_RECORDS, load_pyarrow, record_batch
-from ottla.client.offsets import EARLIEST, LATEST
-from ottla.common.topic_partition import TopicPartition
+from ottla.client._admin.offsets import EARLIEST, LATEST
+from ottla.client._consumer.arrow import BATCH_RECORDS, load_pyarrow, record_batch
 from ottla.errors import ErrorCode, KafkaError
 from ottla.offline.index_files import (
     read_checkpoint,
@@ -95,7 +95,7 @@ class Scan:
     # live
 
     def _from_brokers(self, topic: str) -> Iterator[RecordSlice]:
-        from ottla.client.environment import default_servers
+        from ottla.client._environment import default_servers
         from ottla.client.sync import Admin, Consumer
 
         servers = self._client.get("servers") or default_servers()

@@ -15,7 +15,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
-from ottla.common.asgi import KeepEncodedPaths, RefuseWebSites
+from ottla._http.asgi import KeepEncodedPaths, RefuseWebSites
 from ottla.registry import changes
 from ottla.registry.changes import Change, SchemaRequest
 from ottla.registry.errors import RegistryError, invalid_schema

@@ -9,7 +9,7 @@ import trio
 from hypercorn.config import Config
 from hypercorn.trio import serve
 
-from ottla.common.asgi import naming_the_address
+from ottla._http.asgi import naming_the_address
 from ottla.registry.rest import application
 from ottla.registry.topic import SchemasTopic
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from ottla.common.topic_partition import TopicPartition
+from ottla._common.topic_partition import TopicPartition
 from ottla.streams.errors import StreamsError
 from ottla.streams.records import ValueAndTimestamp, VersionedRecord
 from ottla.streams.stores.typed import KeyValueStore, TimestampedKeyValueStore, VersionedKeyValueStore

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
 import trio
 
 from ottla.broker.clock import MovableClock
-from ottla.broker.server import Ready, Server, the_error
-from ottla.client.environment import embedded_plaintext
+from ottla.broker.node import Ready, Server, the_error
+from ottla.client._environment import embedded_plaintext
 from ottla.testing.faults import Faults, Front
 from ottla.testing.fork import Owner, is_file_in, is_socket_on
 from ottla.testing.inspector import Inspector

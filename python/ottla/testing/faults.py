@@ -19,14 +19,14 @@ from typing import Any, Final, Literal
 
 import trio
 
+from ottla._protocol.codec import decode_request
+from ottla._protocol.errors import MalformedMessage
+from ottla._protocol.header import RequestFrame, decode_request_frame, decode_response_frame, encode_response_frame
+from ottla._protocol.schema import StructShape, message_shape
+from ottla._protocol.versions import ApiKey
 from ottla.broker.network.connection import Refuse
 from ottla.broker.network.dispatch import failure
 from ottla.errors import ErrorCode, NotFoundError
-from ottla.protocol.codec import decode_request
-from ottla.protocol.errors import MalformedMessage
-from ottla.protocol.header import RequestFrame, decode_request_frame, decode_response_frame, encode_response_frame
-from ottla.protocol.schema import StructShape, message_shape
-from ottla.protocol.versions import ApiKey
 
 RECEIVE_BYTES: Final = 256 * 1024
 READING: Final = frozenset(

@@ -10,7 +10,7 @@ import uuid
 from pathlib import Path
 from typing import Final
 
-from ottla.broker.replicas.data_dirs import InvalidDataDirectory, lock_directory
+from ottla.broker.storage.data_dirs import InvalidDataDirectory, lock_directory
 
 SHARED_MEMORY: Final = Path("/dev/shm")
 ROOM_BYTES_MIN: Final = 256 * 1024 * 1024

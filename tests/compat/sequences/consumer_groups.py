@@ -8,23 +8,23 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
-from ottla.protocol.messages.consumer_group_heartbeat import (
+from ottla._protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
+from ottla._protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatRequestTopicPartitions,
 )
-from ottla.protocol.messages.incremental_alter_configs import (
+from ottla._protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from ottla.protocol.messages.offset_commit import (
+from ottla._protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
 from tests.compat.sequences import Step
 from tests.golden.lab import Answer, Lab
 

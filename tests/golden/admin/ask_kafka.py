@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from ottla.protocol.versions import API_VERSIONS, ApiKey
+from ottla._protocol.versions import API_VERSIONS, ApiKey
 from tests.golden import recorded
 from tests.golden.admin.plain import plain
 from tests.golden.admin.scenario import STEPS

@@ -7,8 +7,8 @@ import json
 import uuid
 from typing import Any, Final
 
-from ottla.protocol.messages.create_topics import CreatableTopicConfigs
-from ottla.protocol.messages.describe_configs import DescribeConfigsResourceResult
+from ottla._protocol.messages.create_topics import CreatableTopicConfigs
+from ottla._protocol.messages.describe_configs import DescribeConfigsResourceResult
 
 _SENTENCES: Final = {"error_message", "documentation", "throttle_time_ms"}
 """Left out: words are each broker's own."""

@@ -11,30 +11,30 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ottla.protocol.messages import alter_configs as legacy
-from ottla.protocol.messages import incremental_alter_configs as incremental
-from ottla.protocol.messages.create_partitions import (
+from ottla._protocol.messages import alter_configs as legacy
+from ottla._protocol.messages import incremental_alter_configs as incremental
+from ottla._protocol.messages.create_partitions import (
     CreatePartitionsAssignment,
     CreatePartitionsRequest,
     CreatePartitionsTopic,
 )
-from ottla.protocol.messages.create_topics import (
+from ottla._protocol.messages.create_topics import (
     CreatableReplicaAssignment,
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
 )
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
-from ottla.protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
-from ottla.protocol.messages.list_config_resources import ListConfigResourcesRequest
-from ottla.protocol.messages.list_partition_reassignments import (
+from ottla._protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from ottla._protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
+from ottla._protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
+from ottla._protocol.messages.list_config_resources import ListConfigResourcesRequest
+from ottla._protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsTopics,
 )
-from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest
-from ottla.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.unregister_broker import UnregisterBrokerRequest
+from ottla._protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
+from ottla._protocol.versions import ApiKey
 
 SETTINGS: Final = {
     "node.id": "1",

@@ -9,8 +9,8 @@ import uuid
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ottla.protocol.codec import message_module, message_name
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.codec import message_module, message_name
+from ottla._protocol.versions import ApiKey
 
 VERSIONS: Final = {
     **{

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from ottla.protocol.messages import (
+from ottla._protocol.messages import (
     add_offsets_to_txn,
     add_partitions_to_txn,
     alter_client_quotas,
@@ -60,9 +60,9 @@ from ottla.protocol.messages import (
     update_features,
     write_txn_markers,
 )
-from ottla.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
-from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
+from ottla._protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from ottla._protocol.versions import ApiKey
 from tests.golden.batch import Batch
 
 

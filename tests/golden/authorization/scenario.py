@@ -13,13 +13,13 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
+from ottla._auth.acl import CLUSTER_NAME, Operation, PatternType, Permission, ResourceType
+from ottla._protocol.codec import MalformedMessage
+from ottla._protocol.messages import create_acls, create_topics, find_coordinator
+from ottla._protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from ottla._protocol.messages.sasl_handshake import SaslHandshakeRequest
+from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
-from ottla.protocol.codec import MalformedMessage
-from ottla.protocol.messages import create_acls, create_topics, find_coordinator
-from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
-from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
-from ottla.protocol.versions import ApiKey
-from ottla.security.acl import CLUSTER_NAME, Operation, PatternType, Permission, ResourceType
 from tests.golden.authorization.filled import VERSIONS, filled, refusals
 from tests.golden.authorization.requests import commit_of, requests
 from tests.golden.wire import CLOSED, plain

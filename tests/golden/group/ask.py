@@ -10,9 +10,9 @@ import sys
 import time
 from pathlib import Path
 
-from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.versions import ApiKey
 from tests.golden import recorded
 from tests.golden.group.play import TOPIC, Player
 from tests.golden.group.scenarios import SCENARIOS

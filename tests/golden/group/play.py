@@ -9,9 +9,9 @@ import uuid
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.versions import ApiKey
 from tests.golden.group.steps import Receive, Send, Step, Wait
 from tests.kit.wire import ClosedByBroker, Wire
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 import uuid
 from typing import Any
 
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
+from ottla._protocol.versions import ApiKey
 from tests.golden.group.steps import (
     NOBODY,
     SETTLE,

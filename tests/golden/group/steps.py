@@ -10,31 +10,31 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
-from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
-from ottla.protocol.messages.describe_groups import DescribeGroupsRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.heartbeat import HeartbeatRequest
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from ottla.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from ottla.protocol.messages.list_groups import ListGroupsRequest
-from ottla.protocol.messages.offset_commit import (
+from ottla._protocol.messages.delete_groups import DeleteGroupsRequest
+from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.heartbeat import HeartbeatRequest
+from ottla._protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from ottla._protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from ottla._protocol.messages.list_groups import ListGroupsRequest
+from ottla._protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from ottla.protocol.messages.offset_delete import (
+from ottla._protocol.messages.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,
 )
-from ottla.protocol.messages.offset_fetch import (
+from ottla._protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
     OffsetFetchRequestTopics,
 )
-from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from ottla._protocol.versions import ApiKey
 
 
 @dataclass(frozen=True)

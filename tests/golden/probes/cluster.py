@@ -4,29 +4,29 @@ from __future__ import annotations
 
 from typing import Any
 
-from ottla.protocol.messages.create_acls import AclCreation, CreateAclsRequest
-from ottla.protocol.messages.create_delegation_token import CreateDelegationTokenRequest
-from ottla.protocol.messages.delete_acls import DeleteAclsFilter, DeleteAclsRequest
-from ottla.protocol.messages.describe_acls import DescribeAclsRequest
-from ottla.protocol.messages.describe_client_quotas import ComponentData, DescribeClientQuotasRequest
-from ottla.protocol.messages.describe_delegation_token import DescribeDelegationTokenRequest
-from ottla.protocol.messages.describe_log_dirs import DescribableLogDirTopic, DescribeLogDirsRequest
-from ottla.protocol.messages.describe_quorum import (
+from ottla._protocol.messages.create_acls import AclCreation, CreateAclsRequest
+from ottla._protocol.messages.create_delegation_token import CreateDelegationTokenRequest
+from ottla._protocol.messages.delete_acls import DeleteAclsFilter, DeleteAclsRequest
+from ottla._protocol.messages.describe_acls import DescribeAclsRequest
+from ottla._protocol.messages.describe_client_quotas import ComponentData, DescribeClientQuotasRequest
+from ottla._protocol.messages.describe_delegation_token import DescribeDelegationTokenRequest
+from ottla._protocol.messages.describe_log_dirs import DescribableLogDirTopic, DescribeLogDirsRequest
+from ottla._protocol.messages.describe_quorum import (
     DescribeQuorumRequest,
     DescribeQuorumRequestPartitionData,
     DescribeQuorumRequestTopicData,
 )
-from ottla.protocol.messages.describe_user_scram_credentials import DescribeUserScramCredentialsRequest, UserName
-from ottla.protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
-from ottla.protocol.messages.list_partition_reassignments import (
+from ottla._protocol.messages.describe_user_scram_credentials import DescribeUserScramCredentialsRequest, UserName
+from ottla._protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
+from ottla._protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla._protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsTopics,
 )
-from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
-from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
-from ottla.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from ottla._protocol.messages.sasl_handshake import SaslHandshakeRequest
+from ottla._protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
+from ottla._protocol.versions import ApiKey
 from tests.golden.batch import Batch
 from tests.golden.lab import Answer, Lab, probe, versions
 

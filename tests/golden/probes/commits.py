@@ -5,23 +5,23 @@ from __future__ import annotations
 import uuid
 from typing import Any
 
-from ottla.protocol.messages.offset_commit import (
+from ottla._protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from ottla.protocol.messages.offset_delete import (
+from ottla._protocol.messages.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,
 )
-from ottla.protocol.messages.offset_fetch import (
+from ottla._protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopic,
     OffsetFetchRequestTopics,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
 from tests.golden.lab import Answer, Lab, probe, versions
 from tests.golden.probes.groups import Member, stable
 
@@ -227,8 +227,8 @@ def delete_offsets(lab: Lab) -> Answer:
 
 @probe()
 def offsets_of_a_deleted_group_and_topic(lab: Lab) -> Answer:
-    from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
-    from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+    from ottla._protocol.messages.delete_groups import DeleteGroupsRequest
+    from ottla._protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
 
     topic, doomed = lab.topic("committed", partitions=2), lab.topic("doomed-committed")
     group = lab.name("doomed-group")

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from ottla.protocol.messages.alter_configs import AlterableConfig, AlterConfigsRequest, AlterConfigsResource
-from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
-from ottla.protocol.messages.incremental_alter_configs import AlterableConfig as Change
-from ottla.protocol.messages.incremental_alter_configs import AlterConfigsResource as ChangedResource
-from ottla.protocol.messages.incremental_alter_configs import IncrementalAlterConfigsRequest
-from ottla.protocol.messages.list_config_resources import ListConfigResourcesRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.alter_configs import AlterableConfig, AlterConfigsRequest, AlterConfigsResource
+from ottla._protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
+from ottla._protocol.messages.incremental_alter_configs import AlterableConfig as Change
+from ottla._protocol.messages.incremental_alter_configs import AlterConfigsResource as ChangedResource
+from ottla._protocol.messages.incremental_alter_configs import IncrementalAlterConfigsRequest
+from ottla._protocol.messages.list_config_resources import ListConfigResourcesRequest
+from ottla._protocol.versions import ApiKey
 from tests.golden.lab import Answer, Lab, probe, versions
 from tests.golden.probes.topics import node_id
 

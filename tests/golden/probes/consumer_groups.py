@@ -7,21 +7,21 @@ import uuid
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
-from ottla.protocol.messages.consumer_group_heartbeat import (
+from ottla._protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
+from ottla._protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatRequestTopicPartitions,
 )
-from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
-from ottla.protocol.messages.describe_groups import DescribeGroupsRequest
-from ottla.protocol.messages.list_groups import ListGroupsRequest
-from ottla.protocol.messages.offset_delete import (
+from ottla._protocol.messages.delete_groups import DeleteGroupsRequest
+from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
+from ottla._protocol.messages.list_groups import ListGroupsRequest
+from ottla._protocol.messages.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
 from tests.golden.lab import Answer, Lab, probe, versions
 from tests.golden.probes.commits import commit, fetch
 from tests.golden.probes.groups import join_request, stable

@@ -5,8 +5,8 @@ from __future__ import annotations
 import importlib
 from typing import Any
 
-from ottla.protocol.codec import encode_request
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.codec import encode_request
+from ottla._protocol.versions import ApiKey
 from tests.golden.lab import CLIENT_APIS, Answer, Lab, probe, versions
 
 UNSAFE = {ApiKey.UNREGISTER_BROKER, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE, ApiKey.PRODUCE}
@@ -28,7 +28,7 @@ WHOLE_CLUSTER = {
 
 def default_request(api: ApiKey) -> Any:
     name = api.name.lower()
-    module = importlib.import_module(f"ottla.protocol.messages.{name}")
+    module = importlib.import_module(f"ottla._protocol.messages.{name}")
     return getattr(module, "".join(part.title() for part in name.split("_")) + "Request")()
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import struct
 
-from ottla.protocol.codec import encode_request, is_flexible
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.versions import API_VERSIONS, ApiKey
+from ottla._protocol.codec import encode_request, is_flexible
+from ottla._protocol.messages.api_versions import ApiVersionsRequest
+from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla._protocol.versions import API_VERSIONS, ApiKey
 from tests.golden.lab import CLIENT_APIS, Answer, Lab, probe
 from tests.golden.wire import CLOSED
 from tests.kit.wire import ClosedByBroker

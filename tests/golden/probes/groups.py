@@ -6,17 +6,17 @@ import struct
 import time
 from typing import Any
 
+from ottla._protocol.codec import decode_response, encode_request, is_flexible
+from ottla._protocol.messages.delete_groups import DeleteGroupsRequest
+from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.heartbeat import HeartbeatRequest
+from ottla._protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from ottla._protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from ottla._protocol.messages.list_groups import ListGroupsRequest
+from ottla._protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
+from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
-from ottla.protocol.codec import decode_response, encode_request, is_flexible
-from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
-from ottla.protocol.messages.describe_groups import DescribeGroupsRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.heartbeat import HeartbeatRequest
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from ottla.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from ottla.protocol.messages.list_groups import ListGroupsRequest
-from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
-from ottla.protocol.versions import ApiKey
 from tests.golden.lab import Answer, Lab, probe, versions
 from tests.golden.wire import newest
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable
 
-from ottla.protocol.codec import encode_request, is_flexible
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.codec import encode_request, is_flexible
+from ottla._protocol.versions import ApiKey
 from tests.golden.lab import Answer, Lab, Probe, register_probe
 from tests.golden.odd import GoodRequest, good_requests
 from tests.golden.probes import (

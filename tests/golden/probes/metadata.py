@@ -6,16 +6,16 @@ import time
 import uuid
 from typing import Any
 
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.messages.describe_cluster import DescribeClusterRequest
-from ottla.protocol.messages.describe_topic_partitions import (
+from ottla._protocol.messages.api_versions import ApiVersionsRequest
+from ottla._protocol.messages.describe_cluster import DescribeClusterRequest
+from ottla._protocol.messages.describe_topic_partitions import (
     DescribeTopicPartitionsRequest,
     DescribeTopicPartitionsRequestCursor,
     TopicRequest,
 )
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.versions import API_VERSIONS, ApiKey
+from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla._protocol.versions import API_VERSIONS, ApiKey
+from ottla.errors import ErrorCode
 from tests.golden.lab import Answer, Lab, probe, versions
 
 BAD_NAMES = ["", ".", "..", "a b", "ä", "a/b", "x" * 250, "__cluster_metadata"]

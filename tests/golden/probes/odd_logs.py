@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import Any
 
-from ottla.protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
-from ottla.protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState
-from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from ottla.protocol.messages.offset_for_leader_epoch import (
+from ottla._protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
+from ottla._protocol.messages.describe_producers import DescribeProducersRequest, TopicRequest
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState
+from ottla._protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from ottla._protocol.messages.offset_for_leader_epoch import (
     OffsetForLeaderEpochRequest,
     OffsetForLeaderPartition,
     OffsetForLeaderTopic,
 )
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla._protocol.versions import ApiKey
 from tests.golden.batch import Batch
 from tests.golden.lab import Answer, Lab, probe, versions
 from tests.golden.odd import odd

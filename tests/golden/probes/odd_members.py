@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from ottla.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
-from ottla.protocol.messages.consumer_group_heartbeat import (
+from ottla._protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
+from ottla._protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatRequestTopicPartitions,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
 from tests.golden.lab import Answer, Lab, probe
 from tests.golden.odd import odd
 

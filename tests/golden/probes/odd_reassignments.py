@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from ottla.protocol.messages.alter_partition_reassignments import (
+from ottla._protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     ReassignablePartition,
     ReassignableTopic,
 )
-from ottla.protocol.messages.list_partition_reassignments import ListPartitionReassignmentsRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.list_partition_reassignments import ListPartitionReassignmentsRequest
+from ottla._protocol.versions import ApiKey
 from tests.golden.lab import Answer, Lab, probe, versions
 from tests.golden.odd import SOON, odd
 from tests.golden.probes.topics import node_id

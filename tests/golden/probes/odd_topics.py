@@ -5,31 +5,31 @@ from __future__ import annotations
 import uuid
 from typing import Any
 
-from ottla.protocol.messages.alter_configs import AlterableConfig, AlterConfigsRequest, AlterConfigsResource
-from ottla.protocol.messages.create_partitions import (
+from ottla._protocol.messages.alter_configs import AlterableConfig, AlterConfigsRequest, AlterConfigsResource
+from ottla._protocol.messages.create_partitions import (
     CreatePartitionsAssignment,
     CreatePartitionsRequest,
     CreatePartitionsTopic,
 )
-from ottla.protocol.messages.create_topics import (
+from ottla._protocol.messages.create_topics import (
     CreatableReplicaAssignment,
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
 )
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
-from ottla.protocol.messages.describe_topic_partitions import (
+from ottla._protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from ottla._protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
+from ottla._protocol.messages.describe_topic_partitions import (
     DescribeTopicPartitionsRequest,
     DescribeTopicPartitionsRequestCursor,
     TopicRequest,
 )
-from ottla.protocol.messages.incremental_alter_configs import AlterableConfig as Change
-from ottla.protocol.messages.incremental_alter_configs import AlterConfigsResource as ChangedResource
-from ottla.protocol.messages.incremental_alter_configs import IncrementalAlterConfigsRequest
-from ottla.protocol.messages.list_config_resources import ListConfigResourcesRequest
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.incremental_alter_configs import AlterableConfig as Change
+from ottla._protocol.messages.incremental_alter_configs import AlterConfigsResource as ChangedResource
+from ottla._protocol.messages.incremental_alter_configs import IncrementalAlterConfigsRequest
+from ottla._protocol.messages.list_config_resources import ListConfigResourcesRequest
+from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla._protocol.versions import ApiKey
 from tests.golden.lab import Answer, Lab, probe, versions
 from tests.golden.odd import SOON, odd
 from tests.golden.probes.topics import node_id

@@ -4,22 +4,22 @@ from __future__ import annotations
 
 from typing import Any
 
-from ottla.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
-from ottla.protocol.messages.add_partitions_to_txn import (
+from ottla._protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
+from ottla._protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
     AddPartitionsToTxnTransaction,
 )
-from ottla.protocol.messages.describe_transactions import DescribeTransactionsRequest
-from ottla.protocol.messages.end_txn import EndTxnRequest
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
-from ottla.protocol.messages.list_transactions import ListTransactionsRequest
-from ottla.protocol.messages.write_txn_markers import (
+from ottla._protocol.messages.describe_transactions import DescribeTransactionsRequest
+from ottla._protocol.messages.end_txn import EndTxnRequest
+from ottla._protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla._protocol.messages.list_transactions import ListTransactionsRequest
+from ottla._protocol.messages.write_txn_markers import (
     WritableTxnMarker,
     WritableTxnMarkerTopic,
     WriteTxnMarkersRequest,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
 from tests.golden.lab import Answer, Lab, probe
 from tests.golden.odd import odd
 from tests.golden.probes.odd_groups import stem_of

@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Iterator
 from typing import Any
 
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
 from tests.golden.lab import Answer, Lab, Probe, register_probe
 from tests.golden.odd import Bend, GoodRequest, bends, good_requests
 from tests.golden.probes.malformed import SOURCES

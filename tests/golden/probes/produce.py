@@ -8,12 +8,12 @@ import uuid
 from dataclasses import replace
 from typing import Any
 
-from ottla.protocol.codec import encode_request
-from ottla.protocol.messages.api_versions import ApiVersionsRequest
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.codec import encode_request
+from ottla._protocol.messages.api_versions import ApiVersionsRequest
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla._protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla._protocol.versions import ApiKey
 from tests.golden.batch import GZIP, LZ4, SNAPPY, ZSTD, Batch, Record, values, varint
 from tests.golden.lab import Answer, Lab, probe, versions
 from tests.golden.probes.transactional_writes import Transactional

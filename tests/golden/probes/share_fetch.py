@@ -7,21 +7,21 @@ import time
 import uuid
 from typing import Any
 
-from ottla.errors import ErrorCode
-from ottla.protocol.messages import share_acknowledge
-from ottla.protocol.messages.incremental_alter_configs import (
+from ottla._protocol.messages import share_acknowledge
+from ottla._protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from ottla.protocol.messages.share_fetch import (
+from ottla._protocol.messages.share_fetch import (
     AcknowledgementBatch,
     FetchPartition,
     FetchTopic,
     ForgottenTopic,
     ShareFetchRequest,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
 from tests.golden.batch import Batch, values
 from tests.golden.lab import Answer, Lab, probe
 from tests.golden.probes.share_groups import Group

@@ -5,37 +5,37 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from ottla.protocol.messages.alter_share_group_offsets import (
+from ottla._protocol.messages.alter_share_group_offsets import (
     AlterShareGroupOffsetsRequest,
     AlterShareGroupOffsetsRequestPartition,
     AlterShareGroupOffsetsRequestTopic,
 )
-from ottla.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
-from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
-from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
-from ottla.protocol.messages.delete_share_group_offsets import (
+from ottla._protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
+from ottla._protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from ottla._protocol.messages.delete_groups import DeleteGroupsRequest
+from ottla._protocol.messages.delete_share_group_offsets import (
     DeleteShareGroupOffsetsRequest,
     DeleteShareGroupOffsetsRequestTopic,
 )
-from ottla.protocol.messages.describe_groups import DescribeGroupsRequest
-from ottla.protocol.messages.describe_share_group_offsets import (
+from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
+from ottla._protocol.messages.describe_share_group_offsets import (
     DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsRequestGroup,
     DescribeShareGroupOffsetsRequestTopic,
 )
-from ottla.protocol.messages.heartbeat import HeartbeatRequest
-from ottla.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from ottla.protocol.messages.list_groups import ListGroupsRequest
-from ottla.protocol.messages.offset_delete import (
+from ottla._protocol.messages.heartbeat import HeartbeatRequest
+from ottla._protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from ottla._protocol.messages.list_groups import ListGroupsRequest
+from ottla._protocol.messages.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,
 )
-from ottla.protocol.messages.share_group_describe import ShareGroupDescribeRequest
-from ottla.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
-from ottla.protocol.messages.sync_group import SyncGroupRequest
-from ottla.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.share_group_describe import ShareGroupDescribeRequest
+from ottla._protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
+from ottla._protocol.messages.sync_group import SyncGroupRequest
+from ottla._protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
+from ottla._protocol.versions import ApiKey
 from tests.golden.lab import Answer, Lab, probe, versions
 from tests.golden.probes.commits import commit, fetch
 from tests.golden.probes.groups import join_request, stable

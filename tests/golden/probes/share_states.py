@@ -5,15 +5,15 @@ from __future__ import annotations
 import uuid
 from typing import Any
 
-from ottla.protocol.messages import (
+from ottla._protocol.messages import (
     delete_share_group_state,
     initialize_share_group_state,
     read_share_group_state,
     read_share_group_state_summary,
     write_share_group_state,
 )
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.versions import ApiKey
 from tests.golden.lab import Answer, Lab, probe
 
 NOWHERE = uuid.UUID(int=78)

@@ -5,19 +5,19 @@ from __future__ import annotations
 import uuid
 from typing import Any
 
-from ottla.protocol.messages.create_partitions import (
+from ottla._protocol.messages.create_partitions import (
     CreatePartitionsAssignment,
     CreatePartitionsRequest,
     CreatePartitionsTopic,
 )
-from ottla.protocol.messages.create_topics import (
+from ottla._protocol.messages.create_topics import (
     CreatableReplicaAssignment,
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
 )
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from ottla._protocol.versions import ApiKey
 from tests.golden.lab import Answer, Lab, probe, versions
 
 

@@ -6,19 +6,19 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
-from ottla.protocol.messages.add_partitions_to_txn import (
+from ottla._protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
+from ottla._protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnTopic,
     AddPartitionsToTxnTransaction,
 )
-from ottla.protocol.messages.describe_transactions import DescribeTransactionsRequest
-from ottla.protocol.messages.end_txn import EndTxnRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
-from ottla.protocol.messages.list_transactions import ListTransactionsRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.describe_transactions import DescribeTransactionsRequest
+from ottla._protocol.messages.end_txn import EndTxnRequest
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla._protocol.messages.list_transactions import ListTransactionsRequest
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
 from tests.golden.lab import Answer, Lab, probe, versions
 
 

@@ -14,21 +14,21 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from ottla.protocol.messages.alter_partition_reassignments import (
+from ottla._protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     ReassignablePartition,
     ReassignableTopic,
 )
-from ottla.protocol.messages.create_topics import (
+from ottla._protocol.messages.create_topics import (
     CreatableReplicaAssignment,
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
 )
-from ottla.protocol.messages.describe_cluster import DescribeClusterRequest
-from ottla.protocol.messages.describe_topic_partitions import DescribeTopicPartitionsRequest, TopicRequest
-from ottla.protocol.messages.list_partition_reassignments import ListPartitionReassignmentsRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.describe_cluster import DescribeClusterRequest
+from ottla._protocol.messages.describe_topic_partitions import DescribeTopicPartitionsRequest, TopicRequest
+from ottla._protocol.messages.list_partition_reassignments import ListPartitionReassignmentsRequest
+from ottla._protocol.versions import ApiKey
 from tests.golden.replicas.scenario import ANSWERS, MIN_ISR, STEPS, TOPICS
 from tests.golden.wire import newest
 from tests.kit.wire import Connection

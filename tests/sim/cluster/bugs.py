@@ -7,9 +7,9 @@ from typing import Any
 
 from ottla._native import ReplicatedPlane
 from ottla.broker.clock import now_ms, wall_ms
-from ottla.broker.metadata.publisher import MetadataPublisher
-from ottla.broker.replicas.isr_changes import IsrChanges, Proposal
-from ottla.controller.partition_control import PartitionControl
+from ottla.broker.controller.core.partition_control import PartitionControl
+from ottla.broker.metadata.runtime import MetadataPublisher
+from ottla.broker.replication.runtime import IsrChanges, Proposal
 from tests.sim.cluster.checks import PASSING_TOPIC, before
 from tests.sim.cluster.node import Node, current
 from tests.sim.cluster.world import World

@@ -13,13 +13,13 @@ from dataclasses import fields
 from typing import Any, Final
 
 from ottla._native import DataPlane, Partition, decode_batches
-from ottla.broker.metadata.controller_runtime import ControllerRuntime
-from ottla.broker.metadata.node import ClusterNode
-from ottla.broker.metadata.publisher import MetadataPublisher
-from ottla.broker.metadata.quorum_runtime import CommittedBatch
+from ottla.broker.controller.cluster_node import ClusterNode
+from ottla.broker.controller.quorum import CommittedBatch
+from ottla.broker.controller.runtime import ControllerRuntime
+from ottla.broker.metadata.core.records import decode_record
+from ottla.broker.metadata.runtime import MetadataPublisher
+from ottla.broker.replication.core.roles import Leader, Role
 from ottla.errors import KafkaError
-from ottla.metadata.records import decode_record
-from ottla.replication.roles import Leader, Role
 from tests.sim.cluster.node import ServerProcess, current
 
 PASSING_TOPIC: Final = "passing"

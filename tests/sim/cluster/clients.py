@@ -11,19 +11,19 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from ottla._native import build_batch, decode_batches
+from ottla._protocol.messages import offset_fetch, txn_offset_commit
+from ottla._protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
+from ottla._protocol.messages.end_txn import EndTxnRequest
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla._protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla._protocol.versions import ApiKey
 from ottla.broker.clock import wall_ms
+from ottla.broker.rpc.peer import Peer
 from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages import offset_fetch, txn_offset_commit
-from ottla.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
-from ottla.protocol.messages.end_txn import EndTxnRequest
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
-from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from ottla.protocol.versions import ApiKey
-from ottla.transport.peer import Peer
 from tests.faults.history import Place
 from tests.sim.cluster.loop import PROCESS, Process
 

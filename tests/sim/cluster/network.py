@@ -18,7 +18,7 @@ from typing import Final
 
 import trio
 
-from ottla.common.endpoints import Endpoint
+from ottla.broker.config.endpoints import Endpoint
 from tests.sim.cluster.loop import PROCESS, Loop, Process
 
 CONTROLLER_PORT: Final = 9093

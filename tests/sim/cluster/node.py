@@ -15,11 +15,13 @@ from typing import TYPE_CHECKING, Any, cast
 import trio
 
 from ottla._native import DataPlane, Quorum, SimulatedDisk
-from ottla.broker import clock, server
+from ottla.broker import clock
+from ottla.broker import node as server
+from ottla.broker.controller import quorum as quorum_runtime
 from ottla.broker.foreground import explain
-from ottla.broker.metadata import last_registration, quorum_runtime
-from ottla.broker.replicas import plane_lifecycle
+from ottla.broker.metadata import last_registration
 from ottla.broker.security.node_credentials import connect_fetchers
+from ottla.broker.storage import plane_lifecycle
 from ottla.errors import ErrorCode, KafkaError
 from tests.sim.cluster.loop import PROCESS, Process
 

@@ -6,11 +6,11 @@ import uuid
 from typing import Any, Final
 
 from ottla._native import decode_batches
+from ottla._protocol.messages import incremental_alter_configs as configs
+from ottla._protocol.messages.share_fetch import AcknowledgementBatch, FetchPartition, FetchTopic, ShareFetchRequest
+from ottla._protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
+from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
-from ottla.protocol.messages import incremental_alter_configs as configs
-from ottla.protocol.messages.share_fetch import AcknowledgementBatch, FetchPartition, FetchTopic, ShareFetchRequest
-from ottla.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest
-from ottla.protocol.versions import ApiKey
 from tests.sim.cluster.clients import FILLER, GROUP, PARTITIONS, Client
 
 ACCEPT: Final = 1

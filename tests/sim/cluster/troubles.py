@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from ottla.common.config import ResourceType
+from ottla._protocol.messages import add_raft_voter, describe_quorum
+from ottla._protocol.messages import alter_partition_reassignments as reassignments
+from ottla._protocol.messages import incremental_alter_configs as configs
+from ottla._protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
+from ottla._protocol.messages.delete_topics import DeleteTopicsRequest
+from ottla._protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
+from ottla._protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
+from ottla._protocol.versions import ApiKey
+from ottla.broker.config import ResourceType
 from ottla.errors import ErrorCode
-from ottla.protocol.messages import add_raft_voter, describe_quorum
-from ottla.protocol.messages import alter_partition_reassignments as reassignments
-from ottla.protocol.messages import incremental_alter_configs as configs
-from ottla.protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
-from ottla.protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
-from ottla.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
-from ottla.protocol.versions import ApiKey
 from tests.sim.cluster.checks import PASSING_TOPIC
 from tests.sim.cluster.clients import SEGMENT_MS, At, Client
 from tests.sim.cluster.network import CONTROLLER_PORT

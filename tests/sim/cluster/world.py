@@ -14,9 +14,9 @@ from typing import Final, NoReturn
 
 import trio
 
+from ottla._protocol.messages.metadata import MetadataRequest
+from ottla._protocol.versions import ApiKey
 from ottla.broker.observability.event_log import TextFormatter
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.versions import ApiKey
 from tests.faults.history import History, anomalies
 from tests.sim.cluster import clients
 from tests.sim.cluster.checks import PASSING_TOPIC, Checks

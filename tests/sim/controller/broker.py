@@ -5,23 +5,23 @@ from __future__ import annotations
 import uuid
 from typing import TYPE_CHECKING, Any, Final
 
-from ottla.errors import ErrorCode
-from ottla.metadata.image import EMPTY_IMAGE, BrokerRegistration
-from ottla.protocol.messages.alter_partition import (
+from ottla._protocol.messages.alter_partition import (
     AlterPartitionRequest,
     AlterPartitionRequestPartitionData,
     AlterPartitionRequestTopicData,
     AlterPartitionResponse,
     BrokerState,
 )
-from ottla.protocol.messages.broker_heartbeat import BrokerHeartbeatRequest, BrokerHeartbeatResponse
-from ottla.protocol.messages.broker_registration import (
+from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatRequest, BrokerHeartbeatResponse
+from ottla._protocol.messages.broker_registration import (
     BrokerRegistrationRequest,
     BrokerRegistrationResponse,
     Listener,
 )
-from ottla.replication.roles import Follower, Leader, role_of
-from ottla.replication.roles import Replica as At
+from ottla.broker.metadata.core.image import EMPTY_IMAGE, BrokerRegistration
+from ottla.broker.replication.core.roles import Follower, Leader, role_of
+from ottla.broker.replication.core.roles import Replica as At
+from ottla.errors import ErrorCode
 from tests.sim.controller.replica import Fetch, Fetched, Replica
 from tests.unit.controller.helpers import CLUSTER_ID, FEATURES
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from ottla.replication.roles import Follower, Leader, Role
+from ottla.broker.replication.core.roles import Follower, Leader, Role
 
 LAG_MAX_MS: Final = 600
 Record = tuple[int, int]

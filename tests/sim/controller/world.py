@@ -16,24 +16,24 @@ from collections.abc import Callable
 from random import Random
 from typing import Any, Final
 
-from ottla.common.config import BrokerConfig
-from ottla.controller.controller import Controller
-from ottla.controller.feature_control import bootstrap_records
-from ottla.controller.result import Refused
-from ottla.metadata.delta import MetadataDelta
-from ottla.metadata.features import ELR_VERSION_FEATURE
-from ottla.metadata.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration
-from ottla.metadata.records import NO_LEADER, FeatureLevelRecord, MetadataRecord
-from ottla.protocol.messages.alter_partition_reassignments import (
+from ottla._protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     ReassignablePartition,
     ReassignableTopic,
 )
-from ottla.protocol.messages.broker_registration import BrokerRegistrationRequest, BrokerRegistrationResponse
-from ottla.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
-from ottla.protocol.messages.elect_leaders import ElectLeadersRequest
-from ottla.replication.roles import Follower, Leader
-from ottla.replication.roles import Replica as At
+from ottla._protocol.messages.broker_registration import BrokerRegistrationRequest, BrokerRegistrationResponse
+from ottla._protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
+from ottla._protocol.messages.elect_leaders import ElectLeadersRequest
+from ottla.broker.config import BrokerConfig
+from ottla.broker.controller.core.controller import Controller
+from ottla.broker.controller.core.feature_control import bootstrap_records
+from ottla.broker.controller.core.result import Refused
+from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE
+from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration
+from ottla.broker.metadata.core.records import NO_LEADER, FeatureLevelRecord, MetadataRecord
+from ottla.broker.replication.core.roles import Follower, Leader
+from ottla.broker.replication.core.roles import Replica as At
 from tests.sim.controller.broker import Broker
 from tests.sim.controller.replica import Fetch, Replica
 from tests.unit.controller.helpers import CLUSTER_ID

@@ -8,10 +8,10 @@ import uuid
 import pytest
 
 from bench.discarding import VERSION, answer
+from ottla._protocol.header import decode_response_frame, encode_request_frame
+from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
-from ottla.protocol.header import decode_response_frame, encode_request_frame
-from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
-from ottla.protocol.versions import ApiKey
 
 TOPICS = (uuid.UUID(int=7), uuid.UUID(int=8))
 

@@ -7,17 +7,17 @@ from collections.abc import Callable, Mapping
 from types import SimpleNamespace
 from typing import Any
 
-from ottla.broker.coordinators.runtime import CoordinatorRuntime
-from ottla.broker.handlers import handler_of, respond
-from ottla.broker.together import Together
-from ottla.common.topics import CONSUMER_OFFSETS
-from ottla.coordinator.group.config import GroupConfig
-from ottla.coordinator.group.machine import GroupMachine
-from ottla.coordinator.partitioning import partition_of
+from ottla._common.topics import CONSUMER_OFFSETS
+from ottla._protocol.codec import decode_request, decode_response, encode_request, encode_response
+from ottla._protocol.versions import ApiKey
+from ottla.broker.batching import Together
+from ottla.broker.coordinator.core.partitioning import partition_of
+from ottla.broker.coordinator.runtime import CoordinatorRuntime
+from ottla.broker.groups.core.config import GroupConfig
+from ottla.broker.groups.core.machine import GroupMachine
+from ottla.broker.metadata.core.image import MetadataImage, PartitionRegistration, TopicImage, read_only
+from ottla.broker.network.handlers import handler_of, respond
 from ottla.errors import KafkaError
-from ottla.metadata.image import MetadataImage, PartitionRegistration, TopicImage, read_only
-from ottla.protocol.codec import decode_request, decode_response, encode_request, encode_response
-from ottla.protocol.versions import ApiKey
 from tests.kit.fakes import FakeLog, instant
 
 NODE_ID = 1

@@ -8,19 +8,19 @@ from typing import Any, cast
 
 import trio
 
-from ottla.broker.clock import now_ms
-from ottla.broker.coordinators.share_partitions import LedSharePartition, ShareKey, SharePartitions, WriteOutcome
-from ottla.broker.coordinators.share_settings import ShareGroupSettings
-from ottla.errors import ErrorCode
-from ottla.metadata.image import MetadataImage, PartitionRegistration, TopicImage
-from ottla.protocol.messages import (
+from ottla._protocol.messages import (
     initialize_share_group_state,
     read_share_group_state,
     read_share_group_state_summary,
     write_share_group_state,
 )
-from ottla.share.acknowledgement import Acknowledgement
-from ottla.share.partition import FetchedBatch, ShareSettings
+from ottla.broker.clock import now_ms
+from ottla.broker.metadata.core.image import MetadataImage, PartitionRegistration, TopicImage
+from ottla.broker.share.core.acknowledgement import Acknowledgement
+from ottla.broker.share.core.partition import FetchedBatch, ShareSettings
+from ottla.broker.share.runtime import LedSharePartition, ShareKey, SharePartitions, WriteOutcome
+from ottla.broker.share.settings import ShareGroupSettings
+from ottla.errors import ErrorCode
 from tests.kit.fakes import FakePartition
 
 TOPIC = uuid.UUID(int=7)

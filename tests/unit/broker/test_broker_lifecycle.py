@@ -10,10 +10,10 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker.metadata.broker_lifecycle import BrokerLifecycle
+from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatResponse
+from ottla._protocol.messages.broker_registration import BrokerRegistrationRequest, BrokerRegistrationResponse
+from ottla.broker.metadata.lifecycle import BrokerLifecycle
 from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages.broker_heartbeat import BrokerHeartbeatResponse
-from ottla.protocol.messages.broker_registration import BrokerRegistrationRequest, BrokerRegistrationResponse
 
 
 class Controller:

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import trio
 
 from ottla._native import QuorumNotLeaderError
-from ottla.broker.metadata.node import ClusterNode
+from ottla.broker.controller.cluster_node import ClusterNode
 
 
 def test_a_node_whose_quorum_has_stopped_seeks_no_leader() -> None:

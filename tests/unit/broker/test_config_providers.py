@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.settings import InvalidSetting, load_settings
+from ottla.broker.config.sources import InvalidSetting, load_settings
 
 FILES_IN_USR = ["config.providers=file", "config.providers.file.param.allowed.paths=/usr"]
 KAFKAS = "org.apache.kafka.common.config.provider."

@@ -8,9 +8,9 @@ from typing import Any, cast
 import trio
 import trio.testing
 
+from ottla._protocol.versions import ApiKey
 from ottla.broker.network.connection import NEEDS_TASK, Answer, Connection, NeedsTask, Refuse
 from ottla.broker.network.pending_reply import PendingReply
-from ottla.protocol.versions import ApiKey
 
 REQUEST = (1, ApiKey.METADATA, 9, 77, "client", b"")
 JOIN = (1, ApiKey.JOIN_GROUP, 9, 77, "client", b"")

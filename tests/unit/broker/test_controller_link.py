@@ -8,9 +8,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from ottla.broker.metadata.controller_link import ControllerLink
-from ottla.broker.metadata.leader import KnownLeader
-from ottla.broker.metadata.messages import encode_outcome
+from ottla.broker.controller.leader import KnownLeader
+from ottla.broker.controller.link import ControllerLink
+from ottla.broker.controller.messages import encode_outcome
 
 
 @dataclass

@@ -14,23 +14,23 @@ import trio
 import trio.testing
 
 from ottla._native import QuorumNotLeaderError
-from ottla.broker.metadata.controller_runtime import ControllerRuntime
-from ottla.broker.metadata.quorum_runtime import CommittedBatch, QuorumSettings
-from ottla.common.config import BrokerConfig
-from ottla.controller.feature_control import bootstrap_records
-from ottla.errors import ErrorCode, KafkaError
-from ottla.metadata.delta import InconsistentMetadata, MetadataDelta
-from ottla.metadata.image import MetadataImage
-from ottla.metadata.records import (
+from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatRequest
+from ottla._protocol.messages.broker_registration import BrokerRegistrationRequest, Listener
+from ottla._protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
+from ottla._protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from ottla.broker.config import BrokerConfig
+from ottla.broker.controller.core.feature_control import bootstrap_records
+from ottla.broker.controller.quorum import CommittedBatch, QuorumSettings
+from ottla.broker.controller.runtime import ControllerRuntime
+from ottla.broker.metadata.core.delta import InconsistentMetadata, MetadataDelta
+from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.metadata.core.records import (
     FeatureLevelRecord,
     MetadataRecord,
     TopicRecord,
     encode_record,
 )
-from ottla.protocol.messages.broker_heartbeat import BrokerHeartbeatRequest
-from ottla.protocol.messages.broker_registration import BrokerRegistrationRequest, Listener
-from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from ottla.errors import ErrorCode, KafkaError
 from tests.unit.controller.helpers import FEATURES
 
 _runtimes = itertools.count()

@@ -11,22 +11,22 @@ import trio
 import trio.lowlevel
 import trio.testing
 
-from ottla.broker.coordinators.runtime import LOAD_RETRY_S, CoordinatorRuntime
-from ottla.broker.network.pending_reply import PendingReply
-from ottla.coordinator.group import records
-from ottla.coordinator.group.caller import Caller
-from ottla.coordinator.group.machine import GroupMachine
-from ottla.coordinator.group.records import OffsetCommitValue
-from ottla.coordinator.shard import Batch, Outcome
-from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
-from ottla.protocol.messages.offset_commit import (
+from ottla._protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol
+from ottla._protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
     OffsetCommitResponse,
 )
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequestGroup
+from ottla._protocol.messages.offset_fetch import OffsetFetchRequestGroup
+from ottla.broker.coordinator.core.shard import Batch, Outcome
+from ottla.broker.coordinator.runtime import LOAD_RETRY_S, CoordinatorRuntime
+from ottla.broker.groups.core import records
+from ottla.broker.groups.core.caller import Caller
+from ottla.broker.groups.core.machine import GroupMachine
+from ottla.broker.groups.core.records import OffsetCommitValue
+from ottla.broker.network.pending_reply import PendingReply
+from ottla.errors import ErrorCode, KafkaError
 from tests.kit.fakes import FakeBatch, FakeLog
 from tests.unit.broker.group_fakes import FakeCoordinator
 

@@ -7,16 +7,16 @@ from pathlib import Path
 
 import pytest
 
+from ottla._common.topics import METADATA_PARTITION
+from ottla._config.properties import format_properties, parse_properties
 from ottla._native import DataPlane
-from ottla.broker.replicas.data_dirs import (
+from ottla.broker.storage.data_dirs import (
     META_PROPERTIES,
     InvalidDataDirectory,
     lock_directory,
     open_data_dirs,
     same_directory,
 )
-from ottla.common.properties import format_properties, parse_properties
-from ottla.common.topics import METADATA_PARTITION
 from tests.broken_disk import break_disk, mend_disk
 from tests.property.native_lab import now_ms, wall_ms
 

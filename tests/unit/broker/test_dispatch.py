@@ -8,17 +8,17 @@ from typing import Any
 import pytest
 import trio
 
+from ottla._protocol.codec import encode_request
+from ottla._protocol.header import decode_response_frame
+from ottla._protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
+from ottla._protocol.messages.metadata import MetadataRequest
+from ottla._protocol.versions import ApiKey
 from ottla.broker.network import dispatch as module
 from ottla.broker.network.connection import NEEDS_TASK, Answer, NeedsTask, Refuse
 from ottla.broker.network.dispatch import Dispatcher, failure
 from ottla.broker.network.pending_reply import PendingReply
 from ottla.broker.observability.metrics import Metrics
 from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.codec import encode_request
-from ottla.protocol.header import decode_response_frame
-from ottla.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.versions import ApiKey
 
 OPEN: Any = SimpleNamespace(authorizer=None, check=lambda *_: None, on_request=lambda *_, **__: 0)
 """Everybody may do everything, as much as he likes."""

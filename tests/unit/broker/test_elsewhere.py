@@ -10,27 +10,27 @@ from typing import Any
 import pytest
 import trio
 
-from ottla.broker.coordinators.share_states_elsewhere import ShareStatesEverywhere
-from ottla.broker.coordinators.transactions_elsewhere import MarkersEverywhere, PartitionsOfTransactions
-from ottla.broker.metadata import last_registration
-from ottla.broker.metadata.last_registration import LastRegistration
-from ottla.errors import ErrorCode, KafkaError
-from ottla.metadata.delta import MetadataDelta
-from ottla.metadata.records import PartitionRecord, TopicRecord
-from ottla.protocol.messages import read_share_group_state as reading
-from ottla.protocol.messages.add_partitions_to_txn import (
+from ottla._protocol.messages import read_share_group_state as reading
+from ottla._protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnPartitionResult,
     AddPartitionsToTxnResponse,
     AddPartitionsToTxnResult,
     AddPartitionsToTxnTopicResult,
 )
-from ottla.protocol.messages.write_txn_markers import (
+from ottla._protocol.messages.write_txn_markers import (
     WritableTxnMarkerPartitionResult,
     WritableTxnMarkerResult,
     WritableTxnMarkerTopicResult,
     WriteTxnMarkersResponse,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata import last_registration
+from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.records import PartitionRecord, TopicRecord
+from ottla.broker.metadata.last_registration import LastRegistration
+from ottla.broker.share.routing import ShareStatesEverywhere
+from ottla.broker.transactions.routing import MarkersEverywhere, PartitionsOfTransactions
+from ottla.errors import ErrorCode, KafkaError
 
 TOPIC = uuid.UUID(int=5)
 IMAGE = (

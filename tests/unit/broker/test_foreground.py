@@ -14,9 +14,9 @@ import trio
 
 from ottla._native import QuorumNotLeaderError
 from ottla.broker import foreground
-from ottla.broker.server import Ready
-from ottla.broker.worker import close_in_thread
-from ottla.common.endpoints import Endpoint
+from ottla.broker.config.endpoints import Endpoint
+from ottla.broker.node import Ready
+from ottla.broker.threads import close_in_thread
 from tests.unit.broker.test_worker import Held
 
 READY = Ready(node_id=1, cluster_id="c", listeners={"P": Endpoint(name="P", host="127.0.0.1", port=9092)}, http=None)

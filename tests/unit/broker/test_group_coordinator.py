@@ -12,32 +12,32 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker.clock import instant
-from ottla.broker.coordinators.group_coordinator import GroupCoordinator, group_config
-from ottla.broker.handlers import handler_of, respond
-from ottla.broker.metadata.publisher import Published
-from ottla.broker.network.dispatch import failure
-from ottla.common.config import BrokerConfig
-from ottla.common.topics import CONSUMER_OFFSETS
-from ottla.coordinator.group import records
-from ottla.coordinator.group.records import OffsetCommitValue
-from ottla.errors import ErrorCode, KafkaError
-from ottla.metadata.delta import MetadataDelta
-from ottla.metadata.image import EMPTY_IMAGE, MetadataImage, read_only
-from ottla.protocol.messages.create_topics import CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse
-from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
-from ottla.protocol.messages.describe_groups import DescribeGroupsRequest
-from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
-from ottla.protocol.messages.heartbeat import HeartbeatRequest
-from ottla.protocol.messages.join_group import JoinGroupRequest
-from ottla.protocol.messages.list_groups import ListGroupsRequest
-from ottla.protocol.messages.offset_commit import (
+from ottla._common.topics import CONSUMER_OFFSETS
+from ottla._protocol.messages.create_topics import CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse
+from ottla._protocol.messages.delete_groups import DeleteGroupsRequest
+from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.heartbeat import HeartbeatRequest
+from ottla._protocol.messages.join_group import JoinGroupRequest
+from ottla._protocol.messages.list_groups import ListGroupsRequest
+from ottla._protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
 )
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic
+from ottla._protocol.versions import ApiKey
+from ottla.broker.clock import instant
+from ottla.broker.config import BrokerConfig
+from ottla.broker.groups.core import records
+from ottla.broker.groups.core.records import OffsetCommitValue
+from ottla.broker.groups.runtime import GroupCoordinator, group_config
+from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, read_only
+from ottla.broker.metadata.runtime import Published
+from ottla.broker.network.dispatch import failure
+from ottla.broker.network.handlers import handler_of, respond
+from ottla.errors import ErrorCode, KafkaError
 from tests.kit.fakes import FakePartition
 from tests.unit.broker.group_fakes import NODE_ID, image_of
 

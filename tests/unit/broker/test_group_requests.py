@@ -5,12 +5,12 @@ from __future__ import annotations
 import trio
 import trio.testing
 
-from ottla.coordinator.group import records
-from ottla.coordinator.group.records import OffsetCommitValue
+from ottla._protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
+from ottla._protocol.versions import ApiKey
+from ottla.broker.groups.core import records
+from ottla.broker.groups.core.records import OffsetCommitValue
+from ottla.broker.metadata.core.image import EMPTY_IMAGE
 from ottla.errors import ErrorCode
-from ottla.metadata.image import EMPTY_IMAGE
-from ottla.protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
-from ottla.protocol.versions import ApiKey
 from tests.unit.broker.group_fakes import FakeBroker
 
 WRITE_S = 2

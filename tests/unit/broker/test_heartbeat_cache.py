@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
-from ottla.broker.coordinators.heartbeat_cache import Beating, HeartbeatCache
+from ottla._protocol.versions import ApiKey
+from ottla.broker.groups.heartbeat_cache import Beating, HeartbeatCache
 from ottla.broker.network.connection import Connection
-from ottla.protocol.versions import ApiKey
 from tests.property.native_lab import NativeLab, now_ms
 
 if TYPE_CHECKING:

@@ -9,16 +9,16 @@ from typing import Any
 
 import trio
 
-from ottla.broker.replicas.isr_changes import IsrChanges
-from ottla.errors import ErrorCode, KafkaError
-from ottla.metadata.delta import MetadataDelta
-from ottla.metadata.records import PartitionRecord, RemoveTopicRecord, TopicRecord
-from ottla.protocol.messages.alter_partition import (
+from ottla._protocol.messages.alter_partition import (
     AlterPartitionRequest,
     AlterPartitionResponse,
     AlterPartitionResponsePartitionData,
     AlterPartitionResponseTopicData,
 )
+from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.records import PartitionRecord, RemoveTopicRecord, TopicRecord
+from ottla.broker.replication.runtime import IsrChanges
+from ottla.errors import ErrorCode, KafkaError
 
 TOPIC = uuid.UUID(int=5)
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from ottla.broker.command_line import parse
-from ottla.broker.roles import membership
-from ottla.common.config import BrokerConfig
+from ottla.broker.config import BrokerConfig
+from ottla.broker.config.roles import membership
 
 VOTERS = ["--quorum-voters", "1@localhost:19093,2@localhost:19094"]
 

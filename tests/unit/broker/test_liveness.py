@@ -10,10 +10,10 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from ottla._protocol.messages.describe_cluster import DescribeClusterBroker, DescribeClusterResponse
 from ottla.broker.metadata import isolation
-from ottla.broker.network.liveness import HOLD_S, LISTED_S, Liveness
-from ottla.protocol.messages.describe_cluster import DescribeClusterBroker, DescribeClusterResponse
-from ottla.transport.connection import ConnectionLost
+from ottla.broker.metadata.liveness import HOLD_S, LISTED_S, Liveness
+from ottla.broker.rpc.connection import ConnectionLost
 
 TRIP_S = 0.001
 

@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from ottla.broker.observability import event_log
-from ottla.broker.replicas.log_maintenance import RECOVERY_TOLD_S, tell_of_recoveries
+from ottla.broker.storage.runtime import RECOVERY_TOLD_S, tell_of_recoveries
 
 
 class Plane:

@@ -14,13 +14,8 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker.metadata.publisher import PATIENCE_S, RETRY_S, MetadataPublisher, Published
-from ottla.broker.replicas.data_dirs import DataDirs
-from ottla.broker.replicas.directories import OfflineReplicas
-from ottla.broker.replicas.held_partitions import HeldPartitions
-from ottla.common.config import BrokerConfig
-from ottla.errors import ErrorCode
-from ottla.metadata.records import (
+from ottla.broker.config import BrokerConfig
+from ottla.broker.metadata.core.records import (
     ConfigRecord,
     Endpoint,
     MetadataRecord,
@@ -30,6 +25,11 @@ from ottla.metadata.records import (
     RemoveTopicRecord,
     TopicRecord,
 )
+from ottla.broker.metadata.runtime import PATIENCE_S, RETRY_S, MetadataPublisher, Published
+from ottla.broker.storage.data_dirs import DataDirs
+from ottla.broker.storage.directories import OfflineReplicas
+from ottla.broker.storage.held_partitions import HeldPartitions
+from ottla.errors import ErrorCode
 
 NODE = 1
 INCARNATION = uuid.UUID(int=2)

@@ -6,10 +6,10 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker.metadata import tail as metadata_tail
-from ottla.broker.metadata.messages import MetadataPart, decode_part, encode_part
-from ottla.broker.metadata.quorum_runtime import CommittedBatch
-from ottla.broker.metadata.tail import MetadataTail
+from ottla.broker.controller import tail as metadata_tail
+from ottla.broker.controller.messages import MetadataPart, decode_part, encode_part
+from ottla.broker.controller.quorum import CommittedBatch
+from ottla.broker.controller.tail import MetadataTail
 
 
 def batch(base_offset: int, *records: bytes) -> CommittedBatch:

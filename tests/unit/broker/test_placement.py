@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from ottla._native import DataPlane
-from ottla.broker.replicas.data_dirs import open_data_dirs
+from ottla.broker.storage.data_dirs import open_data_dirs
 from tests.property.native_lab import now_ms, wall_ms
 
 START_MS = 1_750_000_000_000

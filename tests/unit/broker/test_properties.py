@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.common.properties import InvalidProperties, format_properties, parse_properties
+from ottla._config.properties import InvalidProperties, format_properties, parse_properties
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from ottla._native import QuorumDamagedError, QuorumNotLeaderError
-from ottla.broker.metadata.quorum_runtime import (
+from ottla.broker.controller.quorum import (
     REPLAYED_BYTES_MIN,
     CommittedBatch,
     QuorumRuntime,

@@ -12,15 +12,10 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker.metadata.publisher import Published
-from ottla.broker.replicas.data_dirs import DataDirs
-from ottla.broker.replicas.directories import ASSIGNMENTS_MAX, RETRY_S, DirectoryAssignments, OfflineReplicas
-from ottla.broker.replicas.held_partitions import HeldPartitions
-from ottla.common.config import BrokerConfig
-from ottla.errors import ErrorCode, KafkaError
-from ottla.metadata.delta import MetadataDelta
-from ottla.metadata.image import EMPTY_IMAGE, MetadataImage, TopicImage
-from ottla.metadata.records import (
+from ottla.broker.config import BrokerConfig
+from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, TopicImage
+from ottla.broker.metadata.core.records import (
     DIRECTORY_FAILED,
     DIRECTORY_LOST,
     DIRECTORY_UNASSIGNED,
@@ -31,7 +26,12 @@ from ottla.metadata.records import (
     RemoveTopicRecord,
     TopicRecord,
 )
-from ottla.replication.roles import Replica
+from ottla.broker.metadata.runtime import Published
+from ottla.broker.replication.core.roles import Replica
+from ottla.broker.storage.data_dirs import DataDirs
+from ottla.broker.storage.directories import ASSIGNMENTS_MAX, RETRY_S, DirectoryAssignments, OfflineReplicas
+from ottla.broker.storage.held_partitions import HeldPartitions
+from ottla.errors import ErrorCode, KafkaError
 from tests.unit.broker.test_metadata_publisher import NODE, TOPIC, partition_record
 
 A, B, GONE = (uuid.UUID(int=100 + number) for number in range(3))

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from ottla.broker.roles import advertised_listeners, client_listeners, membership
-from ottla.common.config import BrokerConfig, InvalidConfig
-from ottla.common.endpoints import Endpoint
+from ottla.broker.config import BrokerConfig, InvalidConfig
+from ottla.broker.config.endpoints import Endpoint
+from ottla.broker.config.roles import advertised_listeners, client_listeners, membership
 
 KAFKAS_QUICKSTART = {
     "process.roles": "broker,controller",

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.settings import InvalidSetting, key_of_variable, load_settings
+from ottla.broker.config.sources import InvalidSetting, key_of_variable, load_settings
 
 
 @pytest.mark.parametrize(

@@ -12,11 +12,11 @@ import trio
 import trio.testing
 
 from ottla.broker.clock import now_ms
-from ottla.broker.coordinators.share_fetches import Fetched, ShareFetches, Wanted
 from ottla.broker.observability.metrics import ShareCounters
+from ottla.broker.share.core.acknowledgement import Acknowledgement, AcknowledgeType
+from ottla.broker.share.core.sessions import SessionKey, ShareSession
+from ottla.broker.share.fetches import Fetched, ShareFetches, Wanted
 from ottla.errors import ErrorCode
-from ottla.share.acknowledgement import Acknowledgement, AcknowledgeType
-from ottla.share.sessions import SessionKey, ShareSession
 from tests.unit.broker.share_fakes import SETTINGS, TOPIC, World, run
 
 MEMBER = SessionKey("g", "m")

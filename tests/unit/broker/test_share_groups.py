@@ -9,16 +9,16 @@ from typing import Any, cast
 import trio
 import trio.testing
 
-from ottla.broker.coordinators.share_groups import ShareGroups
-from ottla.coordinator.group.caller import Caller
-from ottla.coordinator.group.share import NamedSet
-from ottla.coordinator.group.share_states import Moved
-from ottla.coordinator.shard import Outcome, Reply
-from ottla.protocol.messages.alter_share_group_offsets import (
+from ottla._protocol.messages.alter_share_group_offsets import (
     AlterShareGroupOffsetsRequest,
     AlterShareGroupOffsetsResponse,
 )
-from ottla.protocol.messages.initialize_share_group_state import InitializeShareGroupStateResponse
+from ottla._protocol.messages.initialize_share_group_state import InitializeShareGroupStateResponse
+from ottla.broker.coordinator.core.shard import Outcome, Reply
+from ottla.broker.groups.core.caller import Caller
+from ottla.broker.groups.share.core.admin import Moved
+from ottla.broker.groups.share.core.group import NamedSet
+from ottla.broker.groups.share.runtime import ShareGroups
 
 TOPIC = uuid.UUID(int=7)
 RESPONSE = AlterShareGroupOffsetsResponse(throttle_time_ms=1)

@@ -6,12 +6,12 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker.coordinators.share_partitions import LedSharePartition
-from ottla.broker.coordinators.share_settings import EARLIEST, LATEST
+from ottla._protocol.messages.read_share_group_state import StateBatch
+from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.share.core.records import RecordState
+from ottla.broker.share.runtime import LedSharePartition
+from ottla.broker.share.settings import EARLIEST, LATEST
 from ottla.errors import ErrorCode, KafkaError
-from ottla.metadata.image import MetadataImage
-from ottla.protocol.messages.read_share_group_state import StateBatch
-from ottla.share.records import RecordState
 from tests.unit.broker.share_fakes import KEY, SETTINGS, TOPIC, World, run
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ottla.broker.coordinators.share_settings import EARLIEST, LATEST, share_group_settings
-from ottla.common.config import BrokerConfig
+from ottla.broker.config import BrokerConfig
+from ottla.broker.share.settings import EARLIEST, LATEST, share_group_settings
 
 
 def test_defaults_are_kafkas() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from ottla.coordinator.group import records
+from ottla.broker.groups.core import records
 from tests.unit.broker.group_fakes import FakeCoordinator
 
 

@@ -10,12 +10,12 @@ import pytest
 import trio
 import trio.testing
 
+from ottla.broker.batching import Together
+from ottla.broker.coordinator.core.shard import Instant, Outcome, Reply
+from ottla.broker.groups.core import records
+from ottla.broker.groups.core.machine import GroupMachine
+from ottla.broker.groups.core.records import OffsetCommitValue
 from ottla.broker.network.pending_reply import Get, PendingReply, finished
-from ottla.broker.together import Together
-from ottla.coordinator.group import records
-from ottla.coordinator.group.machine import GroupMachine
-from ottla.coordinator.group.records import OffsetCommitValue
-from ottla.coordinator.shard import Instant, Outcome, Reply
 from ottla.errors import ErrorCode, KafkaError
 from tests.unit.broker.group_fakes import FakeCoordinator
 

@@ -9,18 +9,18 @@ from typing import Any
 import pytest
 import trio
 
-from ottla.broker.handlers.topic_partitions import handle_describe_topic_partitions
-from ottla.broker.network.context import RequestContext
-from ottla.coordinator.shard import Instant
-from ottla.errors import ErrorCode
-from ottla.metadata.delta import MetadataDelta
-from ottla.metadata.records import PartitionRecord, TopicRecord
-from ottla.protocol.messages.describe_topic_partitions import (
+from ottla._protocol.messages.describe_topic_partitions import (
     DescribeTopicPartitionsRequest,
     DescribeTopicPartitionsRequestCursor,
     TopicRequest,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
+from ottla.broker.coordinator.core.shard import Instant
+from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.records import PartitionRecord, TopicRecord
+from ottla.broker.metadata.topic_partitions_api import handle_describe_topic_partitions
+from ottla.broker.network.context import RequestContext
+from ottla.errors import ErrorCode
 
 
 def context(**topics: int) -> RequestContext:

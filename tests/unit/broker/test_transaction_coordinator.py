@@ -9,12 +9,12 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker.coordinators.transaction_coordinator import TransactionCoordinator
-from ottla.common.config import BrokerConfig
-from ottla.coordinator.transaction import records
-from ottla.coordinator.transaction.transaction import Transaction, TransactionState
+from ottla.broker.config import BrokerConfig
+from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.transactions.core import records
+from ottla.broker.transactions.core.transaction import Transaction, TransactionState
+from ottla.broker.transactions.runtime import TransactionCoordinator
 from ottla.errors import ErrorCode
-from ottla.metadata.image import MetadataImage
 from tests.kit.fakes import FakeLog
 from tests.unit.broker.group_fakes import NODE_ID
 

@@ -9,8 +9,8 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker.coordinators.transaction_markers import COMMIT_TIMEOUT_S, TransactionMarkers
-from ottla.coordinator.shard import TransactionEnd
+from ottla.broker.coordinator.core.shard import TransactionEnd
+from ottla.broker.transactions.markers import COMMIT_TIMEOUT_S, TransactionMarkers
 from ottla.errors import ErrorCode, KafkaError
 from tests.kit.fakes import FakePartition
 

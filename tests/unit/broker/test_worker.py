@@ -9,7 +9,7 @@ import time
 import pytest
 import trio
 
-from ottla.broker.worker import close_in_thread, in_thread, not_closed
+from ottla.broker.threads import close_in_thread, in_thread, not_closed
 
 WAIT_S_MAX = 20
 

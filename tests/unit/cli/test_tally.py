@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from ottla._common.topic_partition import TopicPartition
 from ottla.cli.tally import GroupTally
-from ottla.common.topic_partition import TopicPartition
 
 P = TopicPartition("clicks", 0)
 WRITTEN = {P: 3, TopicPartition("clicks", 1): 0}

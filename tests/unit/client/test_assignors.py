@@ -8,8 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.client.core.assignors import ASSIGNORS, COOPERATIVE_STICKY, RANGE, STICKY, Assignor
-from ottla.client.core.consumer_protocol import (
+from ottla._common.topic_partition import TopicPartition
+from ottla.client._consumer.core.assignors import ASSIGNORS, COOPERATIVE_STICKY, RANGE, STICKY, Assignor
+from ottla.client._consumer.core.consumer_protocol import (
     MalformedSubscription,
     MemberSubscription,
     decode_assignment,
@@ -17,7 +18,6 @@ from ottla.client.core.consumer_protocol import (
     encode_assignment,
     encode_subscription,
 )
-from ottla.common.topic_partition import TopicPartition
 
 topics = st.sampled_from(["a", "b", "c", "d"])
 subscriptions = st.dictionaries(st.text(min_size=1, max_size=4), st.lists(topics, unique=True), min_size=1, max_size=6)

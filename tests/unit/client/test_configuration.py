@@ -7,8 +7,8 @@ from typing import Any, Unpack
 import pytest
 
 from ottla.client import Admin, Consumer, Producer, sync
-from ottla.client.core.configuration import CONSUMER, PRODUCER, accepts_config, translate
-from ottla.client.core.security_settings import SecuritySettings
+from ottla.client._configuration import CONSUMER, PRODUCER, accepts_config, translate
+from ottla.client._security_settings import SecuritySettings
 
 
 def received(*args: Any, **keywords: Any) -> dict[str, Any]:

@@ -6,15 +6,15 @@ import uuid
 
 import pytest
 
-from ottla.client.core.consumer_membership import ConsumerMembership
-from ottla.common.topic_partition import TopicPartition
-from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages.consumer_group_heartbeat import (
+from ottla._common.topic_partition import TopicPartition
+from ottla._protocol.messages.consumer_group_heartbeat import (
     Assignment,
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse,
     ConsumerGroupHeartbeatResponseTopicPartitions,
 )
+from ottla.client._consumer.core.consumer_membership import ConsumerMembership
+from ottla.errors import ErrorCode, KafkaError
 
 TOPIC_ID = uuid.UUID(int=7)
 NAMES = {TOPIC_ID: "t"}

@@ -10,19 +10,19 @@ import anyio.lowlevel
 import pytest
 
 from ottla import _native
-from ottla.client.core.cluster import Broker, ClusterView, PartitionView, TopicView
-from ottla.client.core.fetch_session import FetchSession, From
-from ottla.client.core.subscription import OffsetReset, Subscription
-from ottla.client.fetcher import Fetcher, FetchOptions
-from ottla.common.topic_partition import TopicPartition
-from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages.fetch import FetchableTopicResponse, FetchRequest, FetchResponse, PartitionData
-from ottla.protocol.messages.offset_for_leader_epoch import (
+from ottla._common.topic_partition import TopicPartition
+from ottla._protocol.messages.fetch import FetchableTopicResponse, FetchRequest, FetchResponse, PartitionData
+from ottla._protocol.messages.offset_for_leader_epoch import (
     EpochEndOffset,
     OffsetForLeaderEpochResponse,
     OffsetForLeaderTopicResult,
 )
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.versions import ApiKey
+from ottla.client._consumer.core.fetch_session import FetchSession, From
+from ottla.client._consumer.core.subscription import OffsetReset, Subscription
+from ottla.client._consumer.fetcher import Fetcher, FetchOptions
+from ottla.client._network.core.cluster import Broker, ClusterView, PartitionView, TopicView
+from ottla.errors import ErrorCode, KafkaError
 
 pytestmark = pytest.mark.anyio
 P, Q = TopicPartition("t", 0), TopicPartition("t", 1)

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import pytest
 
-from ottla.client.core.assignors import COOPERATIVE_STICKY, RANGE, Assignor
-from ottla.client.core.consumer_protocol import (
+from ottla._common.topic_partition import TopicPartition
+from ottla._protocol.messages.heartbeat import HeartbeatResponse
+from ottla._protocol.messages.join_group import JoinGroupResponse, JoinGroupResponseMember
+from ottla._protocol.messages.sync_group import SyncGroupResponse
+from ottla.client._consumer.core.assignors import COOPERATIVE_STICKY, RANGE, Assignor
+from ottla.client._consumer.core.consumer_protocol import (
     MemberSubscription,
     decode_assignment,
     decode_subscription,
     encode_assignment,
     encode_subscription,
 )
-from ottla.client.core.membership import Membership, MemberState, Outcome
-from ottla.common.topic_partition import TopicPartition
+from ottla.client._consumer.core.membership import Membership, MemberState, Outcome
 from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages.heartbeat import HeartbeatResponse
-from ottla.protocol.messages.join_group import JoinGroupResponse, JoinGroupResponseMember
-from ottla.protocol.messages.sync_group import SyncGroupResponse
 
 
 def member(**how: object) -> Membership:

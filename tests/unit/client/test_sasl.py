@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from ottla._auth import sasl
 from ottla.errors import ErrorCode, KafkaError
-from ottla.transport import sasl
 
 # RFC 7677, section 3
 NONCE = "rOprNGfwEbeRWgbNEkqO"

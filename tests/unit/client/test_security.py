@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from ottla._auth.oauth_client import ClientCredentials
 from ottla.client import Admin, Producer
-from ottla.client.core.configuration import PRODUCER, translate
+from ottla.client._configuration import PRODUCER, translate
 from ottla.errors import KafkaError
-from ottla.transport.oauth import ClientCredentials
 
 
 def test_names_of_java_clients_and_of_librdkafka_mean_the_same() -> None:

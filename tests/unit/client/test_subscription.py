@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from ottla import _native
-from ottla.client.core.records import OffsetAndMetadata
-from ottla.client.core.subscription import OffsetReset, Subscription
-from ottla.common.topic_partition import TopicPartition
+from ottla._common.topic_partition import TopicPartition
+from ottla.client._consumer.core.subscription import OffsetReset, Subscription
+from ottla.client._records import OffsetAndMetadata
 from ottla.errors import ErrorCode, KafkaError
 
 P = TopicPartition("t", 0)

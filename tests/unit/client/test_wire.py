@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.client.core.wire import Wire, WireError
+from ottla._protocol.codec import encode_response
+from ottla._protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from ottla._protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
+from ottla._protocol.versions import ApiKey
+from ottla.client._network.core.wire import Wire, WireError
 from ottla.errors import ErrorCode
-from ottla.protocol.codec import encode_response
-from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from ottla.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
-from ottla.protocol.versions import ApiKey
 
 
 def answer(api: ApiKey, version: int, correlation_id: int, message: object, *, tagged: bool) -> bytes:

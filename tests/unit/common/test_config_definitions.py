@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import pytest
 
-from ottla.common.config import (
+from ottla.broker.config import (
     BROKER_KEYS,
     CLIENT_METRICS_KEYS,
     DEVIATIONS,
@@ -28,7 +28,7 @@ OURS: Final[Mapping[str, Mapping[str, ConfigKey]]] = {
 }
 DEVIATING: Final = {deviation.name: deviation for deviation in DEVIATIONS}
 UNCHECKED: Final = {"controller.quorum.bootstrap.servers", "controller.quorum.voters", "authorizer.class.name"}
-"""Keys that Kafka checks in a way of its own; the voters are checked by `ottla.broker.roles`, the others do nothing."""
+"""Keys that Kafka checks in a way of its own; the voters are checked by `ottla.broker.config.roles`, the others do nothing."""
 
 
 @pytest.mark.parametrize("kind", OURS)

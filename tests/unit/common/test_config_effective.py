@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.common.config import (
+from ottla._config.definition import java_double
+from ottla.broker.config import (
     BROKER_KEYS,
     BrokerConfig,
     ConfigSource,
@@ -14,7 +15,6 @@ from ottla.common.config import (
     LogConfig,
     check_broker_config,
 )
-from ottla.common.config.definition import java_double
 
 
 def test_a_topics_value_comes_from_the_nearest_place_that_has_one() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ottla.common.endpoints import Endpoint, InvalidEndpoint, parse_endpoints
+from ottla.broker.config.endpoints import Endpoint, InvalidEndpoint, parse_endpoints
 
 
 def test_parse() -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.common.expressions import InvalidExpression, compiled
+from ottla._common.expressions import InvalidExpression, compiled
 
 RE2J = Path(__file__).parents[2] / "golden" / "expressions" / "re2j-1.8.json"
 

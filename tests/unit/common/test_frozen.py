@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ottla.common.frozen import frozen
+from ottla._common.frozen import frozen
 
 
 @frozen

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ottla.common.config import InvalidConfig
-from ottla.common.protection import STANDARD_AUTHORIZER, check_protection
+from ottla.broker.config import InvalidConfig
+from ottla.broker.config.protection import STANDARD_AUTHORIZER, check_protection
 
 
 @pytest.mark.parametrize(

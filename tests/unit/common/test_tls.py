@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.common.tls import client_context, urlopen
+from ottla._auth.tls import client_context, urlopen
 from tests.kit.certificates import plain_authority
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.client.core.configuration import ADMIN, CONSUMER, PRODUCER
+from ottla.client._configuration import ADMIN, CONSUMER, PRODUCER
 from ottla.connect.access import Access, load_named
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.files.local import LocalStore

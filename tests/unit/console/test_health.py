@@ -10,11 +10,11 @@ import httpx
 import pytest
 import trio
 
-from ottla.client.core.cluster import Broker, PartitionView, TopicView
-from ottla.client.group_descriptions import GroupDescription, GroupMember
-from ottla.client.groups import PartitionLag
-from ottla.client.replicas import Reassignment
-from ottla.common.topic_partition import TopicPartition
+from ottla._common.topic_partition import TopicPartition
+from ottla.client._admin.group_descriptions import GroupDescription, GroupMember
+from ottla.client._admin.groups import PartitionLag
+from ottla.client._admin.replicas import Reassignment
+from ottla.client._network.core.cluster import Broker, PartitionView, TopicView
 from ottla.console.health import of_group, of_topic
 from ottla.console.history import KEPT_MS, POINTS_MAX, Series
 from ottla.console.picture import Finding, GroupState, Picture, TopicState

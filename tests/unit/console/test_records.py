@@ -8,8 +8,8 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from ottla._common.batch_times import first_timestamp_ms
 from ottla._native import ConsumerRecord, build_batch
-from ottla.common.batch_times import first_timestamp_ms
 from ottla.console.filters import parse_filter, parse_time
 from ottla.console.markup import block, line
 

@@ -7,20 +7,20 @@ from collections.abc import Iterable
 from random import Random
 from typing import Any
 
-from ottla.common.config import BrokerConfig
-from ottla.controller.controller import Controller
-from ottla.controller.feature_control import bootstrap_records, supported_feature_ranges
-from ottla.controller.result import Refused
-from ottla.metadata.delta import MetadataDelta
-from ottla.metadata.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration
-from ottla.metadata.records import MetadataRecord, decode_record, encode_record
-from ottla.protocol.messages.broker_heartbeat import BrokerHeartbeatRequest, BrokerHeartbeatResponse
-from ottla.protocol.messages.broker_registration import (
+from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatRequest, BrokerHeartbeatResponse
+from ottla._protocol.messages.broker_registration import (
     BrokerRegistrationRequest,
     BrokerRegistrationResponse,
     Feature,
     Listener,
 )
+from ottla.broker.config import BrokerConfig
+from ottla.broker.controller.core.controller import Controller
+from ottla.broker.controller.core.feature_control import bootstrap_records, supported_feature_ranges
+from ottla.broker.controller.core.result import Refused
+from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration
+from ottla.broker.metadata.core.records import MetadataRecord, decode_record, encode_record
 
 FEATURES = tuple(
     Feature(name=f.name, min_supported_version=f.min_supported_version, max_supported_version=f.max_supported_version)

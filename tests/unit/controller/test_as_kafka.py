@@ -7,12 +7,12 @@ from typing import Any, Final
 
 import pytest
 
-from ottla.common.config import DEVIATIONS, ConfigSource
-from ottla.controller.describe_configs import ConfigDescriber
-from ottla.protocol.codec import decode_response, encode_response
-from ottla.protocol.messages.describe_configs import DescribeConfigsRequest
-from ottla.protocol.messages.list_config_resources import ListConfigResourcesRequest
-from ottla.protocol.versions import API_VERSIONS
+from ottla._protocol.codec import decode_response, encode_response
+from ottla._protocol.messages.describe_configs import DescribeConfigsRequest
+from ottla._protocol.messages.list_config_resources import ListConfigResourcesRequest
+from ottla._protocol.versions import API_VERSIONS
+from ottla.broker.config import DEVIATIONS, ConfigSource
+from ottla.broker.controller.core.describe_configs import ConfigDescriber
 from tests.golden.admin.ask_kafka import ANSWERS
 from tests.golden.admin.plain import plain
 from tests.golden.admin.scenario import SETTINGS, STEPS, Step

@@ -7,24 +7,24 @@ from dataclasses import replace
 
 import pytest
 
-from ottla.controller.feature_control import supported_feature_ranges
-from ottla.errors import ErrorCode
-from ottla.metadata.records import NO_LEADER, FeatureLevelRecord, PartitionChangeRecord
-from ottla.protocol.messages.allocate_producer_ids import AllocateProducerIdsRequest, AllocateProducerIdsResponse
-from ottla.protocol.messages.create_topics import (
+from ottla._protocol.messages.allocate_producer_ids import AllocateProducerIdsRequest, AllocateProducerIdsResponse
+from ottla._protocol.messages.create_topics import (
     CreatableReplicaAssignment,
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
 )
-from ottla.protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
-from ottla.protocol.messages.incremental_alter_configs import (
+from ottla._protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
+from ottla._protocol.messages.incremental_alter_configs import (
     AlterableConfig,
     AlterConfigsResource,
     IncrementalAlterConfigsRequest,
 )
-from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest
-from ottla.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest, UpdateFeaturesResponse
+from ottla._protocol.messages.unregister_broker import UnregisterBrokerRequest
+from ottla._protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest, UpdateFeaturesResponse
+from ottla.broker.controller.core.feature_control import supported_feature_ranges
+from ottla.broker.metadata.core.records import NO_LEADER, FeatureLevelRecord, PartitionChangeRecord
+from ottla.errors import ErrorCode
 from tests.unit.controller.helpers import FEATURES, Cluster
 
 

@@ -7,21 +7,21 @@ from collections.abc import Callable
 
 import pytest
 
-from ottla.errors import ErrorCode
-from ottla.metadata.records import (
-    DIRECTORY_FAILED,
-    DIRECTORY_LOST,
-    DIRECTORY_MIGRATING,
-    DIRECTORY_UNASSIGNED,
-    NO_LEADER,
-)
-from ottla.protocol.messages.assign_replicas_to_dirs import (
+from ottla._protocol.messages.assign_replicas_to_dirs import (
     AssignReplicasToDirsRequest,
     AssignReplicasToDirsRequestDirectoryData,
     AssignReplicasToDirsRequestPartitionData,
     AssignReplicasToDirsRequestTopicData,
     AssignReplicasToDirsResponse,
 )
+from ottla.broker.metadata.core.records import (
+    DIRECTORY_FAILED,
+    DIRECTORY_LOST,
+    DIRECTORY_MIGRATING,
+    DIRECTORY_UNASSIGNED,
+    NO_LEADER,
+)
+from ottla.errors import ErrorCode
 from tests.unit.controller import test_isr
 from tests.unit.controller.helpers import Cluster
 from tests.unit.controller.test_cluster import create

@@ -7,25 +7,25 @@ from collections.abc import Sequence
 
 import pytest
 
-from ottla.errors import ErrorCode
-from ottla.metadata.image import PartitionRegistration
-from ottla.metadata.records import NO_LEADER, FeatureLevelRecord
-from ottla.protocol.codec import decode_request, encode_request
-from ottla.protocol.messages.alter_partition import (
+from ottla._protocol.codec import decode_request, encode_request
+from ottla._protocol.messages.alter_partition import (
     AlterPartitionRequest,
     AlterPartitionRequestPartitionData,
     AlterPartitionRequestTopicData,
     AlterPartitionResponsePartitionData,
     BrokerState,
 )
-from ottla.protocol.messages.create_topics import (
+from ottla._protocol.messages.create_topics import (
     CreatableReplicaAssignment,
     CreatableTopic,
     CreatableTopicConfig,
     CreateTopicsRequest,
 )
-from ottla.protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
+from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.core.image import PartitionRegistration
+from ottla.broker.metadata.core.records import NO_LEADER, FeatureLevelRecord
+from ottla.errors import ErrorCode
 from tests.unit.controller.helpers import Cluster
 
 

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.controller.placement import UsableBroker, place_replicas
-from ottla.controller.result import Refused
+from ottla.broker.controller.core.placement import UsableBroker, place_replicas
+from ottla.broker.controller.core.result import Refused
 from ottla.errors import ErrorCode
 
 

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.alter_partition_reassignments import (
+from ottla._protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
     ReassignablePartition,
     ReassignableTopic,
 )
-from ottla.protocol.messages.list_partition_reassignments import (
+from ottla._protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsTopics,
 )
+from ottla.errors import ErrorCode
 from tests.unit.controller.helpers import Cluster
 from tests.unit.controller.test_isr import crash, propose, started
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from ottla.coordinator.replaying import to_replay
-from ottla.coordinator.shard import LoadedRecord, TransactionMarker
+from ottla.broker.coordinator.core.replaying import to_replay
+from ottla.broker.coordinator.core.shard import LoadedRecord, TransactionMarker
 from tests.kit.fakes import FakeBatch
 
 

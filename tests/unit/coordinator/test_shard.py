@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ottla.coordinator.group import records
-from ottla.coordinator.shard import (
+from ottla.broker.coordinator.core.shard import (
     BYTES_PER_BATCH_MAX,
     RECORDS_PER_BATCH_MAX,
     LoadedRecord,
@@ -13,6 +12,7 @@ from ottla.coordinator.shard import (
     Reply,
     coordinator_error,
 )
+from ottla.broker.groups.core import records
 from ottla.errors import ErrorCode
 from tests.unit.coordinator.group.context import GROUP, WRITE_TIMEOUT_MS, GroupContext
 from tests.unit.coordinator.group.transactional import TransactionalContext

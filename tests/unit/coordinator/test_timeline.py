@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.coordinator.timeline import Timeline, TimelineDict
+from ottla.broker.coordinator.core.timeline import Timeline, TimelineDict
 
 
 def test_a_change_is_seen_at_once_but_committed_only_below_the_high_watermark() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.coordinator.timers import Deadline, Timers
+from ottla.broker.coordinator.core.timers import Deadline, Timers
 
 
 def test_a_renewed_deadline_fires_at_its_new_time_only() -> None:

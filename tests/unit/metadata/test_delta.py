@@ -7,10 +7,10 @@ from dataclasses import replace
 
 import pytest
 
-from ottla.metadata.delta import InconsistentMetadata, MetadataDelta
-from ottla.metadata.held_records import ClientQuotaRecord
-from ottla.metadata.image import ConfigResource
-from ottla.metadata.records import (
+from ottla.broker.metadata.core.delta import InconsistentMetadata, MetadataDelta
+from ottla.broker.metadata.core.held_records import ClientQuotaRecord
+from ottla.broker.metadata.core.image import ConfigResource
+from ottla.broker.metadata.core.records import (
     BeginTransactionRecord,
     BrokerRegistrationChangeRecord,
     EndTransactionRecord,

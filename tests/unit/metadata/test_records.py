@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.metadata.records import (
+from ottla.broker.metadata.core.records import (
     RECORD_TYPES,
     BrokerRegistrationChangeRecord,
     ConfigRecord,

@@ -9,8 +9,7 @@ import tracemalloc
 
 import pytest
 
-from ottla.errors import ErrorCode
-from ottla.protocol.codec import (
+from ottla._protocol.codec import (
     REQUEST_ITEMS_MAX,
     MalformedMessage,
     UnsupportedVersion,
@@ -18,12 +17,13 @@ from ottla.protocol.codec import (
     decode_response,
     encode_response,
 )
-from ottla.protocol.header import decode_response_frame, encode_request_frame, encode_response_frame
-from ottla.protocol.messages.api_versions import ApiVersionsResponse
-from ottla.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
-from ottla.protocol.messages.join_group import JoinGroupResponse
-from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.header import decode_response_frame, encode_request_frame, encode_response_frame
+from ottla._protocol.messages.api_versions import ApiVersionsResponse
+from ottla._protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
+from ottla._protocol.messages.join_group import JoinGroupResponse
+from ottla._protocol.messages.metadata import MetadataRequest
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode
 
 HUGE = 0x7FFF_FFFF
 
@@ -117,8 +117,8 @@ def test_a_request_header_keeps_the_legacy_client_id() -> None:
 def test_the_codec_works_without_kio() -> None:
     script = (
         "import sys\n"
-        "from ottla.protocol.codec import decode_request\n"
-        "from ottla.protocol.versions import ApiKey\n"
+        "from ottla._protocol.codec import decode_request\n"
+        "from ottla._protocol.versions import ApiKey\n"
         "decode_request(ApiKey.METADATA, 12, bytes(5))\n"
         "print([m for m in sys.modules if m.split('.')[0] == 'kio'])"
     )
@@ -128,6 +128,6 @@ def test_the_codec_works_without_kio() -> None:
 
 def test_the_committed_messages_are_what_the_schemas_give() -> None:
     done = subprocess.run(
-        [sys.executable, "-m", "ottla.protocol.generate", "--check"], capture_output=True, text=True, check=False
+        [sys.executable, "-m", "ottla._protocol.generate", "--check"], capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stderr

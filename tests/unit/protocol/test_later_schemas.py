@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from ottla.protocol.codec import decode_request, decode_response, encode_request, encode_response
-from ottla.protocol.schema import FieldShape, StructShape, message_name, message_shape
-from ottla.protocol.versions import ApiKey
+from ottla._protocol.codec import decode_request, decode_response, encode_request, encode_response
+from ottla._protocol.schema import FieldShape, StructShape, message_name, message_shape
+from ottla._protocol.versions import ApiKey
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "messages"
 EXAMPLES = json.loads((GOLDEN / "examples.json").read_text())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ottla.replication.roles import Follower, Leader, role_of
+from ottla.broker.replication.core.roles import Follower, Leader, role_of
 from tests.unit.controller.test_cluster import create
 from tests.unit.controller.test_isr import crash, started
 

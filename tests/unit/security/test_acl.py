@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ottla.metadata.held_records import AccessControlEntryRecord
-from ottla.security.acl import (
+from ottla._auth.acl import (
     NO_ID,
     AclFilter,
     Authorizer,
@@ -14,6 +13,7 @@ from ottla.security.acl import (
     Permission,
     ResourceType,
 )
+from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
 
 TOPIC = ResourceType.TOPIC
 

@@ -12,11 +12,11 @@ from cryptography.hazmat.primitives import serialization
 from joserfc import jws, jwt
 from joserfc.jwk import ECKey, OctKey
 
-from ottla.security.key_store import InvalidKeyStore, read_store
-from ottla.security.oauth import TokenRules, check_token, read_keys
-from ottla.security.plain import PlainServer
-from ottla.security.scram import AuthenticationFailed, ScramCredential, ScramServer, unknown_credential
-from ottla.transport import sasl
+from ottla._auth import sasl
+from ottla._auth.key_store import InvalidKeyStore, read_store
+from ottla._auth.scram import AuthenticationFailed, ScramCredential, ScramServer, unknown_credential
+from ottla.broker.security.core.oauth import TokenRules, check_token, read_keys
+from ottla.broker.security.core.plain import PlainServer
 from tests.kit.certificates import pem
 
 REAL = ScramCredential(salt=b"1x2y3z4a5b6c7d8e9f0g1h2i3j", stored_key=b"k" * 32, server_key=b"s" * 32, iterations=8192)

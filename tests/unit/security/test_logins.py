@@ -5,16 +5,15 @@ from __future__ import annotations
 import pytest
 import scramp
 
-from ottla.security.jaas import InvalidLogin, parse_login
-from ottla.security.plain import PlainServer, users_of
-from ottla.security.principals import (
+from ottla._auth.jaas import InvalidLogin, parse_login
+from ottla._auth.principals import (
     InvalidRules,
     name_of_certificate,
     name_of_kerberos,
     parse_certificate_rules,
     parse_kerberos_rules,
 )
-from ottla.security.scram import (
+from ottla._auth.scram import (
     MECHANISMS,
     AuthenticationFailed,
     ScramClient,
@@ -24,7 +23,8 @@ from ottla.security.scram import (
     salted_password,
     unknown_credential,
 )
-from ottla.security.tokens import hmac_of, password_of, token_credential
+from ottla.broker.security.core.plain import PlainServer, users_of
+from ottla.broker.security.core.tokens import hmac_of, password_of, token_credential
 
 
 def server(mechanism: str, users: dict[str, ScramCredential], *, is_token: bool = False) -> ScramServer:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ottla.metadata.held_records import ClientQuotaRecord, QuotaEntity
-from ottla.security.quotas import PRODUCER_BYTE_RATE, Meter, Quotas, RecentSharers, Sharer
+from ottla.broker.metadata.core.held_records import ClientQuotaRecord, QuotaEntity
+from ottla.broker.security.core.quotas import PRODUCER_BYTE_RATE, Meter, Quotas, RecentSharers, Sharer
 
 
 def quota(value: float, **names: str | None) -> ClientQuotaRecord:

@@ -6,14 +6,14 @@ from uuid import UUID
 
 import pytest
 
+from ottla._auth.acl import NO_ID, Authorizer, Operation, PatternType, Permission, ResourceType
+from ottla._protocol.messages import streams_group_describe as streams
+from ottla._protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
+from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
+from ottla.broker.security.core.authorization import Asked
+from ottla.broker.security.core.rules import rule_of
 from ottla.errors import ErrorCode
-from ottla.metadata.held_records import AccessControlEntryRecord
-from ottla.protocol.messages import streams_group_describe as streams
-from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from ottla.protocol.versions import ApiKey
-from ottla.security.acl import NO_ID, Authorizer, Operation, PatternType, Permission, ResourceType
-from ottla.security.authorization import Asked
-from ottla.security.rules import rule_of
 
 
 def by_ann(api: ApiKey, version: int) -> Asked:

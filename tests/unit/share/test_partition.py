@@ -6,10 +6,9 @@ from collections.abc import Iterable
 
 import pytest
 
-from ottla.coordinator.share.state import StateBatch, combine
-from ottla.errors import ErrorCode, KafkaError
-from ottla.share.acknowledgement import Acknowledgement, AcknowledgeType, check_acknowledgements
-from ottla.share.partition import (
+from ottla.broker.share.core.acknowledgement import Acknowledgement, AcknowledgeType, check_acknowledgements
+from ottla.broker.share.core.coordinator.state import StateBatch, combine
+from ottla.broker.share.core.partition import (
     WHOLE_BATCH_MAX,
     Acquired,
     FetchedBatch,
@@ -18,7 +17,8 @@ from ottla.share.partition import (
     ShareSettings,
     StateWrite,
 )
-from ottla.share.records import RecordState
+from ottla.broker.share.core.records import RecordState
+from ottla.errors import ErrorCode, KafkaError
 
 SETTINGS = ShareSettings(record_lock_duration_ms=100, delivery_count_limit=5, partition_max_record_locks=10)
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from ottla.broker.share.core.sessions import EPOCH_MAX, SessionKey, ShareSession, ShareSessions
 from ottla.errors import ErrorCode, KafkaError
-from ottla.share.sessions import EPOCH_MAX, SessionKey, ShareSession, ShareSessions
 
 TOPIC = uuid.UUID(int=1)
 KEY = SessionKey("g", "m")

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 import trio
 
+from ottla.broker.rpc.frames import RequestFrame, response_frame
+from ottla.broker.rpc.peer import Peer
+from ottla.broker.rpc.server import Caller, serve_nodes
 from ottla.errors import ErrorCode, KafkaError
-from ottla.transport.frames import RequestFrame, response_frame
-from ottla.transport.peer import Peer
-from ottla.transport.server import Caller, serve_nodes
 
 ECHO, WAIT, TELL, CLOSE = 1, 2, 3, 4
 

@@ -8,12 +8,12 @@ from dataclasses import field
 
 import pytest
 
-from ottla.common.frozen import frozen
-from ottla.controller.controller import REQUESTS
+from ottla._common.frozen import frozen
+from ottla._protocol.errors import MalformedMessage
+from ottla._protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest, CreateTopicsResponse
+from ottla.broker.controller.core.controller import REQUESTS
+from ottla.broker.rpc.values import decode_value, encode_value
 from ottla.errors import ErrorCode
-from ottla.protocol.errors import MalformedMessage
-from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest, CreateTopicsResponse
-from ottla.transport.values import decode_value, encode_value
 
 
 @frozen

@@ -1,1 +1,1 @@
-"""The quorum, the controller, and the way of committed metadata to this broker."""
+"""The broker's view of the cluster metadata, and its registration with the controller."""

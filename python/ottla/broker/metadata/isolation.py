@@ -12,17 +12,17 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from ottla.broker.metadata.controller_service import refuses
+from ottla._protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
+from ottla._protocol.versions import ApiKey
+from ottla.broker.controller.service import refuses
 from ottla.broker.observability.event_log import EventLog
 from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
-from ottla.protocol.versions import ApiKey
 
 if TYPE_CHECKING:
-    from ottla.broker.metadata.broker_lifecycle import BrokerLifecycle
-    from ottla.broker.metadata.publisher import MetadataPublisher
-    from ottla.broker.network.broker_peers import BrokerPeers
-    from ottla.metadata.image import BrokerRegistration
+    from ottla.broker.metadata.core.image import BrokerRegistration
+    from ottla.broker.metadata.lifecycle import BrokerLifecycle
+    from ottla.broker.metadata.runtime import MetadataPublisher
+    from ottla.broker.rpc.broker_peers import BrokerPeers
 
 log = EventLog("isolation")
 

@@ -18,10 +18,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from ottla.metadata.image import BrokerRegistration
+from ottla.broker.metadata.core.image import BrokerRegistration
 
 if TYPE_CHECKING:
-    from ottla._native_types import LogDirInfo
+    from ottla._native._types import LogDirInfo
 
 FILE: Final = "last-registration"
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")

@@ -8,20 +8,20 @@ from typing import Final
 
 import trio
 
-from ottla.broker.metadata import messages
-from ottla.broker.metadata.controller_runtime import MetadataFollower
-from ottla.broker.metadata.leader import KnownLeader
-from ottla.broker.metadata.messages import MetadataRequest, Welcome, decode_part
-from ottla.broker.metadata.quorum_runtime import Voter
+from ottla._protocol.errors import MalformedMessage
+from ottla.broker.controller import messages
+from ottla.broker.controller.leader import KnownLeader
+from ottla.broker.controller.messages import MetadataRequest, Welcome, decode_part
+from ottla.broker.controller.quorum import Voter
+from ottla.broker.controller.runtime import MetadataFollower
+from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.difference import records_between
+from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.metadata.core.records import decode_record
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.rpc.peer import Peer
+from ottla.broker.rpc.values import decode_value, encode_value
 from ottla.errors import ErrorCode, KafkaError
-from ottla.metadata.delta import MetadataDelta
-from ottla.metadata.difference import records_between
-from ottla.metadata.image import MetadataImage
-from ottla.metadata.records import decode_record
-from ottla.protocol.errors import MalformedMessage
-from ottla.transport.peer import Peer
-from ottla.transport.values import decode_value, encode_value
 
 log = EventLog("metadata_puller")
 

@@ -13,17 +13,17 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import trio
 
+from ottla._auth.principals import InvalidRules
+from ottla._protocol.versions import ApiKey
 from ottla.broker.clock import now_ms
 from ottla.broker.network.pending_reply import PendingReply
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.security.access_control import ANONYMOUS, COUNT, NOTHING, QUESTION, UNIDENTIFIED, read_question
-from ottla.protocol.versions import ApiKey
-from ottla.security.principals import InvalidRules
+from ottla.broker.security.runtime import ANONYMOUS, COUNT, NOTHING, QUESTION, UNIDENTIFIED, read_question
 
 if TYPE_CHECKING:
     from ottla._native import DataPlane, Request
     from ottla.broker.security.authentication import Gate, Identity
-    from ottla.broker.security.entrances import Entrance
+    from ottla.broker.security.listeners import Entrance
 
 log = EventLog("connection")
 

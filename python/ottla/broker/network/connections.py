@@ -15,16 +15,16 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from ottla.broker.clock import now_ms, tell
+from ottla.broker.config import BrokerConfig, InvalidConfig
+from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.network.connection import Connection, Dispatch, Start
 from ottla.broker.observability.event_log import EventLog
-from ottla.common.config import BrokerConfig, InvalidConfig
-from ottla.common.endpoints import Endpoint
 
 if TYPE_CHECKING:
     from ottla._native import DataPlane, Unverified
+    from ottla.broker.batching import Together
     from ottla.broker.observability.metrics import Metrics
-    from ottla.broker.security.entrances import Entrance
-    from ottla.broker.together import Together
+    from ottla.broker.security.listeners import Entrance
 
 log = EventLog("network")
 

@@ -9,31 +9,31 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import trio
 
+from ottla._auth.acl import Operation, ResourceType
+from ottla._protocol.versions import ApiKey
 from ottla.broker.security.forwarding import Requester
-from ottla.protocol.versions import ApiKey
-from ottla.security.acl import Operation, ResourceType
 
 if TYPE_CHECKING:
     from ottla._native import DataPlane
-    from ottla.broker.coordinators.heartbeat_cache import Beating
-    from ottla.broker.coordinators.share_coordinator import ShareCoordinator
-    from ottla.broker.coordinators.share_fetches import ShareFetches
-    from ottla.broker.coordinators.share_groups import ShareGroups
-    from ottla.broker.coordinators.share_partitions import SharePartitions
-    from ottla.broker.coordinators.transaction_coordinator import TransactionCoordinator
-    from ottla.broker.coordinators.transaction_markers import TransactionMarkers
-    from ottla.broker.coordinators.transaction_verifier import AddPartitions
-    from ottla.broker.metadata.producer_ids import ProducerIds
-    from ottla.broker.metadata.publisher import MetadataPublisher
+    from ottla.broker.config.endpoints import Endpoint
+    from ottla.broker.coordinator.core.shard import Instant
+    from ottla.broker.groups.heartbeat_cache import Beating
+    from ottla.broker.groups.share.runtime import ShareGroups
+    from ottla.broker.metadata.core.image import PartitionRegistration
+    from ottla.broker.metadata.liveness import Liveness
+    from ottla.broker.metadata.runtime import MetadataPublisher
     from ottla.broker.network.connection import Connection
-    from ottla.broker.network.liveness import Liveness
     from ottla.broker.observability.metrics import Metrics
-    from ottla.broker.replicas.log_moves import LogMoves
-    from ottla.broker.security.access_control import AccessControl
     from ottla.broker.security.client_quotas import ClientQuotas
-    from ottla.common.endpoints import Endpoint
-    from ottla.coordinator.shard import Instant
-    from ottla.metadata.image import PartitionRegistration
+    from ottla.broker.security.runtime import AccessControl
+    from ottla.broker.share.coordinator import ShareCoordinator
+    from ottla.broker.share.fetches import ShareFetches
+    from ottla.broker.share.runtime import SharePartitions
+    from ottla.broker.storage.log_moves import LogMoves
+    from ottla.broker.transactions.markers import TransactionMarkers
+    from ottla.broker.transactions.producer_ids import ProducerIds
+    from ottla.broker.transactions.runtime import TransactionCoordinator
+    from ottla.broker.transactions.verifier import AddPartitions
 
 
 class Controller(Protocol):

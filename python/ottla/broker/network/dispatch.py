@@ -14,22 +14,22 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import trio
 
+from ottla._protocol.codec import decode_request, request_decoder, response_class
+from ottla._protocol.errors import MalformedMessage
+from ottla._protocol.header import encode_response_frame, response_frame_encoder
+from ottla._protocol.messages.api_versions import ApiVersion, ApiVersionsResponse
+from ottla._protocol.schema import message_shape
+from ottla._protocol.versions import API_VERSIONS, ApiKey
 from ottla.broker.clock import instant
-from ottla.broker.handlers import FAMILY_OF, Handler, handler_of, respond
 from ottla.broker.network.connection import NEEDS_TASK, Answer, Connection, NeedsTask, Refuse
 from ottla.broker.network.context import Broker, RequestContext
+from ottla.broker.network.handlers import FAMILY_OF, Handler, handler_of, respond
 from ottla.broker.network.pending_reply import Get, PendingReply
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.security.client_quotas import Timed
+from ottla.broker.security.core.authorization import Verdict
 from ottla.broker.security.forwarding import SERVED, Served
 from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.codec import decode_request, request_decoder, response_class
-from ottla.protocol.errors import MalformedMessage
-from ottla.protocol.header import encode_response_frame, response_frame_encoder
-from ottla.protocol.messages.api_versions import ApiVersion, ApiVersionsResponse
-from ottla.protocol.schema import message_shape
-from ottla.protocol.versions import API_VERSIONS, ApiKey
-from ottla.security.authorization import Verdict
 
 if TYPE_CHECKING:
     from ottla._native import Request

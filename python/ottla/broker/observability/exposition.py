@@ -6,18 +6,18 @@ import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
+from ottla._protocol.versions import ApiKey
 from ottla.broker.clock import wall_ms
 from ottla.broker.network.context import Broker
 from ottla.broker.observability.group_lag import GroupLag
 from ottla.broker.observability.http import Page
 from ottla.broker.observability.metrics import LATENCY_BUCKETS_US, Family, render
 from ottla.broker.observability.replication import controller_families, replication_families
-from ottla.protocol.versions import ApiKey
-from ottla.share.acknowledgement import AcknowledgeType
+from ottla.broker.share.core.acknowledgement import AcknowledgeType
 
 if TYPE_CHECKING:
     from ottla._native import DataPlaneMetrics
-    from ottla.broker.network.neighbours import Neighbours
+    from ottla.broker.rpc.peer_services import Neighbours
 
 LATE_BUFFER_MS: Final = 300_000
 """How much longer than `transaction.max.timeout.ms` a transaction may be silent before it is late."""

@@ -13,19 +13,19 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
+from ottla._common.batch_times import PEEK_BYTES, first_timestamp_ms
+from ottla._common.topic_partition import TopicPartition
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
+from ottla._protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from ottla._protocol.versions import ApiKey
 from ottla.broker.clock import wall_ms
 from ottla.broker.observability.metrics import Family
-from ottla.common.batch_times import PEEK_BYTES, first_timestamp_ms
-from ottla.common.topic_partition import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
-from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
-from ottla.protocol.versions import ApiKey
 
 if TYPE_CHECKING:
+    from ottla.broker.groups.core.machine import GroupMachine
     from ottla.broker.network.context import Broker
-    from ottla.broker.network.neighbours import Neighbours
-    from ottla.coordinator.group.machine import GroupMachine
+    from ottla.broker.rpc.peer_services import Neighbours
 
 BUDGET_S: Final = 2.0
 READS_MAX: Final = 1000

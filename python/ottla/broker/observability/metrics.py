@@ -11,8 +11,8 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from ottla.protocol.versions import ApiKey
-from ottla.share.acknowledgement import AcknowledgeType
+from ottla._protocol.versions import ApiKey
+from ottla.broker.share.core.acknowledgement import AcknowledgeType
 
 LATENCY_BUCKETS_US: Final = (100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
                              1_000_000, 5_000_000, 30_000_000)  # fmt: skip

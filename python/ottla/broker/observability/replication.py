@@ -6,12 +6,12 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
+from ottla.broker.config import TOPIC_KEYS, BrokerConfig, ResourceType, topic_setting
+from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.observability.metrics import Family
-from ottla.common.config import TOPIC_KEYS, BrokerConfig, ResourceType, topic_setting
-from ottla.metadata.image import MetadataImage
 
 if TYPE_CHECKING:
-    from ottla.broker.metadata.publisher import Published
+    from ottla.broker.metadata.runtime import Published
 
 _GAUGES: Final = {
     "leader_partitions": "Partitions that this broker leads (LeaderCount).",

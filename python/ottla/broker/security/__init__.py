@@ -1,1 +1,1 @@
-"""Who a client is and what it may do: the shells around `ottla.security`."""
+"""Authentication, authorization and quotas."""

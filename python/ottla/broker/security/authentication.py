@@ -18,26 +18,8 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
-from ottla.broker.clock import now_ms, wall_ms
-from ottla.broker.network.connection import Answer, Last, Refuse
-from ottla.broker.observability.event_log import EventLog
-from ottla.broker.security.access_control import TOKENS
-from ottla.broker.security.listener_security import GSSAPI, ListenerSecurity
-from ottla.common.config import BrokerConfig
-from ottla.controller.token_control import ExpireTokensRequest
-from ottla.errors import ErrorCode, KafkaError
-from ottla.metadata.held_records import DelegationTokenRecord, UserScramCredentialRecord
-from ottla.metadata.image import MetadataImage
-from ottla.protocol.codec import decode_request
-from ottla.protocol.errors import MalformedMessage
-from ottla.protocol.header import encode_response_frame
-from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
-from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
-from ottla.protocol.versions import API_VERSIONS, ApiKey
-from ottla.security.oauth import OAUTHBEARER, OauthServer
-from ottla.security.plain import PLAIN, PlainServer, users_of
-from ottla.security.principals import parse_kerberos_rules, user
-from ottla.security.scram import (
+from ottla._auth.principals import parse_kerberos_rules, user
+from ottla._auth.scram import (
     ITERATIONS_MIN,
     MECHANISMS,
     AuthenticationFailed,
@@ -47,7 +29,25 @@ from ottla.security.scram import (
     salted_password,
     unknown_credential,
 )
-from ottla.security.tokens import hmac_of, password_of, token_credential
+from ottla._protocol.codec import decode_request
+from ottla._protocol.errors import MalformedMessage
+from ottla._protocol.header import encode_response_frame
+from ottla._protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
+from ottla._protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
+from ottla._protocol.versions import API_VERSIONS, ApiKey
+from ottla.broker.clock import now_ms, wall_ms
+from ottla.broker.config import BrokerConfig
+from ottla.broker.controller.core.token_control import ExpireTokensRequest
+from ottla.broker.metadata.core.held_records import DelegationTokenRecord, UserScramCredentialRecord
+from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.network.connection import Answer, Last, Refuse
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.security.core.oauth import OAUTHBEARER, OauthServer
+from ottla.broker.security.core.plain import PLAIN, PlainServer, users_of
+from ottla.broker.security.core.tokens import hmac_of, password_of, token_credential
+from ottla.broker.security.listener_security import GSSAPI, ListenerSecurity
+from ottla.broker.security.runtime import TOKENS
+from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from ottla._native import Request
@@ -144,7 +144,7 @@ class Authentication:
         """Begin an exchange. Raises: AuthenticationFailed (a dynamic setting has enabled what is not set up)."""
         config = self.config()
         if mechanism == GSSAPI and (login := security.login(config, GSSAPI)) is not None:
-            from ottla.transport.kerberos import KerberosServer
+            from ottla._auth.kerberos import KerberosServer
 
             rules = parse_kerberos_rules(security.value(config, "sasl.kerberos.principal.to.local.rules"))
             options = login.options

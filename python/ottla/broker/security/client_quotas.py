@@ -10,10 +10,10 @@ import time
 from collections.abc import Awaitable, Generator
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from ottla.common.config import BrokerConfig
-from ottla.metadata.held_records import ClientQuotaRecord
-from ottla.security.principals import split_principal
-from ottla.security.quotas import (
+from ottla._auth.principals import split_principal
+from ottla.broker.config import BrokerConfig
+from ottla.broker.metadata.core.held_records import ClientQuotaRecord
+from ottla.broker.security.core.quotas import (
     CONNECTION_CREATION_RATE,
     CONSUMER_BYTE_RATE,
     CONTROLLER_MUTATION_RATE,
@@ -27,7 +27,7 @@ from ottla.security.quotas import (
 
 if TYPE_CHECKING:
     from ottla._native import DataPlane
-    from ottla.broker.metadata.publisher import Published
+    from ottla.broker.metadata.runtime import Published
 
 T = TypeVar("T")
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 import socket
 from collections.abc import Mapping
 
+from ottla.broker.config import BrokerConfig, InvalidConfig
+from ottla.broker.config.roles import Membership
 from ottla.broker.observability.metrics import Metrics
-from ottla.broker.roles import Membership
-from ottla.broker.security.controller_entrance import ControllerEntrance
+from ottla.broker.security.controller_listener import ControllerEntrance
 from ottla.broker.security.listener_security import (
     PLAINTEXT,
     ListenerSecurity,
@@ -15,7 +16,6 @@ from ottla.broker.security.listener_security import (
     inter_broker_security,
 )
 from ottla.broker.security.node_credentials import NodeCredentials
-from ottla.common.config import BrokerConfig, InvalidConfig
 
 
 class ClusterSecurity:

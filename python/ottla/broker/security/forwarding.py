@@ -9,8 +9,8 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
 
-from ottla.common.frozen import frozen
-from ottla.protocol.versions import ApiKey
+from ottla._common.frozen import frozen
+from ottla._protocol.versions import ApiKey
 
 
 @frozen

@@ -9,13 +9,13 @@ from urllib.parse import urlsplit
 
 import trio
 
+from ottla._auth.scram import AuthenticationFailed
+from ottla._auth.tls import urlopen
+from ottla.broker.config import BrokerConfig
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.security.core.oauth import Bearer, TokenRules, check_token, read_keys
 from ottla.broker.security.listener_security import ListenerSecurity
-from ottla.broker.worker import in_thread
-from ottla.common.config import BrokerConfig
-from ottla.common.tls import urlopen
-from ottla.security.oauth import Bearer, TokenRules, check_token, read_keys
-from ottla.security.scram import AuthenticationFailed
+from ottla.broker.threads import in_thread
 
 log = EventLog("oauth")
 

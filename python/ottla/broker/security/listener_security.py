@@ -11,10 +11,7 @@ from collections.abc import Mapping
 from importlib.util import find_spec
 from typing import Any, Final
 
-from ottla.common.config import BROKER_KEYS, BrokerConfig, InvalidConfig
-from ottla.common.endpoints import parse_endpoints
-from ottla.common.frozen import frozen
-from ottla.security.jaas import (
+from ottla._auth.jaas import (
     KERBEROS_MODULE,
     OAUTH_MODULE,
     PLAIN_MODULE,
@@ -23,9 +20,12 @@ from ottla.security.jaas import (
     LoginModule,
     parse_login,
 )
-from ottla.security.oauth import OAUTHBEARER
-from ottla.security.plain import PLAIN
-from ottla.security.principals import parse_kerberos_rules
+from ottla._auth.principals import parse_kerberos_rules
+from ottla._common.frozen import frozen
+from ottla.broker.config import BROKER_KEYS, BrokerConfig, InvalidConfig
+from ottla.broker.config.endpoints import parse_endpoints
+from ottla.broker.security.core.oauth import OAUTHBEARER
+from ottla.broker.security.core.plain import PLAIN
 
 PLAINTEXT: Final = "PLAINTEXT"
 SSL: Final = "SSL"
@@ -110,7 +110,7 @@ class ListenerSecurity:
                     f"listener.name.{self.name.lower()}.{mechanism.lower()}.sasl.jaas.config is to name {module}."
                 )
             if mechanism == GSSAPI and login is not None:
-                from ottla.transport.kerberos import acceptor_credentials
+                from ottla._auth.kerberos import acceptor_credentials
 
                 try:
                     parse_kerberos_rules(self.value(config, "sasl.kerberos.principal.to.local.rules"))

@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from ottla._auth import sasl
+from ottla._auth.jaas import SASL_MECHANISMS
+from ottla.broker.config import BrokerConfig, InvalidConfig
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.rpc.connection import ConnectionLost
+from ottla.broker.rpc.dialer import SESSION_SHARE, Address, dial
+from ottla.broker.rpc.tls import Stream, TlsStream
+from ottla.broker.security.core.oauth import OAUTHBEARER
+from ottla.broker.security.core.plain import PLAIN
 from ottla.broker.security.listener_security import GSSAPI, ListenerSecurity
-from ottla.common.config import BrokerConfig, InvalidConfig
-from ottla.security.jaas import SASL_MECHANISMS
-from ottla.security.oauth import OAUTHBEARER
-from ottla.security.plain import PLAIN
-from ottla.transport import sasl
-from ottla.transport.connection import ConnectionLost
-from ottla.transport.dialer import SESSION_SHARE, Address, dial
-from ottla.transport.tls import Stream, TlsStream
 
 if TYPE_CHECKING:
     from ottla._native import DataPlane
@@ -90,13 +90,13 @@ def _login(security: ListenerSecurity, config: BrokerConfig) -> tuple[str, Calla
             return found
 
         if mechanism == GSSAPI:
-            from ottla.transport.kerberos import KerberosLogin
+            from ottla._auth.kerberos import KerberosLogin
 
             service = needed("serviceName", "sasl.kerberos.service.name")
             kerberos = KerberosLogin(service=service, principal=needed("principal"), keytab=login.options.get("keyTab"))
             return mechanism, kerberos.begin
         if mechanism == OAUTHBEARER:
-            from ottla.transport.oauth import ClientCredentials
+            from ottla._auth.oauth_client import ClientCredentials
 
             get_token = ClientCredentials(
                 needed(setting="sasl.oauthbearer.token.endpoint.url"),

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from ottla.broker.config import BrokerConfig, InvalidConfig
+from ottla.broker.security.core.oauth import OAUTHBEARER
 from ottla.broker.security.listener_security import ListenerSecurity, protocol_map
-from ottla.common.config import BrokerConfig, InvalidConfig
-from ottla.security.oauth import OAUTHBEARER
 
 
 def check_listeners(before: BrokerConfig, dynamic: Mapping[str, str], listeners: Iterable[str]) -> None:

@@ -27,12 +27,12 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import NameOID
 
-from ottla.broker.replicas.data_dirs import SECURITY
-from ottla.common.config import InvalidConfig
-from ottla.common.endpoints import Endpoint, parse_endpoints
-from ottla.common.properties import InvalidProperties, decode_properties, parse_properties
-from ottla.common.protection import AUTHORIZER, STANDARD_AUTHORIZER
-from ottla.security.jaas import PLAIN_MODULE
+from ottla._auth.jaas import PLAIN_MODULE
+from ottla._config.properties import InvalidProperties, decode_properties, parse_properties
+from ottla.broker.config import InvalidConfig
+from ottla.broker.config.endpoints import Endpoint, parse_endpoints
+from ottla.broker.config.protection import AUTHORIZER, STANDARD_AUTHORIZER
+from ottla.broker.storage.data_dirs import SECURITY
 
 ADMIN: Final = "admin"
 LISTENER: Final = "SASL_SSL"

@@ -13,16 +13,16 @@ from typing import Any, Final
 
 import trio
 
+from ottla._auth.key_store import InvalidKeyStore, KeyStore, expiry_of, read_pem, read_store, subject_of
+from ottla._auth.principals import InvalidRules, name_of_certificate, parse_certificate_rules, user
+from ottla._auth.tls import client_context
 from ottla._native import DataPlane, TlsClientSettings, TlsSettings
 from ottla.broker.clock import wall_ms
+from ottla.broker.config import BrokerConfig, InvalidConfig
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Metrics
 from ottla.broker.security.listener_security import ListenerSecurity
-from ottla.broker.worker import in_thread
-from ottla.common.config import BrokerConfig, InvalidConfig
-from ottla.common.tls import client_context
-from ottla.security.key_store import InvalidKeyStore, KeyStore, expiry_of, read_pem, read_store, subject_of
-from ottla.security.principals import InvalidRules, name_of_certificate, parse_certificate_rules, user
+from ottla.broker.threads import in_thread
 
 log = EventLog("tls")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.common.tls import client_context
+from ottla._auth.tls import client_context
 from ottla.connect.api import Setting
 from ottla.connect.paths import local_path
 

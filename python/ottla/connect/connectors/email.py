@@ -14,7 +14,7 @@ from email.message import EmailMessage
 from email.utils import formatdate
 from typing import Annotated
 
-from ottla.common.tls import client_context
+from ottla._auth.tls import client_context
 from ottla.connect.api import (
     ConfigError,
     ConnectError,

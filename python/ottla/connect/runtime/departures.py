@@ -9,12 +9,12 @@ from typing import Final
 
 import trio
 
-from ottla.client.network import Network
+from ottla._protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from ottla._protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from ottla._protocol.versions import ApiKey
+from ottla.client._network.network import Network
 from ottla.connect.runtime.clients import open_admin
 from ottla.errors import KafkaError
-from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
-from ottla.protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
-from ottla.protocol.versions import ApiKey
 
 log = logging.getLogger("ottla.connect.tasks")
 

@@ -10,13 +10,13 @@ from typing import Any
 
 import trio
 
-from ottla.client.core.membership import Membership, MemberState, Outcome
-from ottla.client.member import ClassicMember, now_ms
-from ottla.client.network import Network
+from ottla._protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
+from ottla._protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse
+from ottla.client._consumer.core.membership import Membership, MemberState, Outcome
+from ottla.client._consumer.member import ClassicMember, now_ms
+from ottla.client._network.network import Network
 from ottla.connect.worker.assignment import Members, decode_members
 from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
-from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse
 
 log = logging.getLogger("ottla.connect.members")
 

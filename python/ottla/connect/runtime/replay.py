@@ -11,8 +11,8 @@ from typing import Any, Final
 import trio
 
 from ottla.client import Consumer, Producer, TopicPartition
-from ottla.client.core.records import OffsetAndMetadata, known_timestamp
-from ottla.client.offsets import LATEST
+from ottla.client._admin.offsets import LATEST
+from ottla.client._records import OffsetAndMetadata, known_timestamp
 from ottla.connect.api import ConnectError, Header, SinkRecord, SourceRecord
 from ottla.connect.convert.json import JsonConfig, JsonConverter
 from ottla.connect.convert.text import parse_header

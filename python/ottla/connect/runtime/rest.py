@@ -21,8 +21,8 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
-from ottla.common.asgi import KeepEncodedPaths, RefuseWebSites
-from ottla.common.tls import urlopen
+from ottla._auth.tls import urlopen
+from ottla._http.asgi import KeepEncodedPaths, RefuseWebSites
 from ottla.connect import plugins
 from ottla.connect.api import ConnectError
 from ottla.connect.convert.text import float_text

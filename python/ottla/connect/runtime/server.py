@@ -17,7 +17,7 @@ import trio
 from hypercorn.config import Config
 from hypercorn.trio import serve
 
-from ottla.common.asgi import naming_the_address
+from ottla._http.asgi import naming_the_address
 from ottla.connect.access import set_default
 from ottla.connect.runtime.clients import open_admin
 from ottla.connect.runtime.journal import Journal, JournalTopic, LocalJournal, TopicJournal

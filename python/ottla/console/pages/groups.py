@@ -9,9 +9,9 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ottla.client.core.records import OffsetAndMetadata
-from ottla.client.groups import PartitionLag
-from ottla.common.topic_partition import TopicPartition
+from ottla._common.topic_partition import TopicPartition
+from ottla.client._admin.groups import PartitionLag
+from ottla.client._records import OffsetAndMetadata
 from ottla.console.drawing import timeline
 from ottla.console.filters import BadInput, parse_time
 from ottla.console.picture import SEVERITIES, GroupState

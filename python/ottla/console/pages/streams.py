@@ -12,12 +12,12 @@ import anyio
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ottla.client.core.consumer_protocol import MalformedSubscription, decode_subscription
+from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
+from ottla._protocol.messages.streams_group_describe import StreamsGroupDescribeRequest
+from ottla._protocol.versions import ApiKey
+from ottla.client._consumer.core.consumer_protocol import MalformedSubscription, decode_subscription
 from ottla.console.site import Handler, PageError, Site, matching, name_of, paged
 from ottla.console.topology import Application
-from ottla.protocol.messages.describe_groups import DescribeGroupsRequest
-from ottla.protocol.messages.streams_group_describe import StreamsGroupDescribeRequest
-from ottla.protocol.versions import ApiKey
 
 ASSIGNORS: Final = ("ottla-streams", "stream")
 """Of classic groups: Ottla's and Java's."""

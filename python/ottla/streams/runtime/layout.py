@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from ottla.common.topic_partition import TopicPartition
+from ottla._common.topic_partition import TopicPartition
 from ottla.streams.config import StreamsConfig
 from ottla.streams.errors import StreamsError, TopologyError
 from ottla.streams.topology import SinkSpec, SourceSpec, Topology

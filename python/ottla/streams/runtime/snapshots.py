@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from ottla.common.extras import needs_extra
+from ottla._common.extras import needs_extra
 from ottla.streams.runtime.disk import FILE_NAME
 from ottla.streams.runtime.layout import TaskId
 

@@ -9,9 +9,9 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
+from ottla._common.topic_partition import TopicPartition
 from ottla.client import OffsetAndMetadata
 from ottla.client.sync import Deliveries
-from ottla.common.topic_partition import TopicPartition
 from ottla.streams.errors import ProcessorStateError, StorageError, StreamsError
 from ottla.streams.queries import Query, Row, answer
 from ottla.streams.runtime.background import EventLoop

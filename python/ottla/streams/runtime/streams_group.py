@@ -14,11 +14,11 @@ from typing import Any, Final
 
 import anyio
 
+from ottla._protocol.messages import streams_group_heartbeat as wire
+from ottla._protocol.messages.streams_group_describe import Member, StreamsGroupDescribeRequest
+from ottla._protocol.versions import ApiKey
 from ottla.client import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
-from ottla.protocol.messages import streams_group_heartbeat as wire
-from ottla.protocol.messages.streams_group_describe import Member, StreamsGroupDescribeRequest
-from ottla.protocol.versions import ApiKey
 from ottla.streams.runtime.assignment import Assigned, InstanceView, Share
 from ottla.streams.runtime.client import ThreadClient
 from ottla.streams.runtime.environment import Environment

@@ -7,16 +7,16 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from ottla.coordinator.group.config import ConsumerGroupConfig, GroupConfig
-from ottla.coordinator.group.topic_metadata import Topics
-from ottla.errors import ErrorCode
-from ottla.metadata.image import BrokerRegistration, MetadataImage, PartitionRegistration, TopicImage
-from ottla.protocol.messages.consumer_group_describe import DescribedGroup
-from ottla.protocol.messages.consumer_group_heartbeat import (
+from ottla._protocol.messages.consumer_group_describe import DescribedGroup
+from ottla._protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatRequestTopicPartitions,
     ConsumerGroupHeartbeatResponse,
 )
+from ottla.broker.groups.core.config import ConsumerGroupConfig, GroupConfig
+from ottla.broker.groups.core.topic_metadata import Topics
+from ottla.broker.metadata.core.image import BrokerRegistration, MetadataImage, PartitionRegistration, TopicImage
+from ottla.errors import ErrorCode
 from tests.unit.coordinator.group.context import GROUP, GroupContext
 from tests.unit.coordinator.group.standing import Key
 

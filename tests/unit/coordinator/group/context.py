@@ -12,31 +12,31 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
-from ottla.coordinator.group.caller import Caller
-from ottla.coordinator.group.config import GroupConfig
-from ottla.coordinator.group.machine import GroupMachine
-from ottla.coordinator.shard import Batch, CoordinatorRecord, Instant, LoadedRecord, Outcome, Reply, Shard
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
-from ottla.protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberIdentity
-from ottla.protocol.messages.offset_commit import (
+from ottla._protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
+from ottla._protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberIdentity
+from ottla._protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
     OffsetCommitRequestTopic,
     OffsetCommitResponse,
 )
-from ottla.protocol.messages.offset_delete import (
+from ottla._protocol.messages.offset_delete import (
     OffsetDeleteRequest,
     OffsetDeleteRequestPartition,
     OffsetDeleteRequestTopic,
     OffsetDeleteResponse,
 )
-from ottla.protocol.messages.offset_fetch import (
+from ottla._protocol.messages.offset_fetch import (
     OffsetFetchRequestGroup,
     OffsetFetchRequestTopics,
     OffsetFetchResponseGroup,
 )
-from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse
+from ottla._protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse
+from ottla.broker.coordinator.core.shard import Batch, CoordinatorRecord, Instant, LoadedRecord, Outcome, Reply, Shard
+from ottla.broker.groups.core.caller import Caller
+from ottla.broker.groups.core.config import GroupConfig
+from ottla.broker.groups.core.machine import GroupMachine
+from ottla.errors import ErrorCode
 from tests.unit.coordinator.group.standing import Key, StandingBeats
 
 WALL_START_MS = 1_750_000_000_000

@@ -6,11 +6,11 @@ import uuid
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from ottla.coordinator.group.config import GroupConfig, ShareGroupConfig
-from ottla.coordinator.group.events import StatesInitializing
-from ottla.coordinator.group.topic_metadata import Topics
-from ottla.metadata.image import MetadataImage
-from ottla.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
+from ottla._protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
+from ottla.broker.groups.core.config import GroupConfig, ShareGroupConfig
+from ottla.broker.groups.core.events import StatesInitializing
+from ottla.broker.groups.core.topic_metadata import Topics
+from ottla.broker.metadata.core.image import MetadataImage
 from tests.unit.coordinator.group.consumers import image
 from tests.unit.coordinator.group.context import GROUP, GroupContext
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from ottla.coordinator.group.machine import GroupMachine
+from ottla.broker.groups.core.machine import GroupMachine
 
 
 @dataclass(slots=True)

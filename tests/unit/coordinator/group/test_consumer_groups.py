@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ottla.coordinator.group.config import ConsumerGroupConfig, GroupConfig
+from ottla.broker.groups.core.config import ConsumerGroupConfig, GroupConfig
 from ottla.errors import ErrorCode
 from tests.unit.coordinator.group.consumers import Consumer, ConsumerContext, settle, with_config
 from tests.unit.coordinator.group.context import GROUP

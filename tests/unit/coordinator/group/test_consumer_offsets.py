@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from ottla.coordinator.shard import Producer
-from ottla.errors import ErrorCode
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequestGroup, OffsetFetchRequestTopics
-from ottla.protocol.messages.txn_offset_commit import (
+from ottla._protocol.messages.offset_fetch import OffsetFetchRequestGroup, OffsetFetchRequestTopics
+from ottla._protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
+from ottla.broker.coordinator.core.shard import Producer
+from ottla.errors import ErrorCode
 from tests.unit.coordinator.group.consumers import Consumer, ConsumerContext, settle, topic_id
 from tests.unit.coordinator.group.context import GROUP
 

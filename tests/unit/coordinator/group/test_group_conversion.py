@@ -6,10 +6,10 @@ import struct
 
 import pytest
 
-from ottla.coordinator.group.config import MigrationPolicy
-from ottla.coordinator.group.subscription import encode_assignment, parse_assignment
+from ottla._protocol.messages.leave_group import MemberIdentity
+from ottla.broker.groups.classic.core.subscription import encode_assignment, parse_assignment
+from ottla.broker.groups.core.config import MigrationPolicy
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.leave_group import MemberIdentity
 from tests.unit.coordinator.group.consumers import Consumer, ConsumerContext, settle, with_config
 from tests.unit.coordinator.group.context import GROUP, SESSION_MS, protocols, subscription
 

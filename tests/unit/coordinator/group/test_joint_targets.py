@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from ottla.coordinator.group.targets import QUIETS_MAX
+from ottla.broker.groups.consumer.core.targets import QUIETS_MAX
 from ottla.errors import ErrorCode
 from tests.unit.coordinator.group.consumers import EAGER, Consumer, ConsumerContext, settle
 from tests.unit.coordinator.group.context import GROUP

@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from ottla.coordinator.group.offset_store import OffsetStore
-from ottla.coordinator.group.records import OffsetCommitKey, OffsetCommitValue
-from ottla.coordinator.timeline import Timeline
+from ottla.broker.coordinator.core.timeline import Timeline
+from ottla.broker.groups.core.offset_store import OffsetStore
+from ottla.broker.groups.core.records import OffsetCommitKey, OffsetCommitValue
 
 MANY = 5_000
 

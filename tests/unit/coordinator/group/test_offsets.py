@@ -6,11 +6,11 @@ import uuid
 
 import pytest
 
-from ottla.coordinator.group import records
-from ottla.coordinator.group.config import SEVEN_DAYS_MS, GroupConfig
-from ottla.coordinator.shard import LoadedRecord, TransactionMarker
+from ottla._protocol.messages.offset_fetch import OffsetFetchRequestGroup, OffsetFetchRequestTopics
+from ottla.broker.coordinator.core.shard import LoadedRecord, TransactionMarker
+from ottla.broker.groups.core import records
+from ottla.broker.groups.core.config import SEVEN_DAYS_MS, GroupConfig
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.offset_fetch import OffsetFetchRequestGroup, OffsetFetchRequestTopics
 from tests.unit.coordinator.group.context import (
     GROUP,
     SESSION_MS,

@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from ottla.coordinator.group.machine import DECIDED_IN_A_TICK
+from ottla.broker.groups.core.machine import DECIDED_IN_A_TICK
 from ottla.errors import ErrorCode
 from tests.unit.coordinator.group.consumers import Consumer, ConsumerContext, settle
 from tests.unit.coordinator.group.context import GROUP, GroupContext

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from ottla.coordinator.group.config import GroupConfig
-from ottla.coordinator.group.machine import DECIDED_IN_A_TICK
+from ottla._protocol.messages.leave_group import MemberIdentity
+from ottla.broker.groups.core.config import GroupConfig
+from ottla.broker.groups.core.machine import DECIDED_IN_A_TICK
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.leave_group import MemberIdentity
 from tests.unit.coordinator.group.context import (
     REBALANCE_MS,
     SESSION_MS,

@@ -13,13 +13,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.coordinator.group import consumer_records, records, share_records, streams_records
-from ottla.coordinator.group.consumer_records import KEYS, ConsumerKey
-from ottla.coordinator.group.record_schema import MalformedRecord, RecordKind
-from ottla.coordinator.group.records import GroupMetadataKey, GroupMetadataValue, OffsetCommitKey, OffsetCommitValue
-from ottla.coordinator.group.share_records import ShareKey
-from ottla.coordinator.group.subscription import subscribed_topics
-from ottla.coordinator.shard import CoordinatorRecord
+from ottla.broker.coordinator.core.record_schema import MalformedRecord, RecordKind
+from ottla.broker.coordinator.core.shard import CoordinatorRecord
+from ottla.broker.groups.classic.core.subscription import subscribed_topics
+from ottla.broker.groups.consumer.core import records as consumer_records
+from ottla.broker.groups.consumer.core.records import KEYS, ConsumerKey
+from ottla.broker.groups.core import records
+from ottla.broker.groups.core.records import GroupMetadataKey, GroupMetadataValue, OffsetCommitKey, OffsetCommitValue
+from ottla.broker.groups.share.core import records as share_records
+from ottla.broker.groups.share.core.records import ShareKey
+from ottla.broker.groups.streams.core import records as streams_records
 from tests.unit.coordinator.group.context import GroupContext
 
 GOLDEN = json.loads((Path(__file__).parents[3] / "golden/consumer_offsets/kafka-4.3.1.json").read_text())

@@ -10,10 +10,17 @@ from typing import Any, Final
 
 import pytest
 
-from ottla.coordinator.group import records, share_records
-from ottla.coordinator.group.record_schema import RecordContent
-from ottla.coordinator.group.share import NamedSet, ShareMember, StatePartitions, written
-from ottla.coordinator.group.share_records import (
+from ottla._protocol.messages.alter_share_group_offsets import (
+    AlterShareGroupOffsetsRequest,
+    AlterShareGroupOffsetsRequestPartition,
+    AlterShareGroupOffsetsRequestTopic,
+)
+from ottla.broker.coordinator.core.record_schema import RecordContent
+from ottla.broker.groups.core import records
+from ottla.broker.groups.share.core import records as share_records
+from ottla.broker.groups.share.core.admin import Forgotten, Moved
+from ottla.broker.groups.share.core.group import NamedSet, ShareMember, StatePartitions, written
+from ottla.broker.groups.share.core.records import (
     ShareGroupEpochValue,
     ShareGroupKey,
     ShareMemberMetadataValue,
@@ -22,13 +29,7 @@ from ottla.coordinator.group.share_records import (
     ShareTargetMetadataKey,
     ShareTargetMetadataValue,
 )
-from ottla.coordinator.group.share_states import Forgotten, Moved
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.alter_share_group_offsets import (
-    AlterShareGroupOffsetsRequest,
-    AlterShareGroupOffsetsRequestPartition,
-    AlterShareGroupOffsetsRequestTopic,
-)
 from tests.unit.coordinator.group.context import GROUP
 from tests.unit.coordinator.group.sharers import ShareContext
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from ottla._protocol.messages.leave_group import MemberIdentity
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.leave_group import MemberIdentity
 from tests.unit.coordinator.group.context import SESSION_MS, WRITE_TIMEOUT_MS, GroupContext, protocols, subscription
 
 

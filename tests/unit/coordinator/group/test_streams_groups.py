@@ -4,16 +4,8 @@ from __future__ import annotations
 
 import uuid
 
-from ottla.coordinator.group.caller import Caller
-from ottla.coordinator.group.config import GroupConfig, StreamsGroupConfig
-from ottla.coordinator.group.machine import GroupMachine
-from ottla.coordinator.group.streams_topology import Status
-from ottla.coordinator.group.topic_metadata import Topics
-from ottla.coordinator.shard import Instant, LoadedRecord
-from ottla.errors import ErrorCode
-from ottla.metadata.image import MetadataImage, PartitionRegistration, TopicImage
-from ottla.protocol.messages.offset_commit import OffsetCommitRequest
-from ottla.protocol.messages.streams_group_heartbeat import (
+from ottla._protocol.messages.offset_commit import OffsetCommitRequest
+from ottla._protocol.messages.streams_group_heartbeat import (
     StreamsGroupHeartbeatRequest,
     StreamsGroupHeartbeatRequestTaskIds,
     StreamsGroupHeartbeatResponse,
@@ -21,6 +13,14 @@ from ottla.protocol.messages.streams_group_heartbeat import (
     TopicInfo,
     Topology,
 )
+from ottla.broker.coordinator.core.shard import Instant, LoadedRecord
+from ottla.broker.groups.core.caller import Caller
+from ottla.broker.groups.core.config import GroupConfig, StreamsGroupConfig
+from ottla.broker.groups.core.machine import GroupMachine
+from ottla.broker.groups.core.topic_metadata import Topics
+from ottla.broker.groups.streams.core.topology import Status
+from ottla.broker.metadata.core.image import MetadataImage, PartitionRegistration, TopicImage
+from ottla.errors import ErrorCode
 
 TOPOLOGY = Topology(
     subtopologies=(

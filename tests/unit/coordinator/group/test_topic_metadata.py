@@ -5,8 +5,8 @@ from __future__ import annotations
 import uuid
 from dataclasses import replace
 
-from ottla.coordinator.group.topic_metadata import Topics
-from ottla.metadata.image import MetadataImage, PartitionRegistration, TopicImage
+from ottla.broker.groups.core.topic_metadata import Topics
+from ottla.broker.metadata.core.image import MetadataImage, PartitionRegistration, TopicImage
 from tests.unit.coordinator.group.consumers import image
 
 

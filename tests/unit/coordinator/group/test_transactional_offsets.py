@@ -6,7 +6,7 @@ import uuid
 
 import pytest
 
-from ottla.coordinator.group.config import GroupConfig
+from ottla.broker.groups.core.config import GroupConfig
 from ottla.errors import ErrorCode
 from tests.unit.coordinator.group.transactional import TransactionalContext
 

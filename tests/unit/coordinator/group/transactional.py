@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ottla.coordinator.group.config import GroupConfig
-from ottla.coordinator.group.machine import GroupMachine
-from ottla.coordinator.shard import (
+from ottla._protocol.messages.txn_offset_commit import (
+    TxnOffsetCommitRequest,
+    TxnOffsetCommitRequestPartition,
+    TxnOffsetCommitRequestTopic,
+    TxnOffsetCommitResponse,
+)
+from ottla.broker.coordinator.core.shard import (
     Batch,
     CoordinatorRecord,
     LoadedRecord,
@@ -18,13 +22,9 @@ from ottla.coordinator.shard import (
     TransactionMarker,
     Write,
 )
+from ottla.broker.groups.core.config import GroupConfig
+from ottla.broker.groups.core.machine import GroupMachine
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.txn_offset_commit import (
-    TxnOffsetCommitRequest,
-    TxnOffsetCommitRequestPartition,
-    TxnOffsetCommitRequestTopic,
-    TxnOffsetCommitResponse,
-)
 from tests.unit.coordinator.group.context import GROUP, WRITE_TIMEOUT_MS, GroupContext
 from tests.unit.coordinator.group.standing import StandingBeats
 

@@ -6,19 +6,19 @@ import uuid
 from base64 import urlsafe_b64decode
 from typing import Any, Final
 
-from ottla.coordinator.shard import Instant, LoadedRecord, Shard
-from ottla.coordinator.share.config import ShareCoordinatorConfig
-from ottla.coordinator.share.machine import ShareCoordinatorMachine
-from ottla.coordinator.share.state import SharePartition
-from ottla.errors import ErrorCode
-from ottla.metadata.image import MetadataImage, PartitionRegistration, TopicImage
-from ottla.protocol.messages import (
+from ottla._protocol.messages import (
     delete_share_group_state,
     initialize_share_group_state,
     read_share_group_state,
     read_share_group_state_summary,
     write_share_group_state,
 )
+from ottla.broker.coordinator.core.shard import Instant, LoadedRecord, Shard
+from ottla.broker.metadata.core.image import MetadataImage, PartitionRegistration, TopicImage
+from ottla.broker.share.core.coordinator.config import ShareCoordinatorConfig
+from ottla.broker.share.core.coordinator.machine import ShareCoordinatorMachine
+from ottla.broker.share.core.coordinator.state import SharePartition
+from ottla.errors import ErrorCode
 
 TOPIC: Final = uuid.UUID(bytes=urlsafe_b64decode("MkU3OEVBNTcwNTJENDM2Qg=="))
 KEY: Final = SharePartition("g", TOPIC, 0)

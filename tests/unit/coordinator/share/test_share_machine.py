@@ -9,12 +9,12 @@ from typing import Any, Final
 
 import pytest
 
-from ottla.coordinator.partitioning import partition_of
-from ottla.coordinator.share import records
-from ottla.coordinator.share.config import ShareCoordinatorConfig
-from ottla.coordinator.share.state import SharePartition, ShareState, StateBatch, is_share_partition_key
+from ottla._protocol.messages.read_share_group_state import PartitionData
+from ottla.broker.coordinator.core.partitioning import partition_of
+from ottla.broker.share.core.coordinator import records
+from ottla.broker.share.core.coordinator.config import ShareCoordinatorConfig
+from ottla.broker.share.core.coordinator.state import SharePartition, ShareState, StateBatch, is_share_partition_key
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.read_share_group_state import PartitionData
 from tests.unit.coordinator.share.share_lab import KEY, NOW, TOPIC, ShareLab, image_of
 
 GOLDEN: Final = Path(__file__).parents[3] / "golden" / "share_group_state" / "kafka-4.3.1.jsonl"

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from ottla.broker.coordinators.runtime import LOST_WRITE_PAUSE_MS
-from ottla.coordinator.shard import CoordinatorRecord, Instant, LoadedRecord, Outcome, Reply, Shard
-from ottla.coordinator.transaction import records
-from ottla.coordinator.transaction.config import TransactionConfig
-from ottla.coordinator.transaction.ending import Ending
-from ottla.coordinator.transaction.machine import TransactionMachine
-from ottla.coordinator.transaction.records import RecordContent
-from ottla.coordinator.transaction.transaction import TopicPartition, Transaction
+from ottla._protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
+from ottla._protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+from ottla.broker.coordinator.core.shard import CoordinatorRecord, Instant, LoadedRecord, Outcome, Reply, Shard
+from ottla.broker.coordinator.runtime import LOST_WRITE_PAUSE_MS
+from ottla.broker.transactions.core import records
+from ottla.broker.transactions.core.config import TransactionConfig
+from ottla.broker.transactions.core.ending import Ending
+from ottla.broker.transactions.core.machine import TransactionMachine
+from ottla.broker.transactions.core.records import RecordContent
+from ottla.broker.transactions.core.transaction import TopicPartition, Transaction
 from ottla.errors import ErrorCode
-from ottla.protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
-from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 
 WRITE_TIMEOUT_MS = 5_000
 WALL_MS = 1_700_000_000_000

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from ottla.coordinator.shard import CoordinatorRecord
-from ottla.coordinator.transaction.config import TransactionConfig
-from ottla.coordinator.transaction.ending import Ending
-from ottla.coordinator.transaction.machine import EVENTS_IN_A_TICK
-from ottla.coordinator.transaction.transaction import TransactionState
+from ottla.broker.coordinator.core.shard import CoordinatorRecord
+from ottla.broker.transactions.core.config import TransactionConfig
+from ottla.broker.transactions.core.ending import Ending
+from ottla.broker.transactions.core.machine import EVENTS_IN_A_TICK
+from ottla.broker.transactions.core.transaction import TransactionState
 from ottla.errors import ErrorCode
 from tests.unit.coordinator.transaction.bench import TIMEOUT_MS, WRITE_TIMEOUT_MS, A, B, TransactionBench, with_epoch
 

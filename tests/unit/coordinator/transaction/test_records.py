@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from ottla.coordinator.transaction import records
-from ottla.coordinator.transaction.records import MalformedRecord, RecordContent
-from ottla.coordinator.transaction.transaction import Transaction
+from ottla.broker.transactions.core import records
+from ottla.broker.transactions.core.records import MalformedRecord, RecordContent
+from ottla.broker.transactions.core.transaction import Transaction
 
 RECORDED = json.loads((Path(__file__).parents[3] / "golden" / "transaction_state" / "kafka-4.3.1.json").read_text())
 

@@ -18,7 +18,7 @@ from cassandra.policies import WhiteListRoundRobinPolicy
 from cassandra.protocol import ProtocolHandler, ResultMessage
 from cassandra.query import SimpleStatement, tuple_factory
 
-from ottla.common.tls import client_context
+from ottla._auth.tls import client_context
 from ottla.connect.api import ConfigError, ConnectError
 from ottla.connect.connectors.cassandra.commit_log import Layout
 from ottla.connect.connectors.cassandra.config import CassandraConfig

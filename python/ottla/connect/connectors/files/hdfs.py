@@ -13,7 +13,7 @@ from urllib.parse import quote, urlsplit
 
 import httpx
 
-from ottla.common.tls import client_context
+from ottla._auth.tls import client_context
 from ottla.connect.api import ConnectError, Connector, RetriableError, Secret, Setting
 from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.connectors.files.config import FilesConfig

@@ -11,7 +11,7 @@ from bisect import bisect_right
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ottla.common.topic_partition import TopicPartition
+from ottla._common.topic_partition import TopicPartition
 
 
 class Run(NamedTuple):

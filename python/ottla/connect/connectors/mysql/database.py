@@ -14,7 +14,7 @@ from pymysql.constants import FIELD_TYPE
 from pymysql.converters import conversions
 from pymysql.cursors import SSCursor
 
-from ottla.common.tls import client_context
+from ottla._auth.tls import client_context
 from ottla.connect.api import ConfigError, ConnectError
 from ottla.connect.connectors.changes.config import plain_names
 from ottla.connect.connectors.changes.envelope import Row, TableId

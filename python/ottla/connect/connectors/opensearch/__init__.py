@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final
 import anyio
 import httpx
 
-from ottla.common.tls import client_context
+from ottla._auth.tls import client_context
 from ottla.connect.api import (
     ConfigError,
     ConnectError,

@@ -11,7 +11,7 @@ from typing import Annotated, Any
 
 import redis
 
-from ottla.common.tls import UNWANTED_CHECKS
+from ottla._auth.tls import UNWANTED_CHECKS
 from ottla.connect.api import (
     BYTES,
     STRING,

@@ -1,0 +1,64 @@
+"""Login contexts as Java writes them: `sasl.jaas.config`.
+
+    org.apache.kafka.common.security.plain.PlainLoginModule required username="admin" password="x" user_alice="y";
+
+Users of Kafka have them in their configurations. Here only the options count, and which module they are for.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from ottla._common.frozen import frozen
+
+SASL_MECHANISMS: Final = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "GSSAPI")
+
+PLAIN_MODULE: Final = "org.apache.kafka.common.security.plain.PlainLoginModule"
+SCRAM_MODULE: Final = "org.apache.kafka.common.security.scram.ScramLoginModule"
+OAUTH_MODULE: Final = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule"
+KERBEROS_MODULE: Final = "com.sun.security.auth.module.Krb5LoginModule"
+
+_FLAGS: Final = ("required", "requisite", "sufficient", "optional")
+_WORD: Final = re.compile(r"\s*(?:\"((?:[^\"\\]|\\.)*)\"|'((?:[^'\\]|\\.)*)'|([^\s=;\"']+)|([=;]))")
+_ESCAPED: Final = re.compile(r"\\(.)")
+
+
+class InvalidLogin(ValueError):
+    """A text that is no login context. It does not repeat the text, which has passwords in it."""
+
+
+@frozen
+class LoginModule:
+    """The module and its options."""
+
+    name: str
+    options: Mapping[str, str]
+
+
+def parse_login(text: str) -> LoginModule:
+    """Return the module of a login context, of which there must be one. Raises: InvalidLogin."""
+    words = _words(text)
+    if len(words) < 3 or words[1][0].lower() not in _FLAGS or words[-1] != (";", False):
+        raise InvalidLogin("sasl.jaas.config must be: module required name=value ... ;")
+    body = words[2:-1]
+    if len(body) % 3 or any(equals != ("=", False) for equals in body[1::3]):
+        raise InvalidLogin("sasl.jaas.config has an option that is not name=value; values with spaces are quoted")
+    return LoginModule(
+        name=words[0][0], options={name: value for (name, _), (value, _) in zip(body[::3], body[2::3], strict=True)}
+    )
+
+
+def _words(text: str) -> list[tuple[str, bool]]:
+    """The words and signs, and whether each was quoted."""
+    words, at = [], 0
+    text = text.rstrip()
+    while at < len(text):
+        found = _WORD.match(text, at)
+        if found is None:
+            raise InvalidLogin(f"sasl.jaas.config cannot be read from character {at + 1} on")
+        at = found.end()
+        quoted = found[1] if found[1] is not None else found[2]
+        words.append((found[3] or found[4], False) if quoted is None else (_ESCAPED.sub(r"\1", quoted), True))
+    return words

@@ -1,0 +1,117 @@
+"""The client's side of each SASL mechanism, as a generator: it yields what to send and is sent what the broker answers.
+
+Our own, as Kafka's SCRAM leaves names and passwords as they are where the standard (and its libraries) normalise them.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import hashlib
+import hmac
+from collections.abc import Awaitable, Callable, Generator, Mapping
+from typing import Any, Final
+
+from ottla._protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
+from ottla._protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
+from ottla._protocol.versions import ApiKey
+from ottla.errors import ErrorCode, KafkaError
+
+Exchange = Generator[bytes, bytes, None]
+
+SCRAM_HASHES: Final = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
+SCRAM_ITERATIONS_MIN: Final = 4096
+"""With fewer, a false broker could guess the password from the proof more cheaply."""
+SCRAM_ITERATIONS_MAX: Final = 1_000_000
+"""More would keep the client busy for seconds, whoever asks for it."""
+
+
+def refused(text: str) -> KafkaError:
+    return KafkaError(ErrorCode.SASL_AUTHENTICATION_FAILED, text)
+
+
+async def log_in(name: str, mechanism: str, exchange: Exchange, ask: Callable[[ApiKey, Any], Awaitable[Any]]) -> int:
+    """Run an exchange with the broker `name`, and return the session's lifetime in ms (0: no end).
+
+    Args:
+        ask: Sends the broker a request and returns its response.
+    Raises: KafkaError (SASL_AUTHENTICATION_FAILED, UNSUPPORTED_SASL_MECHANISM).
+    """
+    offered: SaslHandshakeResponse = await ask(ApiKey.SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=mechanism))
+    if offered.error_code is not ErrorCode.NONE:
+        text = f"{name} does not take {mechanism}, but {', '.join(offered.mechanisms) or 'nothing'}"
+        raise KafkaError(offered.error_code, text)
+    message = next(exchange)
+    while True:
+        response: SaslAuthenticateResponse = await ask(
+            ApiKey.SASL_AUTHENTICATE, SaslAuthenticateRequest(auth_bytes=message)
+        )
+        if response.error_code is not ErrorCode.NONE:
+            text = response.error_message or response.error_code.name
+            raise KafkaError(response.error_code, f"{name} refuses this client: {text}")
+        try:
+            message = exchange.send(response.auth_bytes)
+        except StopIteration:
+            return response.session_lifetime_ms
+
+
+def plain(username: str, password: str) -> Exchange:
+    """RFC 4616. The password is sent as it is: use it with TLS."""
+    yield b"\x00" + username.encode() + b"\x00" + password.encode()
+
+
+def scram(mechanism: str, username: str, password: str, *, nonce: str, is_token: bool = False) -> Exchange:
+    """RFC 5802: both sides prove that they know the password, and neither sends it.
+
+    Args:
+        nonce: Random text without commas, new for each exchange.
+        is_token: The name and the password are those of a delegation token (KIP-48).
+    Raises: KafkaError, if the broker does not know the password, or says what no broker says.
+    """
+    name = username.replace("=", "=3D").replace(",", "=2C")
+    client_first = f"n={name},r={nonce}" + (",tokenauth=true" if is_token else "")
+    server_first = yield b"n,," + client_first.encode()
+    said = _attributes(server_first)
+    try:
+        server_nonce, salt, iterations = said["r"], base64.b64decode(said["s"], validate=True), int(said["i"])
+    except (KeyError, ValueError) as error:
+        raise refused(f"the broker's answer to {mechanism} cannot be read") from error
+    if not server_nonce.startswith(nonce) or len(server_nonce) == len(nonce):
+        raise refused(f"the broker's answer to {mechanism} belongs to another exchange")
+    if not SCRAM_ITERATIONS_MIN <= iterations <= SCRAM_ITERATIONS_MAX:
+        raise refused(f"the broker wants {iterations} iterations of {mechanism}")
+    digest = SCRAM_HASHES[mechanism]
+    salted = hashlib.pbkdf2_hmac(digest, password.encode(), salt, iterations)
+    client_key = hmac.digest(salted, b"Client Key", digest)
+    without_proof = f"c=biws,r={server_nonce}"
+    authenticated = ",".join((client_first, server_first.decode(), without_proof)).encode()
+    signature = hmac.digest(hashlib.new(digest, client_key).digest(), authenticated, digest)
+    proof = bytes(a ^ b for a, b in zip(client_key, signature, strict=True))
+    server_final = _attributes((yield f"{without_proof},p={base64.b64encode(proof).decode()}".encode()))
+    if "e" in server_final:
+        raise refused(f"{mechanism} failed: {server_final['e']}")
+    expected = hmac.digest(hmac.digest(salted, b"Server Key", digest), authenticated, digest)
+    try:
+        found = base64.b64decode(server_final.get("v", ""), validate=True)
+    except binascii.Error:
+        found = b""
+    if not hmac.compare_digest(found, expected):
+        raise refused("the broker does not know the password either: it may not be the one that you mean")
+
+
+def _attributes(message: bytes) -> dict[str, str]:
+    try:
+        parts = message.decode().split(",")
+    except UnicodeDecodeError:
+        return {}
+    return {part[:1]: part[2:] for part in parts if part[1:2] == "="}
+
+
+def oauthbearer(token: str, extensions: Mapping[str, str]) -> Exchange:
+    """RFC 7628, with extensions as Kafka has them (KIP-342)."""
+    more = "".join(f"{name}={value}\x01" for name, value in extensions.items())
+    answer = yield f"n,,\x01auth=Bearer {token}\x01{more}\x01".encode()
+    if answer:
+        # The broker says what is wrong, and refuses when that is acknowledged.
+        yield b"\x01"
+        raise refused(f"the broker refuses the token: {answer.decode(errors='replace')}")

@@ -1,0 +1,1 @@
+"""Setting definitions, the `.properties` format and config providers."""

@@ -1,0 +1,1 @@
+"""Kafka's wire protocol: generated message classes, headers and the codec."""

@@ -1,0 +1,48 @@
+"""Configuration with Kafka's own key names: definitions, validation, effective values."""
+
+from ottla._config.definition import (
+    ConfigKey,
+    ConfigSource,
+    ConfigType,
+    Importance,
+    InvalidConfig,
+    ResourceType,
+    UpdateMode,
+)
+from ottla.broker.config.effective import (
+    AUTHORIZER_KEYS,
+    BrokerConfig,
+    LogConfig,
+    Setting,
+    check_broker_config,
+    topic_setting,
+)
+from ottla.broker.config.group import CLIENT_METRICS_KEYS, GROUP_KEYS, parse_configs
+from ottla.broker.config.keys import BROKER_KEYS, DEVIATIONS, SETTABLE_BROKER_KEYS, Deviation
+from ottla.broker.config.topic import DESCRIBED_TOPIC_KEYS, TOPIC_KEYS, validate_topic_configs
+
+__all__ = [
+    "AUTHORIZER_KEYS",
+    "BROKER_KEYS",
+    "CLIENT_METRICS_KEYS",
+    "DESCRIBED_TOPIC_KEYS",
+    "DEVIATIONS",
+    "GROUP_KEYS",
+    "SETTABLE_BROKER_KEYS",
+    "TOPIC_KEYS",
+    "BrokerConfig",
+    "ConfigKey",
+    "ConfigSource",
+    "ConfigType",
+    "Deviation",
+    "Importance",
+    "InvalidConfig",
+    "LogConfig",
+    "ResourceType",
+    "Setting",
+    "UpdateMode",
+    "check_broker_config",
+    "parse_configs",
+    "topic_setting",
+    "validate_topic_configs",
+]

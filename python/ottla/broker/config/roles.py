@@ -1,0 +1,180 @@
+"""What a configuration makes of this node, and what it cannot be: refused at start, in words, rather than served as
+something else.
+
+A listener that says SSL must never speak plain text, and a node of a larger quorum must never decide alone.
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from ottla._common.frozen import frozen
+from ottla._common.topics import METADATA_PARTITION
+from ottla.broker.config import BrokerConfig, InvalidConfig
+from ottla.broker.config.endpoints import Endpoint, parse_endpoints
+from ottla.broker.metadata import last_registration
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.security.listener_security import (
+    PLAINTEXT,
+    PROTOCOLS,
+    SASL_SSL,
+    SSL,
+    ListenerSecurity,
+    controller_listener_names,
+    controller_security,
+    protocol_map,
+)
+
+log = EventLog("roles")
+
+_VOTER: Final = re.compile(r"(?P<id>[0-9]{1,9})@(?P<host>\[[^]]+\]|[^:@]+):(?P<port>[0-9]{1,5})")
+
+
+def client_listeners(config: BrokerConfig) -> tuple[Endpoint, ...]:
+    """The listeners that clients connect to; those of controllers are for the nodes of the cluster.
+
+    Raises: InvalidEndpoint, InvalidConfig (none, or one whose protocol is unknown or not set up).
+    """
+    controllers = config.names("controller.listener.names")
+    listeners = [e for e in parse_endpoints(config.text("listeners") or "") if e.name not in controllers]
+    if not listeners:
+        raise InvalidConfig("listeners names nothing that clients could connect to.")
+    _check_protocols(listeners, config)
+    between_brokers = config.text("inter.broker.listener.name")
+    if between_brokers and between_brokers.strip().upper() not in {listener.name for listener in listeners}:
+        raise InvalidConfig(f"inter.broker.listener.name is {between_brokers}, which is none of the listeners.")
+    return tuple(listeners)
+
+
+def advertised_listeners(config: BrokerConfig) -> dict[str, Endpoint]:
+    """What clients of a listener are told to connect to, by its name; those that are not in it need no telling.
+
+    Raises: InvalidEndpoint, InvalidConfig (a listener that there is none of, an address that nobody can connect to).
+    """
+    names = [e.name for e in parse_endpoints(config.text("listeners") or "")]
+    advertised = parse_endpoints(config.text("advertised.listeners") or "", ports_shared=True)
+    for endpoint in advertised:
+        if endpoint.name not in names:
+            raise InvalidConfig(
+                f"advertised.listeners names {endpoint.name}, which is none of the listeners: {', '.join(names)}."
+            )
+        if endpoint.host == "0.0.0.0":
+            raise InvalidConfig(f"advertised.listeners says {endpoint}, which no client can connect to.")
+    return {endpoint.name: endpoint for endpoint in advertised}
+
+
+def _check_protocols(listeners: Iterable[Endpoint], config: BrokerConfig) -> None:
+    protocols = protocol_map(config)
+    listeners = list(listeners)
+    for listener in listeners:
+        protocol = protocols.get(listener.name)
+        if protocol not in PROTOCOLS:
+            raise InvalidConfig(f"listener.security.protocol.map gives no protocol for listener {listener.name}.")
+        security = ListenerSecurity(name=listener.name, protocol=protocol)
+        security.check(config)
+    names = [*(e.name for e in listeners), *controller_listener_names(config)]
+    if config.text("ssl.client.auth") != "none" and not any(protocols.get(name) in (SSL, SASL_SSL) for name in names):
+        raise InvalidConfig("ssl.client.auth asks for certificates, and no listener speaks TLS.")
+    wanted = config.string("security.inter.broker.protocol")
+    if wanted != PLAINTEXT and wanted not in {protocols[listener.name] for listener in listeners}:
+        raise InvalidConfig(f"security.inter.broker.protocol is {wanted}, which none of the listeners speaks.")
+
+
+@frozen
+class Membership:
+    """What this node is in a cluster of several."""
+
+    node_id: int
+    is_broker: bool
+    voters: Mapping[int, tuple[str, int]]
+    """The configured controllers, by node id: the first voters of a new cluster, and the way into an existing one."""
+    listener: Endpoint | None
+    """Where this node listens as a controller; None: it is none."""
+    endpoints: tuple[Endpoint, ...] = ()
+    """Where other nodes reach that listener."""
+
+    @property
+    def is_controller(self) -> bool:
+        return self.listener is not None
+
+    def listeners(self, config: BrokerConfig) -> list[Endpoint]:
+        """All listeners of this node's controller: a cluster that changes its protocol has two for a while."""
+        return [] if self.listener is None else _controller_listeners(config) or [self.listener]
+
+
+def _controller_listeners(config: BrokerConfig) -> list[Endpoint]:
+    listeners = parse_endpoints(config.text("listeners") or "")
+    return [e for name in config.names("controller.listener.names") for e in listeners if e.name == name.upper()]
+
+
+def membership(config: BrokerConfig, *, node_id: int) -> Membership | None:
+    """Return what the node is in its cluster; None: it is all there is, broker and controller, and nobody can join.
+
+    Raises: InvalidConfig, InvalidEndpoint.
+    """
+    roles = config.names("process.roles")
+    is_broker, is_controller = not roles or "broker" in roles, not roles or "controller" in roles
+    voters = _voters(config.names("controller.quorum.voters"))
+    names = [name.upper() for name in config.names("controller.listener.names")]
+    listener = next(iter(_controller_listeners(config)), None)
+    if not voters:
+        if len(config.names("controller.quorum.bootstrap.servers")) > 1 or not (is_broker and is_controller):
+            raise InvalidConfig("controller.quorum.voters is missing: it names all controllers, as id@host:port.")
+        return None
+    named = f"controller.quorum.voters names {', '.join(map(str, voters))}"
+    if not is_controller and node_id in voters:
+        raise InvalidConfig(f"{named}, and process.roles of node {node_id} lacks the controller.")
+    if is_controller and node_id not in voters and listener is None:
+        raise InvalidConfig(
+            f"{named}, and process.roles of node {node_id} has the controller. "
+            "Give it --roles broker, or a --controller-port to join as a new controller."
+        )
+    if is_controller and listener is None:
+        if len(voters) == 1 and is_broker:
+            return None
+        first = next(iter(parse_endpoints(config.text("listeners") or "")), None)
+        address = first.host if first else "127.0.0.1"  # never more addresses than clients get
+        listener = Endpoint(name=names[0] if names else "CONTROLLER", host=address, port=voters[node_id][1])
+    controller_security(config)
+    if not is_controller or listener is None:
+        return Membership(node_id=node_id, is_broker=is_broker, voters=voters, listener=None)
+    advertised = advertised_listeners(config).get(listener.name, listener)
+    host, port = voters.get(node_id, (advertised.host, advertised.port))
+    endpoint = Endpoint(name=listener.name, host=socket.getfqdn() if host in ("", "0.0.0.0", "::") else host, port=port)
+    return Membership(node_id=node_id, is_broker=is_broker, voters=voters, listener=listener, endpoints=(endpoint,))
+
+
+def check_alone(config: BrokerConfig, node_id: int, directories: Sequence[str]) -> None:
+    """Check that a node may be its own controller. SLOW. Raises: InvalidConfig, InvalidEndpoint.
+
+    A cluster's broker has no metadata log. With a fresh one it would set all its partitions aside.
+    """
+    membership(config, node_id=node_id)
+    for directory in map(Path, directories):
+        has_metadata = any(file.suffix in (".log", ".checkpoint") for file in directory.glob(f"{METADATA_PARTITION}/*"))
+        if (directory / last_registration.FILE).exists() and not has_metadata:
+            raise InvalidConfig(
+                f"{directory} belongs to a broker of a cluster: start it with its --quorum-voters and --roles broker."
+            )
+    ours = {"localhost", "127.0.0.1", "[::1]", socket.gethostname()}
+    ours |= {endpoint.host for endpoint in (*_controller_listeners(config), *advertised_listeners(config).values())}
+    for address in config.names("controller.quorum.bootstrap.servers"):
+        if address.rpartition(":")[0] not in ours:
+            log.warning("serving_alone", ignored=address, remedy="controller.quorum.voters joins a cluster")
+
+
+def _voters(texts: Iterable[str]) -> dict[int, tuple[str, int]]:
+    """Raises: InvalidConfig."""
+    voters: dict[int, tuple[str, int]] = {}
+    for text in texts:
+        found = _VOTER.fullmatch(text.strip())
+        if found is None or not 0 < int(found["port"]) <= 65_535:
+            raise InvalidConfig(f"controller.quorum.voters has {text!r}, which is not id@host:port.")
+        if int(found["id"]) in voters:
+            raise InvalidConfig(f"controller.quorum.voters names node {found['id']} more than once.")
+        voters[int(found["id"])] = found["host"].strip("[]"), int(found["port"])
+    return voters

@@ -1,0 +1,1 @@
+"""The controller and its Raft quorum: every change to the cluster metadata is decided here."""

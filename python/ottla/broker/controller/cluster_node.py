@@ -1,0 +1,480 @@
+"""A node of a cluster of several: its voter and controllers' listener if it is one, and its way to the others.
+
+It starts before the log directories are opened, because a fresh node does not know yet to which cluster they belong:
+the first controller that is elected decides on an id and commits it, and nobody writes `meta.properties` before.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import random
+import socket
+import uuid
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from ottla._native import QuorumNotLeaderError
+from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatRequest
+from ottla.broker.config import BrokerConfig
+from ottla.broker.config.roles import Membership
+from ottla.broker.controller import messages
+from ottla.broker.controller.core.feature_control import supported_feature_ranges
+from ottla.broker.controller.leader import KnownLeader
+from ottla.broker.controller.link import ControllerLink
+from ottla.broker.controller.listener_api import AdminApi
+from ottla.broker.controller.messages import Hello, Welcome
+from ottla.broker.controller.quorum import CommittedBatch, QuorumSettings, Voter
+from ottla.broker.controller.runtime import ControllerRuntime, MetadataFollower
+from ottla.broker.controller.service import ControllerService
+from ottla.broker.controller.tail import MetadataTail
+from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.metadata.core.records import MetadataRecord, NoOpRecord
+from ottla.broker.metadata.last_registration import LastRegistration
+from ottla.broker.metadata.puller import MetadataPuller
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.observability.metrics import Family
+from ottla.broker.observability.replication import controller_families, replication_families
+from ottla.broker.rpc.peer import Address, Connection, Peer
+from ottla.broker.rpc.peer_services import Neighbours
+from ottla.broker.rpc.values import decode_value, encode_value
+from ottla.broker.security.cluster_security import ClusterSecurity
+from ottla.broker.security.listener_security import inter_broker_security
+from ottla.broker.storage.data_dirs import InvalidDataDirectory, kafka_uuid
+from ottla.broker.tasks import start_unless_stopped
+from ottla.errors import ErrorCode, KafkaError
+
+if TYPE_CHECKING:
+    from ottla._native import DataPlane
+    from ottla.broker.metadata.lifecycle import BrokerLifecycle
+    from ottla.broker.metadata.runtime import MetadataPublisher
+
+log = EventLog("cluster")
+
+TICK_MS: Final = 250
+"""Ticks and heartbeats are most of an idle node's work. A killed leader is noticed without them."""
+HEARTBEAT_TICKS: Final = 1
+ELECTION_TICKS: Final = 4
+CAMPAIGN_PAUSE_S: Final = 0.1
+"""Between the campaigns of voters that have lost their leader: two at once would take each other's votes."""
+ELECTION_PAUSE_S: Final = 0.3
+"""How long an election may take, which waits for disks, before there is another one."""
+CAMPAIGNS_MAX: Final = 10
+"""After these raft's own time-outs see to it."""
+LEADERLESS_S: Final = 1.5
+"""How long a broker that stops waits for a controller."""
+DUPLICATE_SESSIONS: Final = 4
+"""A starting node waits this many broker sessions for another process to give up its id."""
+STARTING_PAUSE_S: Final = 0.3
+"""How long a voter that starts listens for a leader before it asks for votes."""
+
+
+class MetadataRelay:
+    """Keeps committed metadata until there is a publisher that takes it."""
+
+    def __init__(self, *, is_broker: bool) -> None:
+        self._is_broker = is_broker
+        self.cluster_id: str | None = None
+        self.has_cluster_id = trio.Event()
+        self._last_offset = -1
+        self._moved = trio.Event()
+        self._publisher: MetadataFollower | None = None
+        self._kept: list[tuple[Sequence[MetadataRecord], int, int]] = []
+
+    def on_committed(self, records: Iterable[MetadataRecord], *, last_offset: int, epoch: int) -> None:
+        records = tuple(records)
+        if self.cluster_id is None:
+            self.cluster_id = next((r.cluster_id for r in records if isinstance(r, NoOpRecord) and r.cluster_id), None)
+            if self.cluster_id is not None:
+                self.has_cluster_id.set()
+        if self._publisher is not None:
+            self._publisher.on_committed(records, last_offset=last_offset, epoch=epoch)
+        elif self._is_broker:
+            self._kept.append((records, last_offset, epoch))
+        self._last_offset = last_offset
+        self._moved.set()
+        self._moved = trio.Event()
+
+    async def wait_received(self, offset: int) -> None:
+        """Return when everything up to and including `offset` has come."""
+        while self._last_offset < offset:
+            await self._moved.wait()
+
+    def attach(self, publisher: MetadataFollower) -> None:
+        """Tell the publisher all that is known, and from now on what comes."""
+        kept, self._kept = self._kept, []
+        self._publisher = publisher
+        for records, last_offset, epoch in kept:
+            publisher.on_committed(records, last_offset=last_offset, epoch=epoch)
+
+    async def wait_published(self, offset: int) -> None:
+        if self._publisher is not None:
+            await self._publisher.wait_published(offset)
+
+
+class ClusterNode:
+    """See the module. `run` it around everything else of the process."""
+
+    def __init__(
+        self,
+        membership: Membership,
+        *,
+        config: BrokerConfig,
+        metadata_log: str,
+        cluster_id: str | None,
+        directory_id: uuid.UUID,
+        security: ClusterSecurity,
+    ) -> None:
+        """
+        Args:
+            metadata_log: The directory `__cluster_metadata-0`.
+            cluster_id: What the log directories say; None where they are fresh.
+            directory_id: Of the directory that holds the metadata log.
+            security: The controller's listeners, if the node is one, and its credentials.
+        """
+        self._membership = membership
+        self._security = security
+        self._known_cluster_id = cluster_id
+        self.last_registration = LastRegistration(str(Path(metadata_log).parent))
+        self._incarnation_id = uuid.uuid4().hex
+        self._leader = KnownLeader()
+        self._relay = MetadataRelay(is_broker=membership.is_broker)
+        self._nursery: trio.Nursery | None = None
+        self._is_seeking = False
+        self._refusals: dict[int, str] = {}
+        """Why other voters do not speak with this node."""
+        self._directory_id = directory_id
+        self._listener_name = next(iter(config.names("controller.listener.names")), "CONTROLLER").upper()
+        self._duplicate_until_s = (
+            trio.current_time() + DUPLICATE_SESSIONS * config.integer("broker.session.timeout.ms") / 1000
+        )
+        """Infinite once a controller has welcomed this node."""
+        self._peers: dict[int, Peer] = {}
+        self._peer_scopes: dict[int, trio.CancelScope] = {}
+        self._reported_voters: Sequence[Voter] = ()
+        """The voters as another controller last named them."""
+        self._runtime: ControllerRuntime | None = None
+        self._service: ControllerService | None = None
+        if security.entrance is not None:
+            self._runtime = self._make_runtime(config, metadata_log)
+            self._tail = MetadataTail(self._runtime.snapshot_records, lambda: self._leader.node_id)
+            self._service = ControllerService(
+                security.entrance,
+                self._runtime,
+                self._tail,
+                node_id=membership.node_id,
+                broker_listener_name=inter_broker_security(config).name,
+                cluster_id=lambda: self.cluster_id,
+                leader_id=lambda: self._leader.node_id,
+                on_nodes_changed=self.on_voters,
+                serve_admin=AdminApi(self, self._runtime, security.entrance, config).answer,
+            )
+        self._link = ControllerLink(self._peers, self._leader, node_id=membership.node_id, runtime=self._runtime)
+
+    def _make_runtime(self, config: BrokerConfig, metadata_log: str) -> ControllerRuntime:
+        settings = QuorumSettings(
+            directory=metadata_log,
+            node_id=self._membership.node_id,
+            voters=sorted(self._membership.voters),
+            directory_id=self._directory_id,
+            endpoints=self._membership.endpoints,
+            tick_ms=TICK_MS,
+            election_ticks=ELECTION_TICKS,
+            heartbeat_ticks=HEARTBEAT_TICKS,
+            segment_bytes=config.integer("metadata.log.segment.bytes"),
+            snapshot_bytes=config.integer("metadata.log.max.record.bytes.between.snapshots"),
+            snapshot_interval_ms=config.integer("metadata.log.max.snapshot.interval.ms"),
+        )
+        return ControllerRuntime(
+            settings,
+            self._relay,
+            config=config,
+            cluster_id=self._known_cluster_id,
+            random=random.SystemRandom(),
+            observer=self,
+            send=self._send,
+        )
+
+    @property
+    def leader_id(self) -> int:
+        """The active controller; -1 if none is known."""
+        return self._leader.node_id
+
+    @property
+    def cluster_id(self) -> str | None:
+        """The cluster's id as far as it is known here."""
+        return self._relay.cluster_id or self._known_cluster_id
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Take part until cancelled.
+
+        Raises: as `ControllerRuntime.run`; InvalidDataDirectory (the log directories are another cluster's).
+        """
+        async with trio.open_nursery() as self._nursery:
+            if self._runtime is None or self._service is None:
+                self._nursery.start_soon(MetadataPuller(self._peers, self._leader, self._relay, self._learn_voters).run)
+            else:
+                await self._nursery.start(self._runtime.run)
+                await self._nursery.start(self._service.run)
+                self._nursery.start_soon(self._load_acls, self._runtime)
+                self._nursery.start_soon(self._seek_leader, -1, STARTING_PAUSE_S)
+            self.on_voters()
+            self._nursery.start_soon(self._check_cluster_id)
+            task_status.started()
+
+    async def _load_acls(self, runtime: ControllerRuntime) -> None:
+        """Let the controller's listeners use ACLs once this node has all that were committed before its start."""
+        entrance = self._security.entrance
+        while entrance is not None and not entrance.is_caught_up:
+            try:
+                await self._relay.wait_received(await self._link.committed_offset())
+                entrance.on_caught_up(runtime.committed_image)
+            except KafkaError:
+                await trio.sleep(ELECTION_PAUSE_S)
+
+    async def _check_cluster_id(self) -> None:
+        await self._relay.has_cluster_id.wait()
+        if self._known_cluster_id not in (None, self._relay.cluster_id):
+            raise InvalidDataDirectory(
+                f"the log directories belong to cluster {self._known_cluster_id}, the controllers are those of "
+                f"{self._relay.cluster_id}: log.dirs or controller.quorum.voters name the wrong ones"
+            )
+
+    async def wait_cluster_id(self) -> str:
+        """Return the cluster's id once the log directories say it, or the controllers have agreed on one."""
+        if self.cluster_id is None:
+            log.info("waiting_for_controllers", voters=", ".join(map(str, self._membership.voters)))
+            await self._relay.has_cluster_id.wait()
+        assert self.cluster_id is not None
+        return self.cluster_id
+
+    def families(self, config: BrokerConfig) -> Iterator[Family]:
+        """The metrics of a node that is only a controller."""
+        assert self._runtime is not None
+        image, node_id = self._runtime.committed_image(), self._membership.node_id
+        yield from replication_families(image, config, node_id, Counter())
+        yield from controller_families(image, node_id, self.leader_id)
+
+    # For the broker
+
+    async def follow(
+        self, publisher: MetadataFollower, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        """Tell a publisher of the metadata. Started means: all that was committed before this call is known to it."""
+        while True:
+            try:
+                offset = await self._link.committed_offset()
+                break
+            except KafkaError as error:
+                if not error.retriable:
+                    raise
+                log.warning("waiting_for_controllers", reason=str(error))
+        self._relay.attach(publisher)
+        await self._relay.wait_received(offset)
+        task_status.started()
+
+    def neighbours(self, plane: DataPlane, publisher: MetadataPublisher, lifecycle: BrokerLifecycle) -> Neighbours:
+        """The other brokers, for the one in this process."""
+        if (credentials := self._security.to_brokers) is not None:
+            credentials.config = lambda: publisher.broker_config
+        return Neighbours(
+            plane,
+            self,
+            node_id=self._membership.node_id,
+            broker_epoch=lambda: lifecycle.broker_epoch,
+            image=lambda: publisher.image,
+            config=publisher.config,
+            credentials=credentials,
+        )
+
+    async def leave(self, lifecycle: BrokerLifecycle) -> None:
+        """Let others take over what this broker leads, unless all stop together and nobody decides any more."""
+        async with trio.open_nursery() as nursery:
+
+            async def give_up_without_leader() -> None:
+                while True:
+                    changed = self._leader.changed
+                    patience_s = math.inf if self._leader.node_id >= 0 else LEADERLESS_S
+                    with trio.move_on_after(patience_s):
+                        await changed.wait()
+                        continue
+                    log.warning("nobody_takes_over", reason="there is no controller")
+                    nursery.cancel_scope.cancel()
+                    return
+
+            nursery.start_soon(give_up_without_leader)
+            await lifecycle.leave()
+            nursery.cancel_scope.cancel()
+
+    @property
+    def host(self) -> str:
+        """Where others reach this machine, if no listener says it."""
+        return next((endpoint.host for endpoint in self._membership.endpoints), None) or socket.getfqdn()
+
+    def is_alone(self, image: MetadataImage) -> bool:
+        """Whether the node decides alone and there is no other broker: then one replica is all there can be."""
+        return not self._peers and set(image.brokers) <= {self._membership.node_id}
+
+    async def handle(self, request: Any) -> Any:
+        """As `ControllerRuntime.handle`, wherever the active controller is. Raises: KafkaError."""
+        if isinstance(request, BrokerHeartbeatRequest) and self._runtime and self._runtime.quorum.is_stalled:
+            # This broker would not learn of partitions that it is given: the controller is to fence it.
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "The metadata log of this node cannot be written.")
+        response, offset = await self._link.ask(request)
+        if offset >= 0:
+            await self._relay.wait_published(offset)
+        return response
+
+    # The quorum
+
+    def _send(self, voter: int, message: bytes) -> None:
+        if voter in self._peers:
+            self._peers[voter].send_nowait(messages.RAFT, message)
+
+    def _addresses(self) -> dict[int, list[Address]]:
+        """Where the other controllers may be, by the configuration, by their own word and by the log."""
+        known = list(self._reported_voters)
+        if self._runtime is not None:
+            known[:0] = *self._runtime.voters.controllers().values(), *self._runtime.quorum.voters()
+        found = {node_id: [address] for node_id, address in self._membership.voters.items()}
+        for voter in known:
+            same = [endpoint for endpoint in voter.endpoints if endpoint.name == self._listener_name]
+            for endpoint in same or (() if voter.node_id in found else voter.endpoints[:1]):
+                found.setdefault(voter.node_id, []).append((endpoint.host, endpoint.port))
+        found.pop(self._membership.node_id, None)
+        return found
+
+    def _next_address(self, node_id: int, attempts: Iterator[int]) -> Address | None:
+        """Each attempt takes the next address: a controller may have moved since the configuration was written."""
+        addresses = list(dict.fromkeys(self._addresses().get(node_id, ())))
+        return addresses[next(attempts) % len(addresses)] if addresses else None
+
+    def _learn_voters(self, voters: Sequence[Voter]) -> None:
+        self._reported_voters = voters
+        self.on_voters()
+
+    def on_voters(self) -> None:
+        """Keep a connection to every known controller, and to no other."""
+        assert self._nursery is not None
+        wanted = self._addresses().keys()
+        for node_id in self._peers.keys() - wanted:
+            del self._peers[node_id]
+            self._peer_scopes.pop(node_id).cancel()
+        for node_id in sorted(wanted - self._peers.keys()):
+            self._peers[node_id] = Peer(
+                node_id,
+                partial(self._next_address, node_id, itertools.count()),
+                credentials=self._security.to_controllers,
+                greet=partial(self._greet, node_id),
+                on_lost=partial(self._on_lost, node_id),
+                keeps_connected=True,
+            )
+            self._peer_scopes[node_id] = trio.CancelScope()
+            start_unless_stopped(self._nursery, _run_peer, self._peers[node_id], self._peer_scopes[node_id])
+        if self._runtime is not None:
+            self._runtime.voters.on_voters()
+            start_unless_stopped(self._nursery, self._runtime.voters.record_directory_ids)
+
+    async def _greet(self, voter: int, connection: Connection) -> None:
+        hello = Hello(
+            node_id=self._membership.node_id,
+            asks_for=voter,
+            cluster_id=self.cluster_id,
+            incarnation_id=self._incarnation_id,
+            directory_id=self._directory_id,
+            endpoints=self._membership.endpoints,
+            features=supported_feature_ranges(),
+        )
+        welcome = decode_value(Welcome, await connection.call(messages.HELLO, encode_value(hello)))
+        if welcome.refusal is not None:
+            if welcome.refusal != self._refusals.get(voter):
+                log.error("refused_by_controller", controller=voter, reason=welcome.refusal)
+            self._refusals[voter] = welcome.refusal
+            if welcome.may_pass:
+                if welcome.node_id >= 0 and trio.current_time() > self._duplicate_until_s:
+                    raise InvalidDataDirectory(f"the controllers refuse this node: {welcome.refusal}")
+                raise KafkaError(ErrorCode.DUPLICATE_BROKER_REGISTRATION, welcome.refusal)
+            if len(self._refusals) > len(self._membership.voters) // 2 and not self._relay.has_cluster_id.is_set():
+                raise InvalidDataDirectory(f"the controllers refuse this node: {welcome.refusal}")
+            raise KafkaError(ErrorCode.INVALID_REQUEST, welcome.refusal)
+        self._refusals.pop(voter, None)
+        self._duplicate_until_s = math.inf
+        if self._runtime is None:
+            self._leader.set(welcome.leader_id)
+        else:
+            self._check_own_disk(welcome, has_log=self._runtime.quorum_status().log_end_offset > 0)
+        if welcome.leader_id >= 0 or not self._reported_voters:
+            self._learn_voters(welcome.voters)
+
+    def _check_own_disk(self, welcome: Welcome, *, has_log: bool) -> None:
+        """A voter that forgot its votes and its log could help to elect a leader that lacks committed metadata.
+
+        Raises: InvalidDataDirectory.
+        """
+        own_id = self._membership.node_id
+        recorded = next((voter.directory_id for voter in welcome.voters if voter.node_id == own_id), None)
+        is_current = welcome.leader_id == welcome.node_id  # a follower's voters may be out of date
+        if recorded is not None and (not has_log or (is_current and recorded != self._directory_id)):
+            raise InvalidDataDirectory(
+                f"voter {own_id} had its metadata log in directory {kafka_uuid(recorded)}, and that log is not here. "
+                f"Mount its disk. If the disk is lost, run `ottla cluster remove-controller {own_id}`, start this node "
+                f"again, and run `ottla cluster add-controller {own_id}`."
+            )
+
+    def _on_lost(self, voter: int) -> None:
+        log.info("controller_connection_lost", controller=voter)
+        if self._runtime is None:
+            if self._leader.node_id == voter:
+                self._leader.set(-1)
+        elif self._runtime.quorum.on_connection_lost(voter) and self._nursery is not None:
+            start_unless_stopped(self._nursery, self._seek_leader, voter, 0.0)
+
+    async def _seek_leader(self, lost: int, pause_s: float) -> None:
+        """Ask for votes, in turn with the others, until somebody leads. Voters that hear a leader refuse."""
+        if self._is_seeking or self._runtime is None:
+            return
+        self._is_seeking = True
+        try:
+            before_this = [v for v in self._runtime.quorum.voters() if lost != v.node_id < self._membership.node_id]
+            turn_s = len(before_this) * CAMPAIGN_PAUSE_S
+            epoch = self._runtime.quorum_status().epoch
+            pause_s += turn_s
+            for _ in range(CAMPAIGNS_MAX):
+                with trio.move_on_after(pause_s):
+                    await self._leader.changed.wait()
+                if self._leader.node_id >= 0:
+                    return
+                before, epoch = epoch, self._runtime.quorum_status().epoch
+                if epoch == before:  # else an election is under way: another candidate would only take its votes
+                    self._runtime.quorum.campaign()
+                pause_s = ELECTION_PAUSE_S + turn_s
+        except QuorumNotLeaderError:
+            return  # this node is stopping, and has closed the connection itself
+        finally:
+            self._is_seeking = False
+
+    # What the controller's runtime tells (`Observer`)
+
+    def on_committed(self, batches: Sequence[CommittedBatch]) -> None:
+        self._tail.on_committed(batches)
+
+    def on_snapshot(self, last_offset: int, epoch: int) -> None:
+        self._tail.on_snapshot(last_offset, epoch)
+
+    def on_leader(self, leader_id: int) -> None:
+        self._leader.set(leader_id)
+
+    def on_active(self) -> None:
+        if self._service is not None:
+            self._service.on_active()
+        self.on_voters()
+
+
+async def _run_peer(peer: Peer, scope: trio.CancelScope) -> None:
+    with scope:
+        await peer.run()

@@ -1,0 +1,77 @@
+"""Users with SCRAM passwords (KIP-554): what their passwords are checked with is made, changed and deleted here."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ottla._auth.scram import ITERATIONS_MAX, ITERATIONS_MIN, NAMES, credential_of
+from ottla._protocol.messages.alter_user_scram_credentials import (
+    AlterUserScramCredentialsRequest,
+    AlterUserScramCredentialsResponse,
+    AlterUserScramCredentialsResult,
+    ScramCredentialDeletion,
+    ScramCredentialUpsertion,
+)
+from ottla.broker.controller.core.result import ControllerResult, Refused
+from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.held_records import RemoveUserScramCredentialRecord, UserScramCredentialRecord
+from ottla.broker.metadata.core.records import MetadataRecord
+from ottla.errors import ErrorCode
+
+
+class CredentialControl:
+    """Changes SCRAM credentials."""
+
+    def __init__(self, metadata: MetadataDelta) -> None:
+        self._metadata = metadata
+
+    def alter(self, request: AlterUserScramCredentialsRequest) -> ControllerResult[AlterUserScramCredentialsResponse]:
+        """One result a user; a user may be named once."""
+        named = [deletion.name for deletion in request.deletions] + [new.name for new in request.upsertions]
+        known = {(c.name, c.mechanism) for c in self._metadata.held_by(UserScramCredentialRecord)}
+        records: list[MetadataRecord] = []
+        results: dict[str, AlterUserScramCredentialsResult] = {}
+        changes: Sequence[ScramCredentialDeletion | ScramCredentialUpsertion] = (
+            *request.deletions,
+            *request.upsertions,
+        )
+        for change in changes:
+            if change.name in results:
+                continue
+            try:
+                if named.count(change.name) > 1:
+                    raise Refused(ErrorCode.DUPLICATE_RESOURCE, "A user can be changed once in a request.")
+                records.append(_record(change, known))
+            except Refused as refused:
+                results[change.name] = AlterUserScramCredentialsResult(
+                    user=change.name, error_code=refused.code, error_message=refused.message
+                )
+            else:
+                results[change.name] = AlterUserScramCredentialsResult(user=change.name)
+        response = AlterUserScramCredentialsResponse(results=tuple(results.values()))
+        return ControllerResult(response=response, records=records)
+
+
+def _record(change: ScramCredentialDeletion | ScramCredentialUpsertion, known: set[tuple[str, int]]) -> MetadataRecord:
+    """Raises: Refused."""
+    if not change.name:
+        raise Refused(ErrorCode.UNACCEPTABLE_CREDENTIAL, "A user has a name.")
+    mechanism = NAMES.get(change.mechanism)
+    if mechanism is None:
+        raise Refused(ErrorCode.UNSUPPORTED_SASL_MECHANISM, f"There is no SCRAM mechanism {change.mechanism}.")
+    if isinstance(change, ScramCredentialDeletion):
+        if (change.name, change.mechanism) not in known:
+            raise Refused(ErrorCode.RESOURCE_NOT_FOUND, "There is no such credential.")
+        return RemoveUserScramCredentialRecord(name=change.name, mechanism=change.mechanism)
+    if not ITERATIONS_MIN <= change.iterations <= ITERATIONS_MAX:
+        text = f"{change.iterations} iterations; there must be {ITERATIONS_MIN} to {ITERATIONS_MAX}."
+        raise Refused(ErrorCode.UNACCEPTABLE_CREDENTIAL, text)
+    made = credential_of(mechanism, change.salted_password, salt=change.salt, iterations=change.iterations)
+    return UserScramCredentialRecord(
+        name=change.name,
+        mechanism=change.mechanism,
+        salt=made.salt,
+        stored_key=made.stored_key,
+        server_key=made.server_key,
+        iterations=made.iterations,
+    )

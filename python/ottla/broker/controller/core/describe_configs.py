@@ -1,0 +1,290 @@
+"""DescribeConfigs and ListConfigResources, answered from an image and a broker's own configuration.
+
+Any broker answers for topics, groups, client metrics and the defaults of all brokers; for a broker's own
+configuration only that broker does. Source of the form of the answers: Apache Kafka 4.3.1, asked
+(tests/golden/admin).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final
+
+from ottla._common.frozen import frozen
+from ottla._common.topics import check_topic_name
+from ottla._protocol.messages.describe_configs import (
+    DescribeConfigsRequest,
+    DescribeConfigsResource,
+    DescribeConfigsResourceResult,
+    DescribeConfigsResponse,
+    DescribeConfigsResult,
+    DescribeConfigsSynonym,
+)
+from ottla._protocol.messages.list_config_resources import (
+    ConfigResource,
+    ListConfigResourcesRequest,
+    ListConfigResourcesResponse,
+)
+from ottla.broker.config import (
+    AUTHORIZER_KEYS,
+    BROKER_KEYS,
+    CLIENT_METRICS_KEYS,
+    DESCRIBED_TOPIC_KEYS,
+    GROUP_KEYS,
+    SETTABLE_BROKER_KEYS,
+    BrokerConfig,
+    ConfigKey,
+    ConfigSource,
+    ResourceType,
+    Setting,
+    UpdateMode,
+    topic_setting,
+)
+from ottla.broker.controller.core.result import Refused
+from ottla.broker.metadata.core.image import MetadataImage
+from ottla.errors import ErrorCode, KafkaError
+
+_UNKNOWN_TYPE: Final = 0
+_ALL_TYPES: Final = (
+    ResourceType.TOPIC,
+    ResourceType.BROKER,
+    ResourceType.BROKER_LOGGER,
+    ResourceType.CLIENT_METRICS,
+    ResourceType.GROUP,
+)
+
+_Alike = dict[tuple[int, str, frozenset[str], frozenset[tuple[str, str]]], tuple[DescribeConfigsResourceResult, ...]]
+"""Answers by type of resource, by its name unless it is a topic, by the keys that are wanted, and by what is set."""
+
+
+@frozen
+class _Entry:
+    """One key in an answer.
+
+    Attributes:
+        settings: Every place where it has a value, the winning one first.
+        key: None for what Kafka does not define.
+        secret: Whether values are withheld.
+        source: Given where it is not that of the first setting.
+    """
+
+    name: str
+    value: str | None
+    settings: Sequence[Setting] = ()
+    key: ConfigKey | None = None
+    read_only: bool = False
+    secret: bool = False
+    source: ConfigSource | None = None
+
+    def result(self, *, with_synonyms: bool, with_documentation: bool) -> DescribeConfigsResourceResult:
+        source = self.source or (self.settings[0].source if self.settings else ConfigSource.DEFAULT)
+        synonyms = (
+            DescribeConfigsSynonym(
+                name=setting.name, value=None if self.secret else setting.text, source=setting.source
+            )
+            for setting in self.settings
+        )
+        return DescribeConfigsResourceResult(
+            name=self.name,
+            value=None if self.secret else self.value,
+            read_only=self.read_only,
+            config_source=source,
+            is_sensitive=self.secret,
+            synonyms=tuple(synonyms) if with_synonyms else (),
+            config_type=_UNKNOWN_TYPE if self.key is None else self.key.type,
+            documentation=self.key.full_documentation if with_documentation and self.key is not None else None,
+        )
+
+
+@frozen
+class ConfigDescriber:
+    """What a broker knows when it is asked for configurations.
+
+    Attributes:
+        static: The broker's own configuration, without what is set dynamically.
+        log_levels: The broker's loggers and their levels, by Kafka's names of levels.
+    """
+
+    node_id: int
+    image: MetadataImage
+    static: BrokerConfig
+    log_levels: Mapping[str, str]
+
+    @property
+    def config(self) -> BrokerConfig:
+        """The broker's configuration under what is set dynamically."""
+        return self.static.with_dynamic(
+            default=self.image.config(ResourceType.BROKER, ""),
+            broker=self.image.config(ResourceType.BROKER, str(self.node_id)),
+        )
+
+    def describe(self, request: DescribeConfigsRequest) -> DescribeConfigsResponse:
+        alike: _Alike = {}
+        return DescribeConfigsResponse(results=tuple([self._result(request, r, alike) for r in request.resources]))
+
+    def _result(
+        self, request: DescribeConfigsRequest, resource: DescribeConfigsResource, alike: _Alike
+    ) -> DescribeConfigsResult:
+        try:
+            configs = self._configs(request, resource, alike)
+        except KafkaError as refused:
+            return DescribeConfigsResult(
+                error_code=refused.code,
+                error_message=refused.message,
+                resource_type=resource.resource_type,
+                resource_name=resource.resource_name,
+            )
+        return DescribeConfigsResult(
+            resource_type=resource.resource_type, resource_name=resource.resource_name, configs=configs
+        )
+
+    def _configs(
+        self, request: DescribeConfigsRequest, resource: DescribeConfigsResource, alike: _Alike
+    ) -> tuple[DescribeConfigsResourceResult, ...]:
+        """The entries of a resource. Most topics have the same, which are made once."""
+        entries = self._entries(resource)
+        wanted = frozenset(resource.configuration_keys or ())
+        overrides = self.image.config(resource.resource_type, resource.resource_name)
+        name = "" if resource.resource_type == ResourceType.TOPIC else resource.resource_name
+        kind = resource.resource_type, name, wanted, frozenset(overrides.items())
+        if kind not in alike:
+            alike[kind] = tuple(
+                [
+                    entry.result(
+                        with_synonyms=request.include_synonyms, with_documentation=request.include_documentation
+                    )
+                    for entry in entries
+                    if not wanted or entry.name in wanted
+                ]
+            )
+        return alike[kind]
+
+    def _entries(self, resource: DescribeConfigsResource) -> Iterator[_Entry]:
+        name = resource.resource_name
+        if resource.resource_type == ResourceType.TOPIC:
+            check_topic_name(name)
+            if name not in self.image.topic_ids:
+                raise Refused(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic named {name}.")
+            return self._topic_entries(self.image.config(ResourceType.TOPIC, name))
+        if resource.resource_type == ResourceType.BROKER:
+            if not name:
+                return self._default_broker_entries()
+            self._check_own_id(name)
+            return self._broker_entries()
+        if resource.resource_type == ResourceType.BROKER_LOGGER:
+            self._check_own_id(name)
+            return (
+                _Entry(name=logger, value=level, source=ConfigSource.BROKER_LOGGER)
+                for logger, level in sorted(self.log_levels.items())
+            )
+        if not name:
+            raise Refused(ErrorCode.INVALID_REQUEST, "The resource has no name.")
+        if resource.resource_type == ResourceType.CLIENT_METRICS:
+            return _subscription_entries(self.image.config(ResourceType.CLIENT_METRICS, name))
+        if resource.resource_type == ResourceType.GROUP:
+            return self._group_entries(self.image.config(ResourceType.GROUP, name))
+        raise Refused(ErrorCode.INVALID_REQUEST, f"Resources of type {resource.resource_type} have no configuration.")
+
+    def _check_own_id(self, name: str) -> None:
+        if name != str(self.node_id):
+            raise Refused(ErrorCode.INVALID_REQUEST, f"This is broker {self.node_id}; ask {name!r} for its own.")
+
+    def _topic_entries(self, overrides: Mapping[str, str]) -> Iterator[_Entry]:
+        config = self.config
+        for key in DESCRIBED_TOPIC_KEYS:
+            value, _ = topic_setting(key, overrides, config)
+            settings = []
+            if key.name in overrides:
+                text = key.format(value) or ""
+                settings.append(Setting(name=key.name, text=text, source=ConfigSource.TOPIC))
+            if key.synonyms:
+                settings += config.settings(BROKER_KEYS[key.synonyms[0][0]])
+            yield _Entry(name=key.name, value=key.format(value), settings=settings, key=key)
+
+    def _broker_entries(self) -> Iterator[_Entry]:
+        config = self.config
+        for name, key in sorted(BROKER_KEYS.items()):
+            if not key.internal:
+                yield _Entry(
+                    name=name,
+                    value=key.format(config.value(name)),
+                    settings=config.settings(key),
+                    key=key,
+                    read_only=key.mode is UpdateMode.READ_ONLY,
+                    secret=key.is_sensitive,
+                )
+        others = {name for _, layer in config.layers() for name in layer if name not in BROKER_KEYS}
+        for name in sorted(others):
+            settings = [
+                Setting(name=name, text=layer[name], source=source)
+                for source, layer in config.layers()
+                if name in layer
+            ]
+            rate = SETTABLE_BROKER_KEYS.get(name)
+            if name in AUTHORIZER_KEYS:  # Kafka withholds them; `ottla can` needs them
+                yield _Entry(name=name, value=self.static.static.get(name), settings=settings, read_only=True)
+            elif rate is None:
+                # Nobody knows whether a foreign key holds a secret: as in Kafka it is shown as if it did.
+                yield _Entry(name=name, value=None, settings=settings, read_only=True, secret=True)
+            else:
+                yield _Entry(name=name, value=settings[0].text, settings=settings, key=rate)
+
+    def _default_broker_entries(self) -> Iterator[_Entry]:
+        """What is set for all brokers, and nothing else."""
+        for name, text in sorted(self.image.config(ResourceType.BROKER, "").items()):
+            key = SETTABLE_BROKER_KEYS.get(name)
+            setting = Setting(name=name, text=text, source=ConfigSource.DYNAMIC_DEFAULT_BROKER)
+            yield _Entry(
+                name=name,
+                value=None if key is None else key.format(key.parse(text)),
+                settings=(setting,),
+                key=key,
+                read_only=key is None or key.mode is UpdateMode.READ_ONLY,
+                secret=key is None or key.is_sensitive,
+            )
+
+    def _group_entries(self, overrides: Mapping[str, str]) -> Iterator[_Entry]:
+        config = self.config
+        for name, key in sorted(GROUP_KEYS.items()):
+            if key.internal:
+                continue
+            if key.synonyms:
+                settings = config.settings(BROKER_KEYS[key.synonyms[0][0]])
+            else:
+                settings = [Setting(name=name, text=key.default or "", source=ConfigSource.DEFAULT)]
+            value = key.parse(settings[0].text)
+            if name in overrides:
+                value = key.parse(overrides[name])
+                settings.insert(0, Setting(name=name, text=key.format(value) or "", source=ConfigSource.GROUP))
+            yield _Entry(name=name, value=key.format(value), settings=settings, key=key)
+
+    def list_resources(self, request: ListConfigResourcesRequest, *, api_version: int) -> ListConfigResourcesResponse:
+        """Name what has, or by its existence could have, a configuration."""
+        # Version 0 only knew client metrics subscriptions (KIP-1000).
+        types = (ResourceType.CLIENT_METRICS,) if api_version == 0 else request.resource_types or _ALL_TYPES
+        if not set(types) <= set(_ALL_TYPES):
+            return ListConfigResourcesResponse(error_code=ErrorCode.UNSUPPORTED_VERSION)
+        return ListConfigResourcesResponse(
+            config_resources=tuple(
+                ConfigResource(resource_name=name, resource_type=kind)
+                for kind in dict.fromkeys(types)
+                for name in self._names(kind)
+            )
+        )
+
+    def _names(self, kind: int) -> Iterable[str]:
+        if kind == ResourceType.TOPIC:
+            return sorted(self.image.topic_ids)
+        if kind in (ResourceType.BROKER, ResourceType.BROKER_LOGGER):
+            return [str(broker_id) for broker_id in sorted(self.image.brokers)]
+        return sorted(resource.name for resource in self.image.configs if resource.type == kind)
+
+
+def _subscription_entries(overrides: Mapping[str, str]) -> Iterator[_Entry]:
+    for name, key in sorted(CLIENT_METRICS_KEYS.items()):
+        if name in overrides:
+            value = key.format(key.parse(overrides[name]))
+            setting = Setting(name=name, text=value or "", source=ConfigSource.CLIENT_METRICS)
+            yield _Entry(name=name, value=value, settings=(setting,), key=key)
+        else:
+            yield _Entry(name=name, value=key.default, key=key)

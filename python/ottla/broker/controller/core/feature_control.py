@@ -1,0 +1,162 @@
+"""Finalised features: the levels at which the whole cluster runs (KIP-584, KIP-1022).
+
+A level is taken only if every registered broker and controller can run at it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from ottla._protocol.messages.update_features import (
+    FeatureUpdateKey,
+    UpdatableFeatureResult,
+    UpdateFeaturesRequest,
+    UpdateFeaturesResponse,
+)
+from ottla.broker.config import BrokerConfig, ResourceType
+from ottla.broker.controller.core.configuration_control import MIN_ISR
+from ottla.broker.controller.core.result import ControllerResult, Refused
+from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE, KEPT_LEVELS, SUPPORTED_FEATURES, openable_levels
+from ottla.broker.metadata.core.records import (
+    METADATA_VERSION_FEATURE,
+    ConfigRecord,
+    FeatureLevelRecord,
+    FeatureRange,
+    MetadataRecord,
+    PartitionChangeRecord,
+)
+from ottla.errors import ErrorCode
+
+_UPGRADE, _SAFE_DOWNGRADE, _UNSAFE_DOWNGRADE = 1, 2, 3
+
+
+def supported_feature_ranges() -> tuple[FeatureRange, ...]:
+    """What a broker and a controller of this software register with: all that they can be in a cluster with."""
+    return tuple(
+        FeatureRange(name=name, min_supported_version=low, max_supported_version=high)
+        for name, (low, high) in openable_levels().items()
+    )
+
+
+def bootstrap_records(config: BrokerConfig) -> list[MetadataRecord]:
+    """The first records of a new cluster's metadata log."""
+    levels = [FeatureLevelRecord(name=name, feature_level=high) for name, (_, high) in SUPPORTED_FEATURES.items()]
+    return [*levels, _common_minimum(config)]
+
+
+def _common_minimum(config: BrokerConfig) -> ConfigRecord:
+    """min.insync.replicas for all brokers: who is eligible depends on it, so no broker may have a value of its own."""
+    return ConfigRecord(
+        resource_type=ResourceType.BROKER,
+        resource_name="",
+        name=MIN_ISR,
+        value=str(config.integer(MIN_ISR)),
+    )
+
+
+class FeatureControl:
+    """Changes finalised levels, all that a request names or none."""
+
+    def __init__(self, metadata: MetadataDelta, config: BrokerConfig) -> None:
+        self._metadata = metadata
+        self._config = config
+        self.connected: Callable[[], Mapping[int, tuple[FeatureRange, ...]]] = dict
+        """What the other running controllers support, by node id."""
+
+    def update_features(self, request: UpdateFeaturesRequest) -> ControllerResult[UpdateFeaturesResponse]:
+        records: dict[str, FeatureLevelRecord] = {}
+        preparations: list[MetadataRecord] = []
+        for update in request.feature_updates:
+            if (update.feature, update.max_version_level) == ("kraft.version", 1):
+                continue  # voters can always change here; `kafka-features --release-version` asks for it
+            try:
+                self._check(update)
+            except Refused as refused:
+                text = f"Nothing was updated, because of {update.feature}: {refused.message}"
+                return ControllerResult(response=UpdateFeaturesResponse(error_code=refused.code, error_message=text))
+            if self._metadata.features.get(update.feature, 0) != update.max_version_level:
+                records[update.feature] = FeatureLevelRecord(
+                    name=update.feature, feature_level=update.max_version_level
+                )
+                if update.feature == ELR_VERSION_FEATURE:
+                    preparations = self._before_elr() if update.max_version_level else self._after_elr()
+        results = tuple(
+            # Kafka names the error here even if there is none.
+            UpdatableFeatureResult(feature=update.feature, error_message=ErrorCode.NONE.name)
+            for update in request.feature_updates
+        )
+        return ControllerResult(
+            response=UpdateFeaturesResponse(results=results),
+            records=() if request.validate_only else [*preparations, *records.values()],
+        )
+
+    def _before_elr(self) -> list[MetadataRecord]:
+        """One min.insync.replicas for all brokers."""
+        configs = self._metadata.configs
+        records: list[MetadataRecord] = [
+            ConfigRecord(resource_type=resource.type, resource_name=resource.name, name=MIN_ISR, value=None)
+            for resource, values in configs.items()
+            if resource.type == ResourceType.BROKER and resource.name and MIN_ISR in values
+        ]
+        if MIN_ISR not in self._metadata.config(ResourceType.BROKER, ""):
+            records.append(_common_minimum(self._config))
+        return records
+
+    def _after_elr(self) -> list[MetadataRecord]:
+        """Nobody is remembered any more: where the ISR is empty, those who have all records are in it again."""
+        return [
+            PartitionChangeRecord(
+                partition_id=index,
+                topic_id=topic.topic_id,
+                isr=None if partition.isr else partition.eligible_leader_replicas or partition.last_known_elr,
+                eligible_leader_replicas=(),
+                last_known_elr=(),
+            )
+            for topic in self._metadata.topics.values()
+            for index, partition in topic.partitions.items()
+            if partition.eligible_leader_replicas or partition.last_known_elr
+        ]
+
+    def _check(self, update: FeatureUpdateKey) -> None:
+        # Version 0 says it with a flag, later ones with a kind.
+        kind = _SAFE_DOWNGRADE if update.allow_downgrade else update.upgrade_type
+        level, now = update.max_version_level, self._metadata.features.get(update.feature, 0)
+        wrong = None
+        if kind not in (_UPGRADE, _SAFE_DOWNGRADE, _UNSAFE_DOWNGRADE):
+            wrong = f"there is no kind of update {kind}"
+        elif level < 0:
+            wrong = f"level {level} is negative"
+        elif update.feature not in SUPPORTED_FEATURES and update.feature not in KEPT_LEVELS:
+            wrong = "the feature does not exist here"
+        elif level == now:
+            return  # also of a level that is kept and no other cluster can get: tools name all that a release has
+        elif update.feature == METADATA_VERSION_FEATURE and level < now:
+            wrong = f"level {level} is below {now}, and metadata might be lost"
+        else:
+            low, high = SUPPORTED_FEATURES.get(update.feature, (0, 0))
+            if not low <= level <= high:
+                wrong = f"level {level} is outside {low} to {high}"
+            elif level < now and kind == _UPGRADE:
+                wrong = f"level {level} is below {now}, which needs a downgrade to be allowed"
+            elif level > now and kind != _UPGRADE:
+                wrong = f"level {level} is above {now}, which is no downgrade"
+            else:
+                wrong = self._who_cannot(update.feature, level)
+        if wrong is not None:
+            raise Refused(ErrorCode.INVALID_UPDATE_VERSION, f"{wrong}.")
+
+    def _who_cannot(self, feature: str, level: int) -> str | None:
+        """A node that does not run at a level of a feature; one that does not name the feature runs at 0 only."""
+        nodes: list[tuple[str, tuple[FeatureRange, ...]]] = [
+            *((f"broker {broker.broker_id}", broker.features) for broker in self._metadata.brokers.values()),
+            *((f"controller {node.controller_id}", node.features) for node in self._metadata.controllers.values()),
+            *((f"controller {node_id}", features) for node_id, features in self.connected().items()),
+        ]
+        for node, features in nodes:
+            known = next(
+                ((f.min_supported_version, f.max_supported_version) for f in features if f.name == feature), (0, 0)
+            )
+            if not known[0] <= level <= known[1]:
+                return f"{node} runs at levels {known[0]} to {known[1]}, and {level} is none of them"
+        return None

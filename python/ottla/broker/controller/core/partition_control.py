@@ -1,0 +1,271 @@
+"""Who leads: what happens to partitions when brokers come and go, and elections on demand or by themselves."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable, Collection, Iterator, Mapping
+from itertools import islice
+from typing import Final
+
+from ottla._common.frozen import frozen
+from ottla._protocol.messages.elect_leaders import (
+    ElectLeadersRequest,
+    ElectLeadersResponse,
+    PartitionResult,
+    ReplicaElectionResult,
+)
+from ottla.broker.config import TOPIC_KEYS, topic_setting
+from ottla.broker.controller.core.cluster_control import ClusterControl
+from ottla.broker.controller.core.configuration_control import ConfigurationControl
+from ottla.broker.controller.core.partition_change import Election, Surroundings, Target, change_partition, without
+from ottla.broker.controller.core.result import ControllerResult, Refused
+from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE
+from ottla.broker.metadata.core.image import BrokerRegistration, PartitionRegistration, TopicImage
+from ottla.broker.metadata.core.records import DIRECTORY_FAILED, DIRECTORY_LOST, NO_LEADER, PartitionChangeRecord
+from ottla.errors import ErrorCode, KafkaError
+
+_ELECTIONS: Final = {0: Election.PREFERRED, 1: Election.UNCLEAN}
+_OFFLINE: Final = (DIRECTORY_FAILED, DIRECTORY_LOST)
+ELECTIONS_MAX: Final = 1000
+"""Leaderships that move by themselves in one batch (Kafka: MAX_ELECTIONS_PER_IMBALANCE)."""
+
+TargetOf = Callable[[PartitionRegistration], Target | None]
+"""What shall become of a partition; None: it is not concerned."""
+
+
+@frozen
+class _Rules:
+    """What is the same for all partitions of a topic."""
+
+    min_isr: int
+    election: Election
+    has_elr: bool
+
+
+class PartitionControl:
+    """Moves leadership. Each method returns the changes that its cause makes, to be committed with it."""
+
+    def __init__(self, metadata: MetadataDelta, cluster: ClusterControl, configuration: ConfigurationControl) -> None:
+        self._metadata = metadata
+        self._cluster = cluster
+        self._configuration = configuration
+
+    def surroundings(self, topic: TopicImage, partition: PartitionRegistration) -> Surroundings:
+        """What a change of this partition depends on."""
+        return self._surroundings(partition, self._rules(topic), self._live_brokers())
+
+    def election(self, topic: TopicImage) -> Election:
+        """How a partition of this topic finds a leader when it loses one."""
+        return self._rules(topic).election
+
+    def _rules(self, topic: TopicImage) -> _Rules:
+        overrides, config = self._metadata.config(2, topic.name), self._configuration.effective_config()
+        min_isr, _ = topic_setting(TOPIC_KEYS["min.insync.replicas"], overrides, config)
+        is_unclean, _ = topic_setting(TOPIC_KEYS["unclean.leader.election.enable"], overrides, config)
+        return _Rules(
+            min_isr=min(min_isr, len(topic.partitions[0].replicas)),
+            election=Election.UNCLEAN if is_unclean else Election.ONLINE,
+            has_elr=self._metadata.features.get(ELR_VERSION_FEATURE, 0) > 0,
+        )
+
+    def _live_brokers(self, *, comes: int | None = None, goes: int | None = None) -> dict[int, BrokerRegistration]:
+        """
+        Args:
+            comes, goes: A broker that the records of this very decision bring into service, or take out of it.
+        """
+        return {
+            broker_id: broker
+            for broker_id, broker in self._metadata.brokers.items()
+            if broker_id != goes and (broker_id == comes or broker.is_live)
+        }
+
+    def _surroundings(
+        self, partition: PartitionRegistration, rules: _Rules, live: Mapping[int, BrokerRegistration]
+    ) -> Surroundings:
+        def can_lead(replica: int) -> bool:
+            broker = live.get(replica)
+            if broker is None:
+                return False
+            # Where a lone replica is, its broker finds out by itself; nobody else could lead meanwhile.
+            return len(partition.replicas) == 1 or broker.has_directory(partition.directory_of(replica))
+
+        return Surroundings(
+            can_lead=can_lead,
+            min_isr=rules.min_isr,
+            has_elr=rules.has_elr,
+            directory_for_new_replica=self._cluster.directory_for_new_replica,
+        )
+
+    def _partitions(self) -> Iterator[tuple[TopicImage, int, PartitionRegistration]]:
+        for topic in self._metadata.topics.values():
+            for index, partition in topic.partitions.items():
+                yield topic, index, partition
+
+    def _changes(
+        self, target_of: TargetOf, *, comes: int | None = None, goes: int | None = None
+    ) -> list[PartitionChangeRecord]:
+        changes = []
+        live = self._live_brokers(comes=comes, goes=goes)
+        for topic in self._metadata.topics.values():
+            rules = None
+            for index, partition in topic.partitions.items():
+                target = target_of(partition)
+                if target is None:
+                    continue
+                rules = rules or self._rules(topic)
+                around = self._surroundings(partition, rules, live)
+                change = change_partition(topic.topic_id, index, partition, around, target, election=rules.election)
+                if change is not None:
+                    changes.append(change)
+        return changes
+
+    def on_broker_left(self, broker_id: int) -> list[PartitionChangeRecord]:
+        """A broker is fenced, or on its way out: it leaves every ISR, and others lead where they can."""
+
+        def target_of(partition: PartitionRegistration) -> Target | None:
+            if broker_id != partition.leader and broker_id not in partition.isr:
+                return None
+            return Target(isr=without(partition.isr, (broker_id,)))
+
+        return self._changes(target_of, goes=broker_id)
+
+    def on_broker_restarted(self, broker_id: int, *, was_clean: bool) -> list[PartitionChangeRecord]:
+        """A broker has started anew, and is fenced so far.
+
+        A crash may have cost it records that it had acknowledged, so it is not eligible any more where others are. The
+        same holds for a log that had failed: the new process cannot tell where that one should end.
+        A partition of which it has the only replica stays as it is until the broker is unfenced: no other broker could
+        lead, and its start costs one change a partition rather than two.
+        """
+
+        def target_of(partition: PartitionRegistration) -> Target | None:
+            is_concerned = broker_id in partition.isr or broker_id in partition.eligible_leader_replicas
+            if len(partition.replicas) == 1 or not (is_concerned or broker_id == partition.leader):
+                return None
+            has_all = was_clean and partition.directory_of(broker_id) != DIRECTORY_FAILED
+            return Target(isr=without(partition.isr, (broker_id,)), crashed=None if has_all else broker_id)
+
+        return self._changes(target_of, goes=broker_id)
+
+    def on_broker_returned(self, broker_id: int) -> list[PartitionChangeRecord]:
+        """A broker is unfenced: it leads where nobody did, and where it still leads it gets a new leader epoch."""
+
+        def target_of(partition: PartitionRegistration) -> Target | None:
+            if broker_id not in partition.replicas or partition.leader not in (NO_LEADER, broker_id):
+                return None
+            return Target(renews_epoch=partition.leader == broker_id)
+
+        return self._changes(target_of, comes=broker_id)
+
+    def on_directories_offline(
+        self, broker_id: int, directories: Collection[uuid.UUID | None]
+    ) -> list[PartitionChangeRecord]:
+        """Log directories of a broker failed: it leaves the ISR of what is in them."""
+
+        def target_of(partition: PartitionRegistration) -> Target | None:
+            if len(partition.replicas) == 1 or partition.directory_of(broker_id) not in directories:
+                return None
+            return Target(isr=without(partition.isr, (broker_id,))) if broker_id in partition.replicas else None
+
+        # The broker itself lives: it only cannot lead these.
+        return self._changes(target_of, goes=broker_id)
+
+    def on_replica_assigned(self, broker_id: int, assignment: PartitionChangeRecord) -> PartitionChangeRecord | None:
+        """A broker reports that a replica's log has failed, has lost records, or is back.
+
+        A log that has only failed may stay eligible: its broker reports a loss before it brings the log back shorter.
+        """
+        topic, index = self._metadata.topics[assignment.topic_id], assignment.partition_id
+        before = topic.partitions[index]
+        after = before.merge(assignment)
+        if (directory := after.directory_of(broker_id)) in _OFFLINE and len(after.replicas) > 1:
+            crashed = broker_id if directory == DIRECTORY_LOST else None
+            target = Target(isr=without(after.isr, (broker_id,)), crashed=crashed)
+        elif before.directory_of(broker_id) in _OFFLINE and after.leader == NO_LEADER:
+            target = Target()
+        else:
+            return None
+        return change_partition(topic.topic_id, index, after, self.surroundings(topic, after), target)
+
+    def leads_any(self, broker_id: int) -> bool:
+        return any(partition.leader == broker_id for _, _, partition in self._partitions())
+
+    def balance_leaders(self) -> list[PartitionChangeRecord]:
+        """Give leadership back to preferred replicas that are in sync again, and let topics that prefer any leader to
+        none have one. At most `ELECTIONS_MAX`: if there are as many, there may be more."""
+        return list(islice(self._wanted_elections(), ELECTIONS_MAX))
+
+    def _wanted_elections(self) -> Iterator[PartitionChangeRecord]:
+        for topic, index, partition in self._partitions():
+            if partition.leader == partition.preferred_leader:
+                continue
+            if partition.leader != NO_LEADER and partition.preferred_leader not in partition.isr:
+                continue
+            around = self.surroundings(topic, partition)
+            if partition.leader == NO_LEADER:
+                election = self.election(topic)
+            elif around.can_lead(partition.preferred_leader):
+                election = Election.PREFERRED
+            else:
+                continue
+            change = change_partition(topic.topic_id, index, partition, around, Target(), election=election)
+            if change is not None:
+                yield change
+
+    def elect_leaders(self, request: ElectLeadersRequest) -> ControllerResult[ElectLeadersResponse]:
+        election = _ELECTIONS.get(request.election_type)
+        everywhere = request.topic_partitions is None
+        wanted = (
+            [(topic.name, sorted(topic.partitions)) for topic in self._metadata.topics.values()]
+            if request.topic_partitions is None
+            else [(topic.topic, list(topic.partitions)) for topic in request.topic_partitions]
+        )
+        records: dict[tuple[str, int], PartitionChangeRecord] = {}
+        results = []
+        for name, indexes in wanted:
+            partition_results = []
+            for index in indexes:
+                code, text = ErrorCode.NONE, None
+                try:
+                    if election is None:
+                        raise Refused(
+                            ErrorCode.INVALID_REQUEST, f"There is no kind of election {request.election_type}."
+                        )
+                    if (name, index) not in records:
+                        records[name, index] = self._elect(name, index, election)
+                except KafkaError as refused:
+                    code, text = refused.code, refused.message
+                if not (everywhere and code is ErrorCode.ELECTION_NOT_NEEDED):
+                    partition_results.append(PartitionResult(partition_id=index, error_code=code, error_message=text))
+            results.append(ReplicaElectionResult(topic=name, partition_result=tuple(partition_results)))
+        response = ElectLeadersResponse(
+            error_code=ErrorCode.INVALID_REQUEST if election is None else ErrorCode.NONE,
+            replica_election_results=tuple(results),
+        )
+        return ControllerResult(response=response, records=list(records.values()))
+
+    def _elect(self, name: str, index: int, election: Election) -> PartitionChangeRecord:
+        topic = self._metadata.topic(name)
+        partition = None if topic is None else topic.partitions.get(index)
+        if topic is None or partition is None:
+            raise Refused(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no partition {name}-{index}.")
+        if _is_content(partition, election):
+            raise Refused(ErrorCode.ELECTION_NOT_NEEDED, f"{name}-{index} has the leader that it should have.")
+        around = self.surroundings(topic, partition)
+        change = change_partition(topic.topic_id, index, partition, around, Target(), election=election)
+        wanted = partition.preferred_leader if election is Election.PREFERRED else None
+        if change is None or change.leader < 0 or (wanted is not None and change.leader != wanted):
+            code = (
+                ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE
+                if election is Election.PREFERRED
+                else ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE
+            )
+            raise Refused(code, f"No replica of {name}-{index} that could take over is live.")
+        return change
+
+
+def _is_content(partition: PartitionRegistration, election: Election) -> bool:
+    if election is Election.PREFERRED:
+        return partition.leader == partition.preferred_leader
+    return partition.leader != NO_LEADER

@@ -1,0 +1,39 @@
+"""Blocks of producer ids: each id is given out once in the life of the cluster."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ottla._protocol.messages.allocate_producer_ids import AllocateProducerIdsRequest, AllocateProducerIdsResponse
+from ottla.broker.controller.core.cluster_control import ClusterControl
+from ottla.broker.controller.core.result import ControllerResult
+from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.records import ProducerIdsRecord
+from ottla.errors import ErrorCode, KafkaError
+
+BLOCK_LENGTH: Final = 1000
+_PRODUCER_ID_MAX: Final = 2**63 - 1
+
+
+class ProducerIdControl:
+    """Hands out blocks of `BLOCK_LENGTH` ids."""
+
+    def __init__(self, metadata: MetadataDelta, cluster: ClusterControl) -> None:
+        self._metadata = metadata
+        self._cluster = cluster
+
+    def allocate(self, request: AllocateProducerIdsRequest) -> ControllerResult[AllocateProducerIdsResponse]:
+        try:
+            self._cluster.check_broker_epoch(request.broker_id, request.broker_epoch)
+        except KafkaError as refused:
+            return ControllerResult(response=AllocateProducerIdsResponse(error_code=refused.code))
+        start = self._metadata.next_producer_id
+        if start > _PRODUCER_ID_MAX - BLOCK_LENGTH:
+            return ControllerResult(response=AllocateProducerIdsResponse(error_code=ErrorCode.UNKNOWN_SERVER_ERROR))
+        record = ProducerIdsRecord(
+            broker_id=request.broker_id,
+            broker_epoch=request.broker_epoch,
+            next_producer_id=start + BLOCK_LENGTH,
+        )
+        response = AllocateProducerIdsResponse(producer_id_start=start, producer_id_len=BLOCK_LENGTH)
+        return ControllerResult(response=response, records=[record])

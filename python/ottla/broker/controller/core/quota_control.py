@@ -1,0 +1,111 @@
+"""Quotas of clients (KIP-546): set and removed. What they do is `ottla.broker.security.core.quotas`'s."""
+
+from __future__ import annotations
+
+import ipaddress
+
+from ottla._protocol.messages.alter_client_quotas import (
+    AlterClientQuotasRequest,
+    AlterClientQuotasRequestEntryData,
+    AlterClientQuotasResponse,
+    AlterClientQuotasResponseEntityData,
+    AlterClientQuotasResponseEntryData,
+)
+from ottla.broker.controller.core.result import ControllerResult, Refused
+from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.held_records import ClientQuotaRecord, QuotaEntity
+from ottla.broker.metadata.core.records import MetadataRecord
+from ottla.broker.security.core.quotas import ENTITY_TYPES, IP, KEYS_OF_CLIENTS, KEYS_OF_IPS, WHOLE_NUMBERS
+from ottla.errors import ErrorCode
+
+
+class QuotaControl:
+    """Changes quotas."""
+
+    def __init__(self, metadata: MetadataDelta) -> None:
+        self._metadata = metadata
+
+    def alter(self, request: AlterClientQuotasRequest) -> ControllerResult[AlterClientQuotasResponse]:
+        """One result an entity; those that are refused change nothing."""
+        known = {quota.subject(): quota.value for quota in self._metadata.held_by(ClientQuotaRecord)}
+        records: list[MetadataRecord] = []
+        entries = []
+        seen: set[frozenset[tuple[str, str | None]]] = set()
+        for entry in request.entries:
+            code, message = ErrorCode.NONE, None
+            try:
+                entity = frozenset((part.entity_type, part.entity_name) for part in entry.entity)
+                if entity in seen:
+                    raise _refusal("The entity is named more than once.")
+                seen.add(entity)
+                _check_entity(entry)
+                records += [
+                    record
+                    for record in _records(entry)
+                    if (record.subject() in known if record.remove else known.get(record.subject()) != record.value)
+                ]
+            except Refused as refused:
+                code, message = refused.code, refused.message
+            entries.append(
+                AlterClientQuotasResponseEntryData(
+                    error_code=code,
+                    error_message=message,
+                    entity=tuple(
+                        AlterClientQuotasResponseEntityData(entity_type=e.entity_type, entity_name=e.entity_name)
+                        for e in entry.entity
+                    ),
+                )
+            )
+        response = AlterClientQuotasResponse(entries=tuple(entries))
+        return ControllerResult(response=response, records=() if request.validate_only else records)
+
+
+def _refusal(why: str) -> Refused:
+    return Refused(ErrorCode.INVALID_REQUEST, why)
+
+
+def _check_entity(entry: AlterClientQuotasRequestEntryData) -> None:
+    """Raises: Refused."""
+    kinds = [part.entity_type for part in entry.entity]
+    if not kinds:
+        raise _refusal("A quota is somebody's.")
+    if len(set(kinds)) != len(kinds):
+        raise _refusal("An entity type appears more than once.")
+    for part in entry.entity:
+        if part.entity_type not in ENTITY_TYPES:
+            raise _refusal(f"There is no entity type {part.entity_type!r}.")
+        if part.entity_name == "":
+            raise _refusal(f"The {part.entity_type} has no name.")
+        if part.entity_type == IP and part.entity_name is not None:
+            _check_address(part.entity_name)
+    if IP in kinds and len(kinds) > 1:
+        raise _refusal("Entity type 'ip' goes with no other.")
+
+
+def _check_address(text: str) -> None:
+    """Names of hosts, which Kafka looks up, are refused: what they stand for changes. Raises: Refused."""
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        raise _refusal(f"{text!r} is no address.") from None
+
+
+def _records(entry: AlterClientQuotasRequestEntryData) -> list[ClientQuotaRecord]:
+    """Raises: Refused."""
+    keys = KEYS_OF_IPS if entry.entity[0].entity_type == IP else KEYS_OF_CLIENTS
+    if len({op.key for op in entry.ops}) != len(entry.ops):
+        raise _refusal("A quota is named more than once.")
+    for op in entry.ops:
+        if op.remove:
+            continue
+        if op.key not in keys:
+            raise _refusal(f"There is no quota {op.key!r} for this entity; there are {', '.join(keys)}.")
+        if not op.value > 0:
+            raise _refusal(f"{op.key} must be above 0.")
+        if op.key in WHOLE_NUMBERS and (op.value % 1 or op.value > 2**63 - 1):
+            raise _refusal(f"{op.key} is a whole number.")
+    entity = tuple(QuotaEntity(entity_type=e.entity_type, entity_name=e.entity_name) for e in entry.entity)
+    return [
+        ClientQuotaRecord(entity=entity, key=op.key, value=0.0 if op.remove else op.value, remove=op.remove)
+        for op in entry.ops
+    ]

@@ -1,0 +1,123 @@
+"""The way from a broker to the active controller, wherever that is."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final, TypeVar
+
+import trio
+
+from ottla._protocol.errors import MalformedMessage
+from ottla.broker.controller import messages
+from ottla.broker.controller.leader import KnownLeader
+from ottla.broker.controller.messages import Refusal, decode_outcome
+from ottla.broker.controller.runtime import ControllerRuntime
+from ottla.broker.rpc.peer import Peer
+from ottla.broker.rpc.values import decode_value, encode_value
+from ottla.broker.security.forwarding import requester_of
+from ottla.errors import ErrorCode, KafkaError
+
+T = TypeVar("T")
+
+PATIENCE_S: Final = 30.0
+"""How long a request is offered to one controller after the other. Most who ask have less time, and give up."""
+RETRY_S: Final = 0.02
+_TRIED_AGAIN: Final = frozenset({ErrorCode.NOT_CONTROLLER, ErrorCode.NETWORK_EXCEPTION, ErrorCode.REQUEST_TIMED_OUT})
+
+
+class ControllerLink:
+    """Asks the active controller, again if there is another one before the answer came."""
+
+    def __init__(
+        self, peers: Mapping[int, Peer], leader: KnownLeader, *, node_id: int, runtime: ControllerRuntime | None
+    ) -> None:
+        """Args: runtime: The controller in this process, if there is one."""
+        self._peers = peers
+        self._leader = leader
+        self._node_id = node_id
+        self._runtime = runtime
+        self._next = 0
+
+    async def ask(self, request: Any) -> tuple[Any, int]:
+        """Return the response, and the offset of the last record of the change that it tells of (-1: none).
+
+        As in Kafka a request may be carried out twice, if a controller is lost with its answer.
+        Raises: KafkaError.
+        """
+        runtime = self._runtime
+        name = type(request).__name__
+        body = name.encode() + b"\n" + encode_value(request)
+        if (requester := requester_of(request)) is not None:
+            body += b"\n" + encode_value(requester)
+        response_class = getattr(sys.modules[type(request).__module__], name.replace("Request", "Response"))
+
+        async def here() -> tuple[Any, int]:
+            assert runtime is not None
+            return await runtime.decide(request)
+
+        async def there(peer: Peer) -> tuple[Any, int]:
+            answer = await peer.call(messages.CONTROLLER, body, timeout_s=PATIENCE_S)
+            offset, response = decode_outcome(answer)
+            return decode_value(response_class, response), offset
+
+        return await self._wherever(here, there)
+
+    async def committed_offset(self) -> int:
+        """How far the metadata is committed. Raises: KafkaError."""
+        runtime = self._runtime
+
+        async def here() -> int:
+            assert runtime is not None
+            return await runtime.committed_offset()
+
+        async def there(peer: Peer) -> int:
+            return decode_outcome(await peer.call(messages.COMMITTED, b"", timeout_s=PATIENCE_S))[0]
+
+        return await self._wherever(here, there)
+
+    async def _wherever(self, here: Callable[[], Awaitable[T]], there: Callable[[Peer], Awaitable[T]]) -> T:
+        deadline_s = trio.current_time() + PATIENCE_S
+        while True:
+            changed = self._leader.changed
+            found = await self._attempt(here, there)
+            if not isinstance(found, KafkaError):
+                return found
+            if found.code not in _TRIED_AGAIN or trio.current_time() > deadline_s:
+                raise found
+            with trio.move_on_after(RETRY_S):
+                await changed.wait()
+
+    async def _attempt(self, here: Callable[[], Awaitable[T]], there: Callable[[Peer], Awaitable[T]]) -> T | KafkaError:
+        """Ask one controller, until it answers or another one is known to lead."""
+        found: T | KafkaError = KafkaError(ErrorCode.NOT_CONTROLLER, "There is no active controller.")
+        async with trio.open_nursery() as nursery:
+            try:
+                if self._leader.node_id == self._node_id:
+                    nursery.start_soon(self._cancel_when_replaced, self._node_id, nursery.cancel_scope)
+                    found = await here()
+                elif (peer := self._peer()) is not None:
+                    nursery.start_soon(self._cancel_when_replaced, peer.node_id, nursery.cancel_scope)
+                    found = await there(peer)
+            except MalformedMessage as error:
+                found = KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(error))
+            except KafkaError as error:
+                found = error
+                if isinstance(error, Refusal) and error.code is ErrorCode.NOT_CONTROLLER and self._runtime is None:
+                    self._leader.set(error.leader_id)
+            nursery.cancel_scope.cancel()
+        return found
+
+    def _peer(self) -> Peer | None:
+        """The leader, or, where a broker knows of none, one controller after the other: they know more."""
+        known = self._peers.get(self._leader.node_id)
+        if known is not None or self._runtime is not None:
+            return known
+        self._next += 1
+        return list(self._peers.values())[self._next % len(self._peers)]
+
+    async def _cancel_when_replaced(self, asked_id: int, scope: trio.CancelScope) -> None:
+        """News that names the asked controller, or none, cancels nothing: the request would be carried out twice."""
+        while self._leader.node_id in (-1, asked_id):
+            await self._leader.changed.wait()
+        scope.cancel()

@@ -1,0 +1,249 @@
+"""The controllers' listener: raft's messages, requests to the controller, committed metadata for brokers.
+
+It also notices when a node is gone. A connection that ends says so within a millisecond of a crash, where a session
+would take seconds to expire; whether the process has died or only the connection, its own port tells.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Final
+
+import trio
+
+from ottla._protocol.errors import MalformedMessage
+from ottla.broker.controller import messages
+from ottla.broker.controller.core.controller import REQUESTS
+from ottla.broker.controller.messages import (
+    Hello,
+    MetadataRequest,
+    Welcome,
+    encode_failure,
+    encode_outcome,
+    encode_part,
+)
+from ottla.broker.controller.runtime import ControllerRuntime
+from ottla.broker.controller.tail import MetadataTail
+from ottla.broker.controller.voters import VOTER_REQUESTS
+from ottla.broker.metadata.core.image import BrokerRegistration
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.rpc.frames import RequestFrame, response_frame
+from ottla.broker.rpc.server import Caller
+from ottla.broker.rpc.values import decode_value, encode_value
+from ottla.broker.security.controller_listener import ControllerEntrance
+from ottla.broker.security.forwarding import Requester
+from ottla.broker.tasks import start_unless_stopped
+from ottla.errors import ErrorCode, KafkaError
+
+log = EventLog("controller_service")
+
+_REQUESTS: Final = {**REQUESTS, **{cls.__name__: cls for cls in VOTER_REQUESTS}}
+PROBES_S: Final = (0.0, 0.02, 0.04, 0.08, 0.16, 0.32, 0.64)
+"""Pauses before a broker's port is tried: a process that dies closes its listener last, after all its logs."""
+PROBE_TIMEOUT_S: Final = 1.0
+WAIT_MAX_MS: Final = 5_000
+"""How long a broker may have its question for metadata wait."""
+
+
+class ControllerService:
+    """One controller, as the other nodes see it."""
+
+    def __init__(
+        self,
+        entrance: ControllerEntrance,
+        runtime: ControllerRuntime,
+        tail: MetadataTail,
+        *,
+        node_id: int,
+        broker_listener_name: str,
+        cluster_id: Callable[[], str | None],
+        leader_id: Callable[[], int],
+        on_nodes_changed: Callable[[], None],
+        serve_admin: Callable[[Caller, RequestFrame], Awaitable[bytes]],
+    ) -> None:
+        """Args: broker_listener_name: The brokers' listener whose address is meant for other nodes."""
+        self._broker_listener_name = broker_listener_name
+        self._entrance = entrance
+        self._runtime = runtime
+        self._tail = tail
+        self._node_id = node_id
+        self._cluster_id = cluster_id
+        self._leader_id = leader_id
+        self._serve_admin = serve_admin
+        self._on_nodes_changed = on_nodes_changed
+        self._callers: dict[int, tuple[str, set[Caller]]] = {}
+        """By node id: the incarnation that speaks, and its connections."""
+        self._nursery: trio.Nursery | None = None
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Serve until cancelled."""
+        async with trio.open_nursery() as self._nursery:
+            self.on_active()  # a sole voter is active before it listens
+            task_status.started()
+            await self._entrance.run(self._serve, self._on_closed)
+
+    def _serve(self, caller: Caller, request: RequestFrame) -> Coroutine[Any, Any, bytes | None] | None:
+        if request.key == messages.RAFT and caller.node_id >= 0:
+            try:
+                self._runtime.quorum.receive(request.body)
+            except ValueError as error:
+                raise MalformedMessage(f"raft: {error}") from error
+            self._runtime.on_heard(caller.node_id)
+            return None
+        if request.key < messages.HELLO:
+            before, caller.answered = caller.answered, trio.Event()
+            return self._answer_in_order(caller, request, before, caller.answered)
+        return self._answer(caller, request)
+
+    async def _answer_in_order(
+        self, caller: Caller, request: RequestFrame, before: trio.Event | None, answered: trio.Event
+    ) -> bytes | None:
+        """Kafka's clients expect responses in the order of their requests."""
+        if before is not None:
+            await before.wait()
+        response = await self._answer(caller, request)
+        answered.set()
+        return response
+
+    async def _answer(self, caller: Caller, request: RequestFrame) -> bytes | None:
+        try:
+            if request.key < messages.HELLO:
+                return await self._serve_admin(caller, request)
+            body = await self._body(caller, request)
+        except MalformedMessage as error:
+            log.warning("malformed_request", peer=caller.peer, key=request.key, reason=str(error))
+            caller.close(str(error))
+            return None
+        return response_frame(request.correlation_id, body)
+
+    async def _body(self, caller: Caller, request: RequestFrame) -> bytes:
+        if request.key == messages.HELLO:
+            return encode_value(self._welcome(caller, decode_value(Hello, request.body)))
+        if caller.node_id < 0:
+            raise MalformedMessage(f"request {request.key} of a node that has not said who it is")
+        if request.key == messages.VOTERS:
+            return encode_value(Welcome(node_id=self._node_id, voters=self._runtime.quorum.voters()))
+        if request.key == messages.METADATA:
+            wanted = decode_value(MetadataRequest, request.body)
+            self._runtime.voters.on_heard(caller.node_id, wanted.offset + 1)
+            return encode_part(await self._tail.read(wanted.offset, wait_max_ms=min(wanted.wait_max_ms, WAIT_MAX_MS)))
+        try:
+            if request.key == messages.COMMITTED:
+                return encode_outcome(await self._runtime.committed_offset(), b"")
+            if request.key == messages.CONTROLLER:
+                return await self._decide(caller, request.body)
+        except KafkaError as error:
+            return encode_failure(error, leader_id=self._leader_id())
+        raise MalformedMessage(f"request {request.key} is unknown")
+
+    async def _decide(self, caller: Caller, body: bytes) -> bytes:
+        """Raises: KafkaError, MalformedMessage."""
+        name, _, value = body.partition(b"\n")
+        value, _, client = value.partition(b"\n")
+        cls = _REQUESTS.get(name.decode(errors="replace"))
+        if cls is None:
+            raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"{name!r} is nothing that this controller serves.")
+        request: Any = decode_value(cls, value)
+        requester = decode_value(Requester, client) if client else None
+        if requester is not None and not (self._runtime.is_active and self._entrance.is_caught_up):
+            raise KafkaError(ErrorCode.NOT_CONTROLLER)
+        try:
+            verdict = None
+            if requester is not None:
+                verdict = self._entrance.acls.check_for(requester, request, forwarded_by=caller.principal)
+            allowed = request if verdict is None else verdict.request
+            response, offset = (None, -1) if allowed is None else await self._runtime.decide(allowed)
+            if verdict is not None:
+                response = verdict.finish(response)
+        except KafkaError:
+            raise
+        except Exception as error:
+            log.error("request_failed", request=cls.__name__, error=error)
+            raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR) from error
+        return encode_outcome(offset, encode_value(response))
+
+    # Who is there
+
+    def _welcome(self, caller: Caller, hello: Hello) -> Welcome:
+        own_id, refusal, may_pass = self._cluster_id(), None, False
+        incarnation, others = self._callers.get(hello.node_id, ("", set()))
+        if not 0 <= hello.node_id < 2**31 - 1:
+            raise MalformedMessage(f"{hello.node_id} is no node id")
+        if hello.asks_for != self._node_id:
+            refusal = f"this is node {self._node_id}, not {hello.asks_for}: controller.quorum.voters differ"
+        elif None not in (own_id, hello.cluster_id) and own_id != hello.cluster_id:
+            refusal = f"this is cluster {own_id}, the log directories of node {hello.node_id} are of {hello.cluster_id}"
+            refusal += ": correct log.dirs or controller.quorum.voters"
+        elif hello.node_id == self._node_id or (others and incarnation != hello.incarnation_id):
+            refusal = f"another node with id {hello.node_id} is running: give each node a node.id of its own"
+            may_pass = hello.node_id != self._node_id  # it may have been killed a moment ago
+        if refusal is not None:
+            log.warning("node_refused", peer=caller.peer, node=hello.node_id, reason=refusal)
+        else:
+            caller.node_id = hello.node_id
+            others.add(caller)
+            self._callers[hello.node_id] = hello.incarnation_id, others
+            self._runtime.voters.on_connected(hello)
+            self._on_nodes_changed()
+        return Welcome(
+            node_id=self._node_id,
+            cluster_id=own_id,
+            leader_id=self._leader_id(),
+            refusal=refusal,
+            may_pass=may_pass,
+            voters=self._runtime.quorum.voters(),
+        )
+
+    def _on_closed(self, caller: Caller) -> None:
+        _, callers = self._callers.get(caller.node_id, ("", set()))
+        if caller not in callers:
+            return
+        callers.discard(caller)
+        if callers or self._nursery is None:
+            return
+        self._runtime.on_connection_lost(caller.node_id)
+        self._runtime.voters.on_disconnected(caller.node_id)
+        self._on_nodes_changed()
+        for broker in self._runtime.live_brokers():
+            if broker.broker_id == caller.node_id:
+                start_unless_stopped(self._nursery, self._probe, broker)
+
+    def on_active(self) -> None:
+        """This node decides from now on: ask all brokers whether they are there."""
+        if self._nursery is not None:
+            for broker in self._runtime.live_brokers():
+                if broker.broker_id != self._node_id:
+                    start_unless_stopped(self._nursery, self._probe, broker)
+
+    async def _probe(self, broker: BrokerRegistration) -> None:
+        """Have a broker fenced if it has no connection to this controller and its port refuses one.
+
+        The port alone proves nothing: an address that is advertised to clients may refuse a controller at all times.
+        """
+        for pause_s in PROBES_S:
+            await trio.sleep(pause_s)
+            current = {b.broker_id: b.incarnation_id for b in self._runtime.live_brokers()}
+            if current.get(broker.broker_id) != broker.incarnation_id:
+                return
+            if self._is_connected(broker.broker_id):
+                return  # `_on_closed` probes again
+            if await refuses(broker, self._broker_listener_name) and not self._is_connected(broker.broker_id):
+                self._runtime.on_broker_lost(broker.broker_id)
+                return
+
+    def _is_connected(self, node_id: int) -> bool:
+        return node_id in self._callers and bool(self._callers[node_id][1])
+
+
+async def refuses(broker: BrokerRegistration, listener_name: str) -> bool:
+    """Whether the broker's machine answers that no process listens on its port."""
+    if (endpoint := broker.endpoint(listener_name)) is None:
+        return False
+    try:
+        with trio.move_on_after(PROBE_TIMEOUT_S):
+            stream = await trio.open_tcp_stream(endpoint.host, endpoint.port)
+            await trio.aclose_forcefully(stream)
+    except OSError as error:
+        causes = error.__cause__.exceptions if isinstance(error.__cause__, BaseExceptionGroup) else (error,)
+        return all(isinstance(cause, ConnectionRefusedError) for cause in causes)
+    return False

@@ -1,0 +1,81 @@
+"""The newest of the committed metadata, kept for brokers that are no controllers and follow it from here."""
+
+from __future__ import annotations
+
+import itertools
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+import trio
+
+from ottla.broker.controller.messages import MetadataPart
+from ottla.broker.controller.quorum import CommittedBatch
+
+KEPT_BYTES_MAX: Final = 8 << 20
+"""A broker that missed more gets a snapshot."""
+
+
+class MetadataTail:
+    """Committed batches in order; `read` returns what follows an offset."""
+
+    def __init__(self, snapshot: Callable[[], Iterable[bytes]], leader_id: Callable[[], int]) -> None:
+        """Args: snapshot: The records that stand for everything up to the last batch."""
+        self.last_offset = -1
+        self.epoch = -1
+        self._snapshot = snapshot
+        self._leader_id = leader_id
+        self._batches: deque[CommittedBatch] = deque()
+        self._kept_bytes = 0
+        self._base_offset = 0
+        """The first offset that is kept."""
+        self._moved = trio.Event()
+
+    def on_committed(self, batches: Sequence[CommittedBatch]) -> None:
+        """Take in what follows."""
+        for batch in batches:
+            self._batches.append(batch)
+            self._kept_bytes += sum(map(len, batch.records))
+        while self._kept_bytes > KEPT_BYTES_MAX and len(self._batches) > 1:
+            dropped = self._batches.popleft()
+            self._kept_bytes -= sum(map(len, dropped.records))
+            self._base_offset = dropped.last_offset + 1
+        self._move(batches[-1].last_offset, batches[-1].epoch)
+
+    def on_snapshot(self, last_offset: int, epoch: int) -> None:
+        """Everything up to an offset was replaced."""
+        self._batches.clear()
+        self._kept_bytes = 0
+        self._base_offset = last_offset + 1
+        self._move(last_offset, epoch)
+
+    def _move(self, last_offset: int, epoch: int) -> None:
+        self.last_offset, self.epoch = last_offset, epoch
+        self._moved.set()
+        self._moved = trio.Event()
+
+    async def wait_for(self, offset: int) -> None:
+        """Return when everything up to and including `offset` is committed here."""
+        while self.last_offset < offset:
+            await self._moved.wait()
+
+    async def read(self, offset: int, *, wait_max_ms: int) -> MetadataPart:
+        """Return what follows `offset`, once there is something or the time is over."""
+        with trio.move_on_after(wait_max_ms / 1000):
+            await self.wait_for(offset + 1)
+        if self.last_offset <= offset:
+            return self._part(offset, [], is_snapshot=False)
+        if offset + 1 < self._base_offset:
+            return self._part(self.last_offset, list(self._snapshot()), is_snapshot=True)
+        missed = list(itertools.takewhile(lambda batch: batch.base_offset > offset, reversed(self._batches)))
+        records = [record for batch in reversed(missed) for record in batch.records]
+        return self._part(self.last_offset, records, is_snapshot=False)
+
+    def _part(self, last_offset: int, records: Sequence[bytes], *, is_snapshot: bool) -> MetadataPart:
+        return MetadataPart(
+            leader_id=self._leader_id(),
+            last_offset=last_offset,
+            epoch=self.epoch,
+            is_snapshot=is_snapshot,
+            records=records,
+        )

@@ -1,0 +1,1 @@
+"""What the group, transaction and share coordinators have in common: shards of an internal topic."""

@@ -1,0 +1,185 @@
+"""An internal topic that a coordinator keeps its state in: making it, and coordinating where this broker leads it.
+
+The topic is made when somebody first asks for a coordinator, and the answer waits until it is served: a client that
+then goes on does not meet an error. Kafka answers COORDINATOR_NOT_AVAILABLE instead, and clients sleep.
+"""
+
+from __future__ import annotations
+
+import functools
+import uuid
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from ottla._native import DataPlane, Partition, RecordBatch, build_batch, decode_batches
+from ottla._protocol.messages.create_topics import (
+    CreatableTopic,
+    CreatableTopicConfig,
+    CreateTopicsRequest,
+    CreateTopicsResponse,
+)
+from ottla.broker.coordinator.core.partitioning import partition_of
+from ottla.broker.coordinator.runtime import LostTail
+from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.threads import in_thread
+from ottla.errors import ErrorCode, KafkaError
+
+if TYPE_CHECKING:
+    from ottla.broker.coordinator.core.shard import Batch
+    from ottla.broker.coordinator.runtime import CoordinatorRuntime
+    from ottla.broker.metadata.runtime import Published
+
+log = EventLog("coordinated_topic")
+
+CREATE_TIMEOUT_MS: Final = 30_000
+HEARING_S: Final = 2.0
+HEARING_CHECK_S: Final = 0.01
+
+
+class NativePartitionLog:
+    """A native partition as a shard's log."""
+
+    def __init__(self, partition: Partition, *, compression: str, leader_epoch: int) -> None:
+        self._partition = partition
+        self._compression = compression
+        self._leader_epoch = leader_epoch
+
+    def append(self, batch: Batch) -> None:
+        expected = self._leader_epoch, batch.base_offset
+        if batch.marker is not None:
+            self._partition.append_marker(**batch.marker._asdict(), wall_ms=batch.wall_ms, expected=expected)
+            return
+        rows = [(record.key, record.value, batch.wall_ms, ()) for record in batch.records]
+        if batch.producer is None:
+            built, guard = build_batch(rows, compression=self._compression), None
+        else:
+            producer_id, producer_epoch, guard = batch.producer
+            built = build_batch(
+                rows,
+                compression=self._compression,
+                producer_id=producer_id,
+                producer_epoch=producer_epoch,
+                transactional=True,
+            )
+        self._partition.append_batch(built, wall_ms=batch.wall_ms, expected=expected, guard=guard)
+
+    async def read(self, offset: int, *, bytes_max: int, latest_only: bool) -> Sequence[RecordBatch]:
+        read = functools.partial(self._partition.read_records, offset, max_bytes=bytes_max, latest_only=latest_only)
+        return decode_batches(await in_thread(read))
+
+    def offsets(self) -> tuple[int, int, int]:
+        found = self._partition.offsets()
+        return found.log_start_offset, found.high_watermark, found.log_end_offset
+
+    def take_lost_tail(self) -> LostTail | None:
+        cut = self._partition.take_lost_tail()
+        return None if cut is None else LostTail(*cut)
+
+
+class CoordinatedTopic:
+    """One internal topic, as its coordinator on this broker sees it."""
+
+    def __init__(
+        self,
+        name: str,
+        runtime: CoordinatorRuntime[Any],
+        *,
+        plane: DataPlane,
+        node_id: int,
+        image: Callable[[], MetadataImage],
+        create_topics: Callable[[CreateTopicsRequest], Awaitable[CreateTopicsResponse]],
+    ) -> None:
+        """
+        Args:
+            runtime: Where the shards of the partitions that this broker leads are to run.
+            image: The metadata now.
+            create_topics: Has topics made; returns when they are served.
+        """
+        self.name = name
+        self._runtime = runtime
+        self._plane = plane
+        self._node_id = node_id
+        self._image = image
+        self._create_topics = create_topics
+        self._creating = trio.Lock()
+        self._led: dict[int, tuple[uuid.UUID, int]] = {}
+        """Topic id and leader epoch of the partitions that this broker leads."""
+        self._partition_count = 0
+
+    def follow(self, published: Published, *, compression: str) -> None:
+        """Lead and resign as the metadata says, once its partitions are served and the broker is registered.
+
+        Args:
+            compression: Codec of what the shards that start now will append.
+        """
+        topic = published.image.topic(self.name)
+        led: dict[int, tuple[uuid.UUID, int]] = {}
+        if topic is not None and published.is_registered:
+            led = {
+                i: (topic.topic_id, p.leader_epoch) for i, p in topic.partitions.items() if p.leader == self._node_id
+            }
+        self._partition_count = 0 if topic is None else len(topic.partitions)
+        for partition in self._led.keys() - led.keys():
+            self._runtime.stop(partition)
+        for partition, lead in list(led.items()):
+            if self._led.get(partition) != lead and not self._start(partition, lead[1], compression):
+                del led[partition]
+        self._led = led
+
+    def _start(self, partition: int, leader_epoch: int, compression: str) -> bool:
+        """Coordinate what lives in a partition; False if it is not served."""
+        native = self._plane.partition(self.name, partition)
+        if native is None:
+            # It could not be opened, and whoever tried has said why: nobody coordinates what is in it until it can.
+            self._runtime.stop(partition)
+            return False
+        native.watch()
+        self._runtime.start(partition, NativePartitionLog(native, compression=compression, leader_epoch=leader_epoch))
+        return True
+
+    def leader_epoch(self, partition: int) -> int | None:
+        """The epoch in which this broker leads a partition; None: it does not."""
+        lead = self._led.get(partition)
+        return None if lead is None else lead[1]
+
+    def partition_for(self, key: str) -> int:
+        """Where an id lives. Raises: KafkaError (NOT_COORDINATOR: there is no topic yet, so nobody is)."""
+        if not self._partition_count:
+            raise KafkaError(ErrorCode.NOT_COORDINATOR)
+        return partition_of(key, self._partition_count)
+
+    def leader_of(self, partition: int) -> int:
+        """The broker that coordinates what is in a partition; -1: none."""
+        found = self._image().partition(self.name, partition)
+        return -1 if found is None else found.leader
+
+    async def ensure(self, *, partitions: int, replication_factor: int, configs: Mapping[str, str]) -> None:
+        """Make the topic unless it is there. Raises: KafkaError (COORDINATOR_NOT_AVAILABLE)."""
+        if self._partition_count:
+            return
+        async with self._creating:
+            if self._partition_count:
+                return
+            topic = CreatableTopic(
+                name=self.name,
+                num_partitions=partitions,
+                replication_factor=replication_factor,
+                configs=tuple([CreatableTopicConfig(name=name, value=value) for name, value in configs.items()]),
+            )
+            try:
+                response = await self._create_topics(CreateTopicsRequest(topics=(topic,), timeout_ms=CREATE_TIMEOUT_MS))
+            except KafkaError as error:
+                raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(error)) from error
+            (result,) = response.topics
+            if result.error_code is ErrorCode.TOPIC_ALREADY_EXISTS:
+                # Another broker had it made a moment ago, and this one is about to hear of it.
+                with trio.move_on_after(HEARING_S):
+                    while not self._partition_count:  # noqa: ASYNC110  # as rare as it is short
+                        await trio.sleep(HEARING_CHECK_S)
+            if result.error_code not in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS) or not self._partition_count:
+                code, reason = result.error_code.name, result.error_message
+                log.warning("internal_topic_not_created", topic=self.name, error=code, reason=reason)
+                raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)

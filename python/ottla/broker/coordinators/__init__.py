@@ -1,1 +1,0 @@
-"""The shells of the group, transaction and share coordinators."""

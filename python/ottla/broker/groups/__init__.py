@@ -1,0 +1,1 @@
+"""The group coordinator: membership in all four group protocols, and committed offsets."""

@@ -1,0 +1,1 @@
+"""Sans-I/O state and rebalance protocol of classic groups."""

@@ -1,0 +1,1 @@
+"""The group coordinator's state machine, and what all group types share."""

@@ -1,0 +1,1 @@
+"""Sans-I/O state, records and heartbeats of streams groups."""

@@ -1,0 +1,127 @@
+"""What a streams group's topology comes to with the topics that there are: tasks, topics to be made, or what is wrong.
+
+Source: Kafka's `InternalTopicManager` and `CopartitionedTopicsEnforcer`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import field
+from enum import IntEnum
+
+from ottla._common.frozen import frozen
+from ottla.broker.groups.streams.core.records import Subtopology, Topic
+
+
+class Status(IntEnum):
+    """What a heartbeat's answer tells besides."""
+
+    STALE_TOPOLOGY = 0
+    MISSING_SOURCE_TOPICS = 1
+    INCORRECTLY_PARTITIONED_TOPICS = 2
+    MISSING_INTERNAL_TOPICS = 3
+    SHUTDOWN_APPLICATION = 4
+
+
+class _Wrong(Exception):
+    def __init__(self, status: Status, detail: str) -> None:
+        super().__init__(detail)
+        self.status = status
+
+
+@frozen
+class Configured:
+    """`tasks` is empty unless all is well."""
+
+    tasks: Mapping[str, int] = field(default_factory=dict)
+    """Subtopology -> how many."""
+    missing: tuple[Topic, ...] = ()
+    """To be made, with their numbers of partitions."""
+    problem: tuple[Status, str] | None = None
+
+
+def topics_of(subtopologies: Iterable[Subtopology]) -> set[str]:
+    """All names that matter."""
+    return {
+        name
+        for sub in subtopologies
+        for name in (
+            *sub.source_topics,
+            *(topic.name for topic in (*sub.repartition_source_topics, *sub.state_changelog_topics)),
+        )
+    }
+
+
+def configure(subtopologies: tuple[Subtopology, ...], count_of: Callable[[str], int]) -> Configured:
+    """Args: count_of: How many partitions a topic has; 0: there is none."""
+    try:
+        counts = _counts(subtopologies, count_of)
+        tasks = {
+            sub.subtopology_id: max(
+                (counts[name] for name in (*sub.source_topics, *(t.name for t in sub.repartition_source_topics))),
+                default=0,
+            )
+            for sub in subtopologies
+        }
+        wanted = [(topic, counts[topic.name]) for sub in subtopologies for topic in sub.repartition_source_topics]
+        wanted += [(topic, tasks[sub.subtopology_id]) for sub in subtopologies for topic in sub.state_changelog_topics]
+        missing = {}
+        for topic, count in wanted:
+            there = count_of(topic.name)
+            if not there:
+                missing[topic.name] = Topic(
+                    name=topic.name,
+                    partitions=count,
+                    replication_factor=topic.replication_factor,
+                    topic_configs=topic.topic_configs,
+                )
+            elif there != count:
+                text = f"Existing topic {topic.name} has {there} partitions, and the application needs {count}."
+                raise _Wrong(Status.INCORRECTLY_PARTITIONED_TOPICS, text)
+    except _Wrong as wrong:
+        return Configured(problem=(wrong.status, str(wrong)))
+    if missing:
+        text = f"Internal topics are missing: [{', '.join(sorted(missing))}]"
+        return Configured(missing=tuple(missing.values()), problem=(Status.MISSING_INTERNAL_TOPICS, text))
+    return Configured(tasks=tasks)
+
+
+def _counts(subtopologies: tuple[Subtopology, ...], count_of: Callable[[str], int]) -> dict[str, int]:
+    """Partitions of all topics that are read."""
+    internal = {topic.name: topic.partitions for sub in subtopologies for topic in sub.repartition_source_topics}
+    sources = {name for sub in subtopologies for name in sub.source_topics if name not in internal}
+    counts = {name: count_of(name) for name in sources}
+    absent = sorted(name for name, count in counts.items() if not count)
+    if absent:
+        raise _Wrong(Status.MISSING_SOURCE_TOPICS, f"Source topics {', '.join(absent)} are missing.")
+    counts |= {name: count for name, count in internal.items() if count}
+    free = {name for name, count in internal.items() if not count}
+    for _ in range(len(free) + 1):
+        before = dict(counts)
+        for name in free:
+            writers = [sub for sub in subtopologies if name in sub.repartition_sink_topics]
+            read = (
+                n for sub in writers for n in (*sub.source_topics, *(t.name for t in sub.repartition_source_topics))
+            )
+            counts[name] = max((counts.get(each, 0) for each in read), default=0)
+        for sub in subtopologies:
+            _copartition(sub, counts, free)
+        if counts == before:
+            break
+    unknown = sorted(name for name in free if not counts.get(name))
+    if unknown:
+        text = f"Nothing says how many partitions these topics need: {', '.join(unknown)}."
+        raise _Wrong(Status.MISSING_SOURCE_TOPICS, text)
+    return counts
+
+
+def _copartition(sub: Subtopology, counts: dict[str, int], free: set[str]) -> None:
+    for group in sub.copartition_groups:
+        names = [sub.source_topics[place] for place in group.source_topics]
+        names += [sub.repartition_source_topics[place].name for place in group.repartition_source_topics]
+        fixed = {name: counts[name] for name in names if name not in free}
+        if len(set(fixed.values())) > 1:
+            text = f"Following topics do not have the same number of partitions: {dict(sorted(fixed.items()))}"
+            raise _Wrong(Status.INCORRECTLY_PARTITIONED_TOPICS, text)
+        wanted = max(fixed.values(), default=max((counts.get(name, 0) for name in names), default=0))
+        counts |= {name: wanted for name in names if name in free}

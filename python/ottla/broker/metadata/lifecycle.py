@@ -1,0 +1,216 @@
+"""This broker in the eyes of the controller: registered under an epoch, kept alive by heartbeats, unfenced, let go."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+import trio
+
+from ottla._protocol.messages.allocate_producer_ids import AllocateProducerIdsRequest, AllocateProducerIdsResponse
+from ottla._protocol.messages.assign_replicas_to_dirs import (
+    AssignReplicasToDirsRequest,
+    AssignReplicasToDirsRequestDirectoryData,
+    AssignReplicasToDirsRequestPartitionData,
+    AssignReplicasToDirsRequestTopicData,
+    AssignReplicasToDirsResponse,
+)
+from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatRequest, BrokerHeartbeatResponse
+from ottla._protocol.messages.broker_registration import (
+    BrokerRegistrationRequest,
+    BrokerRegistrationResponse,
+    Feature,
+    Listener,
+)
+from ottla.broker.controller.core.feature_control import supported_feature_ranges
+from ottla.broker.metadata.core.records import Endpoint
+from ottla.broker.metadata.runtime import MetadataPublisher
+from ottla.broker.network.context import Controller
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.replication.core.roles import Replica
+from ottla.errors import ErrorCode, KafkaError
+
+log = EventLog("lifecycle")
+
+RETRY_S: Final = 0.1
+"""Between attempts while the controller cannot answer or does not let the broker in yet."""
+LEAVING_S: Final = 0.05
+"""Between questions whether the broker may go."""
+
+
+_REFUSALS: Final = {
+    ErrorCode.DUPLICATE_BROKER_REGISTRATION: "another broker with this node.id is running, or has just ended",
+    ErrorCode.INCONSISTENT_CLUSTER_ID: "the log directories or the controllers' addresses are another cluster's",
+    ErrorCode.INVALID_REGISTRATION: "the controller's log says why; a log directory may be another broker's",
+    ErrorCode.UNSUPPORTED_VERSION: "the cluster runs at feature levels that this release does not know",
+}
+"""What a controller elsewhere means: its answer holds a code, and no words."""
+
+
+class BrokerLifecycle:
+    """Registers and stays registered. `broker_epoch` is -1 before `start`."""
+
+    def __init__(
+        self,
+        controller: Controller,
+        metadata: MetadataPublisher,
+        *,
+        node_id: int,
+        incarnation_id: uuid.UUID,
+        cluster_id: str,
+        directory_ids: Sequence[uuid.UUID],
+        endpoints: Sequence[Endpoint],
+        rack: str | None,
+        heartbeat_interval_ms: int,
+    ) -> None:
+        self.broker_epoch = -1
+        self.answered_s = 0.0
+        """When a controller last answered a heartbeat, by Trio's clock."""
+        self._answered = trio.Event()
+        self._wants_shut_down = False
+        self._controller = controller
+        self._metadata = metadata
+        self._heartbeat_interval_s = heartbeat_interval_ms / 1000
+        self.node_id = node_id
+        self._registration = BrokerRegistrationRequest(
+            broker_id=node_id,
+            cluster_id=cluster_id,
+            incarnation_id=incarnation_id,
+            listeners=tuple(
+                Listener(name=at.name, host=at.host, port=at.port, security_protocol=at.security_protocol)
+                for at in endpoints
+            ),
+            features=tuple(
+                Feature(
+                    name=feature.name,
+                    min_supported_version=feature.min_supported_version,
+                    max_supported_version=feature.max_supported_version,
+                )
+                for feature in supported_feature_ranges()
+            ),
+            rack=rack,
+            log_dirs=tuple(directory_ids),
+        )
+
+    async def start(self, *, previous_broker_epoch: int = -1) -> None:
+        """Register and return once the broker is unfenced and its partitions are served.
+
+        Args: previous_broker_epoch: Of the last run, if all that it acknowledged is still here.
+        Raises: KafkaError, if the controller refuses what will not change by itself.
+        """
+        self._registration = replace(self._registration, previous_broker_epoch=previous_broker_epoch)
+        await self._register()
+        while True:
+            response = await self._heartbeat(is_starting=True)
+            if response is not None and not response.is_fenced:
+                break
+            await trio.sleep(RETRY_S)
+        log.info("unfenced", broker_epoch=self.broker_epoch)
+
+    async def run(self) -> None:
+        """Send heartbeats until cancelled. Raises: KafkaError as `start`, if this broker was forgotten."""
+        while True:
+            await trio.sleep(self._heartbeat_interval_s)
+            await self._heartbeat()
+
+    async def leave(self) -> None:
+        """Return when others lead what this broker led, and all know it. It serves until then."""
+        self._wants_shut_down = True
+        while True:
+            response = await self._heartbeat()
+            if response is not None and (response.should_shut_down or response.error_code is not ErrorCode.NONE):
+                log.info("let_go", broker_epoch=self.broker_epoch)
+                return
+            await trio.sleep(LEAVING_S)
+
+    async def wait_answered(self) -> None:
+        """Return when a controller answers the next heartbeat."""
+        await self._answered.wait()
+
+    async def allocate_producer_ids(self) -> range:
+        """Get a block of producer ids from the controller. Raises: KafkaError."""
+        request = AllocateProducerIdsRequest(broker_id=self.node_id, broker_epoch=self.broker_epoch)
+        response: AllocateProducerIdsResponse = await self._controller.handle(request)
+        if response.error_code is not ErrorCode.NONE:
+            raise KafkaError(response.error_code)
+        return range(response.producer_id_start, response.producer_id_start + response.producer_id_len)
+
+    async def assign_replicas_to_dirs(self, assignments: Mapping[Replica, uuid.UUID]) -> None:
+        """Tell the controller in which log directories replicas of this broker are; it keeps those that it knows.
+
+        Raises: KafkaError.
+        """
+        directories: dict[uuid.UUID, dict[uuid.UUID, list[int]]] = {}
+        for (topic_id, index), directory in assignments.items():
+            directories.setdefault(directory, {}).setdefault(topic_id, []).append(index)
+        request = AssignReplicasToDirsRequest(
+            broker_id=self.node_id,
+            broker_epoch=self.broker_epoch,
+            directories=tuple(
+                AssignReplicasToDirsRequestDirectoryData(
+                    id_=directory,
+                    topics=tuple(
+                        AssignReplicasToDirsRequestTopicData(
+                            topic_id=topic_id,
+                            partitions=tuple(map(_partition, indexes)),
+                        )
+                        for topic_id, indexes in topics.items()
+                    ),
+                )
+                for directory, topics in directories.items()
+            ),
+        )
+        response: AssignReplicasToDirsResponse = await self._controller.handle(request)
+        if response.error_code is not ErrorCode.NONE:
+            raise KafkaError(response.error_code)
+
+    async def _register(self) -> None:
+        said = None
+        while True:
+            try:
+                response: BrokerRegistrationResponse = await self._controller.handle(self._registration)
+                if response.error_code is ErrorCode.NONE:
+                    self.broker_epoch = response.broker_epoch
+                    return
+                raise KafkaError(response.error_code, _REFUSALS.get(response.error_code))
+            except KafkaError as refused:
+                if not _may_pass(refused.code):
+                    raise
+                if str(refused) != said:
+                    said = str(refused)
+                    log.warning("registration_refused", reason=said, retry_s=RETRY_S)
+            await trio.sleep(RETRY_S)
+
+    async def _heartbeat(self, *, is_starting: bool = False) -> BrokerHeartbeatResponse | None:
+        """Register anew if the controller forgot this broker. None: there was no answer."""
+        request = BrokerHeartbeatRequest(
+            broker_id=self.node_id,
+            broker_epoch=self.broker_epoch,
+            current_metadata_offset=self._metadata.image.offset,
+            want_shut_down=self._wants_shut_down,
+        )
+        try:
+            response: BrokerHeartbeatResponse = await self._controller.handle(request)
+        except KafkaError as error:
+            if is_starting and not _may_pass(error.code):
+                raise
+            log.warning("heartbeat_failed", reason=str(error))
+            return None
+        self.answered_s = trio.current_time()
+        self._answered.set()
+        self._answered = trio.Event()
+        if response.error_code in (ErrorCode.STALE_BROKER_EPOCH, ErrorCode.BROKER_ID_NOT_REGISTERED):
+            log.warning("registration_lost", reason=response.error_code.name)
+            await self._register()
+        return response
+
+
+def _partition(index: int) -> AssignReplicasToDirsRequestPartitionData:
+    return AssignReplicasToDirsRequestPartitionData(partition_index=index)
+
+
+def _may_pass(refusal: ErrorCode) -> bool:
+    """Whether asking again can help: another broker of this id may end, another controller may take over."""
+    return refusal.retriable or refusal is ErrorCode.DUPLICATE_BROKER_REGISTRATION

@@ -1,0 +1,96 @@
+"""What a Metadata response must know of other brokers in the moment of a failover.
+
+A client that loses its connection to a leader asks another broker at once, often before any node has noticed the
+loss. If the response names the dead leader, librdkafka asks again only a second later. So a broker first has each
+leader in the response answer a request. If one does not, the response waits until the controller has fenced it.
+See docs/decisions/failover.md.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Iterable
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from ottla._protocol.messages.fetch import FetchRequest
+from ottla._protocol.versions import ApiKey
+from ottla.broker.tasks import start_unless_stopped
+from ottla.errors import KafkaError
+
+if TYPE_CHECKING:
+    from ottla.broker.metadata.core.image import MetadataImage
+    from ottla.broker.rpc.broker_peers import BrokerPeers
+
+HOLD_S: Final = 1.0
+"""How long responses wait for a silent broker. After that none waits for it until it has answered again."""
+RETRY_S: Final = 0.01
+LISTED_S: Final = 3.0
+"""How long a fenced broker counts as `just_fenced`."""
+_PING: Final = FetchRequest(max_wait_ms=0)
+"""The I/O thread answers it, however busy the other broker's Python is."""
+
+
+class Liveness:
+    """Asks other brokers whether they live, one request at a time for each. Idle brokers send nothing."""
+
+    def __init__(self, peers: BrokerPeers) -> None:
+        self._peers = peers
+        self._unfenced: set[int] = set()
+        self._fenced_s: dict[int, float] = {}
+        self._silent: set[int] = set()
+        self._asking: set[int] = set()
+        self._next: dict[int, trio.Event] = {}
+        """By broker, what the next request settles. One that is under way may have been answered before a crash."""
+        self._nursery: trio.Nursery | None = None
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Ask on demand, until cancelled."""
+        async with trio.open_nursery() as self._nursery:
+            task_status.started()
+            await trio.sleep_forever()
+
+    def on_image(self, image: MetadataImage) -> None:
+        unfenced = {broker_id for broker_id, broker in image.brokers.items() if not broker.fenced}
+        self._fenced_s |= dict.fromkeys(self._unfenced - unfenced, trio.current_time())
+        self._unfenced = unfenced
+        self._silent &= unfenced
+
+    def just_fenced(self) -> Collection[int]:
+        """The brokers that were fenced within `LISTED_S`."""
+        return [broker_id for broker_id, at_s in self._fenced_s.items() if trio.current_time() < at_s + LISTED_S]
+
+    async def confirm(self, broker_ids: Iterable[int]) -> None:
+        """Return when each broker has answered since this call or is fenced; after `HOLD_S` at the latest."""
+        assert self._nursery is not None
+        waits = []
+        for broker_id in sorted(self._unfenced.intersection(broker_ids)):
+            settled = self._next.setdefault(broker_id, trio.Event())
+            if broker_id not in self._silent:
+                waits.append(settled)
+            if broker_id not in self._asking:
+                self._asking.add(broker_id)
+                start_unless_stopped(self._nursery, self._ask, broker_id)
+        with trio.move_on_after(HOLD_S):
+            for settled in waits:
+                await settled.wait()
+
+    async def _ask(self, broker_id: int) -> None:
+        while (settled := self._next.pop(broker_id, None)) is not None:
+            with trio.move_on_after(HOLD_S) as patience:
+                await self._ping(broker_id)
+            settled.set()
+            if not patience.cancelled_caught:
+                self._silent.discard(broker_id)
+                continue
+            self._silent.add(broker_id)
+            self._next.pop(broker_id, settled).set()
+        self._asking.remove(broker_id)
+
+    async def _ping(self, broker_id: int) -> None:
+        while broker_id in self._unfenced:
+            with contextlib.suppress(KafkaError):
+                await self._peers.request(broker_id, ApiKey.FETCH, _PING)
+                return
+            await trio.sleep(RETRY_S)

@@ -1,0 +1,80 @@
+"""ApiVersions: what this broker speaks and which features are finalised. Served before anything else (KIP-511).
+
+From version 5 on a client may say whom it means to reach, by what Metadata told it: where another cluster or node has
+taken the address over, it is told to begin with its bootstrap servers again.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import cache
+from typing import Final
+
+from ottla._protocol.messages.api_versions import (
+    ApiVersion,
+    ApiVersionsRequest,
+    ApiVersionsResponse,
+    FinalizedFeatureKey,
+    SupportedFeatureKey,
+)
+from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.core.features import SUPPORTED_FEATURES
+from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.network.context import RequestContext
+from ottla.errors import ErrorCode
+
+_SOFTWARE: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
+_SOFTWARE_FROM_VERSION: Final = 3
+_ZERO_MINIMUM_FROM_VERSION: Final = 4
+"""Older clients stumble over features whose lowest level is 0; they are not shown any (KAFKA-17011)."""
+
+_NO_NODE: Final = -1
+_ANYBODY: Final = (None, _NO_NODE)
+
+
+@cache
+def _api_keys() -> tuple[ApiVersion, ...]:
+    from ottla.broker.network.dispatch import ADVERTISED
+
+    return tuple(ApiVersion(api_key=key, min_version=low, max_version=high) for key, (low, high) in ADVERTISED.items())
+
+
+def handle_api_versions(context: RequestContext, request: ApiVersionsRequest) -> ApiVersionsResponse:
+    if context.version >= _SOFTWARE_FROM_VERSION:
+        name, version = request.client_software_name, request.client_software_version
+        if not (_SOFTWARE.fullmatch(name) and _SOFTWARE.fullmatch(version)):
+            return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST)
+        context.connection.software = (name, version)
+    error = _address_error(context, request)
+    if error is not ErrorCode.NONE:
+        return ApiVersionsResponse(error_code=error)
+    return with_features(_api_keys(), context.broker.metadata.image, context.version)
+
+
+def with_features(api_keys: tuple[ApiVersion, ...], image: MetadataImage, version: int) -> ApiVersionsResponse:
+    """The response that names these APIs, the supported features and the finalised ones."""
+    return ApiVersionsResponse(
+        api_keys=api_keys,
+        supported_features=tuple(
+            SupportedFeatureKey(name=name, min_version=low, max_version=high)
+            for name, (low, high) in SUPPORTED_FEATURES.items()
+            if low > 0 or version >= _ZERO_MINIMUM_FROM_VERSION
+        ),
+        finalized_features_epoch=image.offset,
+        finalized_features=tuple(
+            FinalizedFeatureKey(name=name, max_version_level=level, min_version_level=level)
+            for name, level in image.features.items()
+        ),
+    )
+
+
+def _address_error(context: RequestContext, request: ApiVersionsRequest) -> ErrorCode:
+    """What is wrong with the cluster and the node that the client means to reach; before version 5 it names none."""
+    meant = (request.cluster_id, request.node_id)
+    if meant in (_ANYBODY, (context.broker.cluster_id, context.broker.node_id)):
+        return ErrorCode.NONE
+    is_whole = request.cluster_id is not None and request.node_id != _NO_NODE
+    return ErrorCode.REBOOTSTRAP_REQUIRED if is_whole else ErrorCode.INVALID_REQUEST
+
+
+HANDLERS: Final = {ApiKey.API_VERSIONS: handle_api_versions}

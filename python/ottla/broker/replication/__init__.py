@@ -1,0 +1,1 @@
+"""Partition roles, ISR changes and replication throttles. The replica fetchers are in Rust."""

@@ -1,0 +1,156 @@
+"""AlterPartition: what the leaders of this broker propose about who is in sync, and what the controller makes of it.
+
+The data plane notices that a follower has caught up or lags; it may not act on that alone, or a deposed leader could
+acknowledge what the next one does not have.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import trio
+
+from ottla._protocol.messages.alter_partition import (
+    AlterPartitionRequest,
+    AlterPartitionRequestPartitionData,
+    AlterPartitionRequestTopicData,
+    AlterPartitionResponse,
+    AlterPartitionResponsePartitionData,
+    BrokerState,
+)
+from ottla.broker.clock import now_ms, wall_ms
+from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.observability.event_log import EventLog
+from ottla.errors import ErrorCode, KafkaError
+
+if TYPE_CHECKING:
+    from ottla._native import DataPlane
+    from ottla.broker.network.context import Controller
+
+log = EventLog("isr")
+
+Proposal: TypeAlias = tuple[str, int, int, int, list[tuple[int, int]]]
+"""Topic, partition, leader epoch, partition epoch, and the new ISR with broker epochs."""
+
+RETRY_S: Final = 0.05
+PROPOSALS_MAX: Final = 250
+"""In one request: the controller decides on all of them in one step, and sends no heartbeat meanwhile."""
+_TRIED_AGAIN: Final = frozenset({ErrorCode.NOT_CONTROLLER, ErrorCode.STALE_BROKER_EPOCH})
+"""The controller that answered knows less than this leader, or this broker is about to register again."""
+_NOT_DONE: Final = frozenset({ErrorCode.INELIGIBLE_REPLICA, ErrorCode.OPERATION_NOT_ATTEMPTED})
+"""After these the ISR is surely the one that it was."""
+
+
+class IsrChanges:
+    """Carries proposals to the controller, one request at a time: what gathers meanwhile goes together."""
+
+    def __init__(
+        self,
+        plane: DataPlane,
+        controller: Controller,
+        *,
+        node_id: int,
+        broker_epoch: Callable[[], int],
+        image: Callable[[], MetadataImage],
+    ) -> None:
+        self._plane = plane
+        self._controller = controller
+        self._node_id = node_id
+        self._broker_epoch = broker_epoch
+        self._image = image
+        self.changes = 0
+        """ISRs that were changed on this broker's word."""
+
+    async def run(self) -> None:
+        """Propose until cancelled."""
+        fileno = self._plane.replication_fileno()
+        while True:
+            await trio.lowlevel.wait_readable(fileno)
+            proposals = self._plane.take_isr_changes()
+            while proposals:
+                again = await self._propose(proposals[:PROPOSALS_MAX])
+                proposals = proposals[PROPOSALS_MAX:] + again
+                if again:
+                    await trio.sleep(RETRY_S)
+                    proposals += self._plane.take_isr_changes()
+
+    async def _propose(self, proposals: Sequence[Proposal]) -> list[Proposal]:
+        """Ask the controller; returns what is to be asked again."""
+        image = self._image()
+        by_topic: dict[uuid.UUID, dict[int, Proposal]] = defaultdict(dict)
+        for proposal in proposals:
+            topic_id = image.topic_ids.get(proposal[0])
+            if topic_id is None:
+                self._plane.refuse_isr_change(proposal[0], proposal[1], proposal[3])
+            else:
+                by_topic[topic_id][proposal[1]] = proposal
+        if not by_topic:
+            return []
+        request = AlterPartitionRequest(
+            broker_id=self._node_id,
+            broker_epoch=self._broker_epoch(),
+            topics=tuple(
+                AlterPartitionRequestTopicData(topic_id=topic_id, partitions=tuple(map(_wanted, partitions.values())))
+                for topic_id, partitions in by_topic.items()
+            ),
+        )
+        try:
+            response: AlterPartitionResponse = await self._controller.handle(request)
+        except KafkaError as error:
+            log.warning("isr_changes_not_answered", reason=str(error), count=len(proposals))
+            return list(proposals)
+        if response.error_code is not ErrorCode.NONE:
+            log.warning("isr_changes_refused", reason=response.error_code.name, count=len(proposals))
+            return list(proposals)
+        again: list[Proposal] = []
+        for topic in response.topics:
+            partitions: dict[int, Proposal] = {} if topic.topic_id is None else by_topic.get(topic.topic_id, {})
+            for answer in topic.partitions:
+                proposed = partitions.get(answer.partition_index)
+                if proposed is None or self._image().topic_ids.get(proposed[0]) != topic.topic_id:
+                    continue  # the epochs of a deleted topic would outrank those of a new one with its name
+                if not self._take_answer(proposed, answer):
+                    again.append(proposed)
+        return again
+
+    def _take_answer(self, proposal: Proposal, answer: AlterPartitionResponsePartitionData) -> bool:
+        """Returns whether that was the last word on a proposal."""
+        topic, index, _, partition_epoch, _ = proposal
+        if answer.error_code in _TRIED_AGAIN:
+            return False
+        partition = self._image().partition(topic, index)
+        if answer.error_code is not ErrorCode.NONE or partition is None:
+            log.info("isr_change_refused", topic=topic, partition=index, reason=answer.error_code.name)
+            if answer.error_code in _NOT_DONE:
+                self._plane.refuse_isr_change(topic, index, partition_epoch)
+            # Else an earlier attempt may have been carried out: the metadata will say what counts.
+            return True
+        self.changes += 1
+        log.info("isr_changed", topic=topic, partition=index, isr=",".join(map(str, answer.isr)))
+        try:
+            self._plane.lead(
+                topic,
+                index,
+                leader_epoch=answer.leader_epoch,
+                partition_epoch=answer.partition_epoch,
+                replicas=partition.replicas,
+                isr=answer.isr,
+                now_ms=now_ms(),
+                wall_ms=wall_ms(),
+            )
+        except KeyError:
+            log.info("isr_change_too_late", topic=topic, partition=index)
+        return True
+
+
+def _wanted(proposal: Proposal) -> AlterPartitionRequestPartitionData:
+    _, index, leader_epoch, partition_epoch, isr = proposal
+    return AlterPartitionRequestPartitionData(
+        partition_index=index,
+        leader_epoch=leader_epoch,
+        partition_epoch=partition_epoch,
+        new_isr_with_epochs=tuple(BrokerState(broker_id=node, broker_epoch=epoch) for node, epoch in isr),
+    )

@@ -1,0 +1,104 @@
+"""Connections to the other brokers, by the addresses that the metadata has.
+
+A broker serves the requests of a connection one after the other, and a marker may wait long for its followers. So each
+request has a connection to itself, out of a small pool.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from ottla._protocol.errors import MalformedMessage
+from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.rpc.dialer import Credentials
+from ottla.broker.rpc.peer import Address, Peer
+from ottla.broker.tasks import start_unless_stopped
+from ottla.errors import ErrorCode, KafkaError
+
+ANSWER_TIMEOUT_S: Final = 30.0
+CONNECTIONS_MAX: Final = 16
+"""To one broker; more requests wait."""
+FENCED_CHECK_S: Final = 0.5
+
+
+class BrokerPeers:
+    """Asks other brokers what Kafka's brokers ask each other."""
+
+    def __init__(
+        self, image: Callable[[], MetadataImage], *, listener_name: str, credentials: Credentials | None = None
+    ) -> None:
+        """Args: listener_name: Through which brokers speak with each other; the first one where a broker lacks it."""
+        self._credentials = credentials
+        self._image = image
+        self.listener_name = listener_name
+        self._idle: dict[int, list[Peer]] = defaultdict(list)
+        self._limits: dict[int, trio.Semaphore] = defaultdict(lambda: trio.Semaphore(CONNECTIONS_MAX))
+        self._nursery: trio.Nursery | None = None
+        self._brokers_changed = trio.Event()
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Keep connections until cancelled."""
+        async with trio.open_nursery() as self._nursery:
+            task_status.started()
+            await trio.sleep_forever()
+
+    def on_brokers_changed(self) -> None:
+        """End the requests to brokers that are fenced now."""
+        self._brokers_changed.set()
+        self._brokers_changed = trio.Event()
+
+    def _address(self, broker_id: int) -> Address | None:
+        broker = self._image().brokers.get(broker_id)
+        endpoint = None if broker is None else broker.endpoint(self.listener_name)
+        return None if endpoint is None else (endpoint.host, endpoint.port)
+
+    async def request(self, broker_id: int, api: ApiKey, message: Any, *, timeout_s: float = ANSWER_TIMEOUT_S) -> Any:
+        """Return a broker's response. Raises: KafkaError (NETWORK_EXCEPTION, REQUEST_TIMED_OUT, ...)."""
+        answer: Any = KafkaError(ErrorCode.NETWORK_EXCEPTION, f"Broker {broker_id} is fenced.")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._cancel_when_fenced, broker_id, nursery.cancel_scope)
+            try:
+                async with self._limits[broker_id]:
+                    answer = await self._request(broker_id, api, message, timeout_s)
+            except MalformedMessage as error:
+                answer = KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, f"broker {broker_id}: {error}")
+            except KafkaError as error:
+                answer = error
+            nursery.cancel_scope.cancel()
+        if isinstance(answer, KafkaError):
+            raise answer
+        return answer
+
+    async def _cancel_when_fenced(self, broker_id: int, scope: trio.CancelScope) -> None:
+        """A frozen broker keeps its connections open, while others have long taken over its partitions."""
+        while True:
+            with trio.move_on_after(FENCED_CHECK_S):
+                await self._brokers_changed.wait()
+            broker = self._image().brokers.get(broker_id)
+            if broker is None or broker.fenced:
+                scope.cancel()
+
+    async def _request(self, broker_id: int, api: ApiKey, message: Any, timeout_s: float) -> Any:
+        idle = self._idle[broker_id]
+        peer = idle.pop() if idle else self._new_peer(broker_id)
+        try:
+            return await peer.request(api, message, timeout_s=timeout_s)
+        except BaseException:
+            if peer.connection is not None:
+                peer.connection.close("a request was given up")  # the next one would wait behind it
+            raise
+        finally:
+            idle.append(peer)
+
+    def _new_peer(self, broker_id: int) -> Peer:
+        if self._nursery is None:
+            raise KafkaError(ErrorCode.NETWORK_EXCEPTION, "This broker is not connected to others yet.")
+        peer = Peer(broker_id, partial(self._address, broker_id), credentials=self._credentials)
+        start_unless_stopped(self._nursery, peer.run)
+        return peer

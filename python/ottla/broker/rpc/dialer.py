@@ -1,0 +1,79 @@
+"""Opens connections to other nodes: TCP, then the TLS handshake and the SASL login that their listener asks for."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final, Protocol
+
+import trio
+
+from ottla._auth import sasl
+from ottla._protocol.errors import MalformedMessage
+from ottla._protocol.header import decode_response_frame, encode_request_frame
+from ottla._protocol.versions import ApiKey
+from ottla.broker.rpc.connection import ConnectionLost
+from ottla.broker.rpc.frames import FrameBuffer, framed
+from ottla.broker.rpc.tls import Stream
+from ottla.errors import KafkaError
+
+Address = tuple[str, int]
+
+CONNECT_TIMEOUT_S: Final = 2.0
+LOGIN_TIMEOUT_S: Final = 20.0
+"""For the handshake and the login together; a KDC or an identity provider may have to be asked."""
+SESSION_SHARE: Final = 0.7
+"""The share of a SASL session's lifetime after which a node logs in again."""
+SASL_VERSION: Final = 1
+"""Of SaslHandshake and SaslAuthenticate."""
+_ANSWER_BYTES_MAX: Final = 512 << 10
+
+
+class Credentials(Protocol):
+    """How this node proves itself on one listener of the other nodes."""
+
+    async def encrypt(self, stream: trio.SocketStream, host: str) -> Stream:
+        """Do the TLS handshake, if the listener has TLS. Raises: OSError, ValueError, trio.BrokenResourceError."""
+
+    async def begin_login(self, host: str) -> tuple[str, sasl.Exchange] | None:
+        """Return the mechanism and a new exchange; None: the listener has no SASL. Raises: KafkaError."""
+
+    def on_outcome(self, address: Address, failure: str | None) -> None:
+        """Learn why a handshake or a login failed, or that it succeeded."""
+
+
+async def dial(address: Address, credentials: Credentials | None) -> tuple[Stream, int]:
+    """Return a stream that is ready for requests, and its session's lifetime in ms (0: no end).
+
+    Raises: ConnectionLost.
+    """
+    try:
+        with trio.fail_after(CONNECT_TIMEOUT_S):
+            plain = await trio.open_tcp_stream(*address)
+    except (OSError, trio.TooSlowError) as error:
+        raise ConnectionLost(str(error) or "no answer") from error
+    if credentials is None:
+        return plain, 0
+    try:
+        with trio.fail_after(LOGIN_TIMEOUT_S):
+            stream = await credentials.encrypt(plain, address[0])
+            login = await credentials.begin_login(address[0])
+            lifetime_ms = 0 if login is None else await sasl.log_in("the node", *login, partial(_ask, stream))
+    except (OSError, ValueError, KafkaError, MalformedMessage, trio.BrokenResourceError, trio.TooSlowError) as error:
+        plain.socket.close()
+        reason = str(error) or "the handshake or the login took too long"
+        credentials.on_outcome(address, reason)
+        raise ConnectionLost(reason) from error
+    except BaseException:
+        plain.socket.close()
+        raise
+    credentials.on_outcome(address, None)
+    return stream, lifetime_ms
+
+
+async def _ask(stream: Stream, api: ApiKey, message: Any) -> Any:
+    await stream.send_all(framed(encode_request_frame(api, SASL_VERSION, message, correlation_id=0, client_id="ottla")))
+    frames = FrameBuffer(_ANSWER_BYTES_MAX)
+    while data := await stream.receive_some(_ANSWER_BYTES_MAX):
+        for frame in frames.feed(data):
+            return decode_response_frame(api, SASL_VERSION, frame).message
+    raise ConnectionLost("the node closed the connection during the login")

@@ -1,0 +1,260 @@
+"""Another node, for all that this one asks of it: one connection, opened anew whenever it was lost."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from ottla._auth import sasl
+from ottla._protocol.errors import MalformedMessage
+from ottla._protocol.header import decode_response_frame, encode_request_frame
+from ottla._protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from ottla._protocol.versions import API_VERSIONS, ApiKey
+from ottla.broker.rpc.connection import ConnectionLost, FrameStream
+from ottla.broker.rpc.dialer import CONNECT_TIMEOUT_S, LOGIN_TIMEOUT_S, SASL_VERSION, SESSION_SHARE, Credentials, dial
+from ottla.broker.rpc.dialer import Address as Address  # noqa: PLC0414
+from ottla.broker.rpc.frames import correlation_id_of, request_frame
+from ottla.broker.rpc.tls import Stream
+from ottla.errors import ErrorCode, KafkaError
+
+BACKOFF_S_MIN: Final = 0.02
+BACKOFF_S_MAX: Final = 0.5
+"""Pauses between attempts: they double."""
+UNANSWERED_MS_MAX: Final = 4_000
+"""How long the kernel tries to deliver what the other side does not acknowledge: its machine or the network is gone."""
+
+
+class Connection:
+    """One connection to a node. `closed` is set when it has ended."""
+
+    def __init__(self, stream: Stream, name: str) -> None:
+        self.closed = trio.Event()
+        self._name = name
+        self._frames = FrameStream(stream, self._on_frame)
+        self._answers: dict[int, tuple[trio.Event, list[bytes]]] = {}
+        self._next_correlation_id = 0
+        self._held: list[bytes] | None = None
+        """Frames that wait while the node logs in again."""
+        self._versions: dict[int, tuple[int, int]] = {}
+
+    async def run(self) -> None:
+        """Serve those who ask until the connection ends."""
+        try:
+            await self._frames.run()
+        finally:
+            self.closed.set()
+            for answered, _ in self._answers.values():
+                answered.set()
+
+    def close(self, reason: str) -> None:
+        self._frames.close(reason)
+
+    @property
+    def reason(self) -> str:
+        """Why it ended."""
+        return self._frames.reason
+
+    def _on_frame(self, frame: bytes) -> None:
+        waiting = self._answers.get(correlation_id_of(frame))
+        if waiting is not None:  # else who asked has gone
+            waiting[1].append(frame)
+            waiting[0].set()
+
+    def send_nowait(self, key: int, body: bytes) -> bool:
+        """Send what is not answered; False: it is lost."""
+        return self._send(request_frame(key, 0, body))
+
+    def _send(self, frame: bytes) -> bool:
+        if self._held is None:
+            return self._frames.send_nowait(frame)
+        self._held.append(frame)
+        return True
+
+    async def renew_session(self, credentials: Credentials, host: str, lifetime_ms: int) -> None:
+        """Log in again before each SASL session ends (KIP-368). A failure ends the connection."""
+
+        async def ask(api: ApiKey, message: Any) -> Any:
+            encode = partial(encode_request_frame, api, SASL_VERSION, message, client_id="ottla")
+            frame = await self.exchange(lambda number: encode(correlation_id=number), is_login=True)
+            return decode_response_frame(api, SASL_VERSION, frame).message
+
+        try:
+            while lifetime_ms > 0:
+                await trio.sleep(max(SESSION_SHARE * lifetime_ms / 1000, BACKOFF_S_MIN))
+                with trio.fail_after(LOGIN_TIMEOUT_S):
+                    login = await credentials.begin_login(host)
+                    assert login is not None
+                    self._held = []
+                    lifetime_ms = await sasl.log_in(self._name, *login, ask)
+                held, self._held = self._held, None
+                if not all(map(self._frames.send_nowait, held)):
+                    self.close("too many requests waited for the login")
+        except (KafkaError, MalformedMessage, trio.TooSlowError) as error:
+            self.close(f"logging in again failed: {error}")
+
+    async def exchange(self, build: Callable[[int], bytes], *, is_login: bool = False) -> bytes:
+        """Send a request and return the response's frame. Raises: ConnectionLost.
+
+        Args: build: Returns the request's frame for a correlation id.
+        """
+        correlation_id = self._next_correlation_id = (self._next_correlation_id + 1) & 0x7FFFFFFF
+        answered, frames = trio.Event(), list[bytes]()
+        self._answers[correlation_id] = answered, frames
+        try:
+            send = self._frames.send_nowait if is_login else self._send
+            if self.closed.is_set() or not send(build(correlation_id)):
+                raise ConnectionLost(f"{self._name}: {self.reason}")
+            await answered.wait()
+        finally:
+            del self._answers[correlation_id]
+        if not frames:
+            raise ConnectionLost(f"{self._name}: {self.reason}")
+        return frames[0]
+
+    async def call(self, key: int, body: bytes) -> bytes:
+        """A request that only nodes know: bytes for bytes. Raises: ConnectionLost."""
+        return (await self.exchange(lambda correlation_id: request_frame(key, correlation_id, body)))[4:]
+
+    async def request(self, api: ApiKey, message: Any, *, version: int | None = None) -> Any:
+        """A request of Kafka's, in the highest version that both sides know, and no higher than `version`.
+
+        Raises: ConnectionLost, KafkaError (UNSUPPORTED_VERSION), MalformedMessage.
+        """
+        if api is not ApiKey.API_VERSIONS and not self._versions:
+            found: ApiVersionsResponse = await self.request(ApiKey.API_VERSIONS, ApiVersionsRequest(), version=0)
+            self._versions = {each.api_key: (each.min_version, each.max_version) for each in found.api_keys}
+        low, high = self._versions.get(api, (0, -1)) if api is not ApiKey.API_VERSIONS else (0, 0)
+        chosen = min(high, API_VERSIONS[api][1], high if version is None else version)
+        if chosen < max(low, API_VERSIONS[api][0]):
+            raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"{self._name} does not serve {api.name}.")
+        frame = await self.exchange(
+            lambda correlation_id: encode_request_frame(
+                api, chosen, message, correlation_id=correlation_id, client_id="ottla"
+            )
+        )
+        return decode_response_frame(api, chosen, frame).message
+
+
+class Peer:
+    """A node of the cluster. `run` it in a nursery; ask from any task."""
+
+    def __init__(
+        self,
+        node_id: int,
+        address: Callable[[], Address | None],
+        *,
+        credentials: Credentials | None = None,
+        greet: Callable[[Connection], Awaitable[None]] | None = None,
+        on_lost: Callable[[], None] | None = None,
+        keeps_connected: bool = False,
+    ) -> None:
+        """
+        Args:
+            address: Where the node is now; None: that is not known.
+            credentials: For TLS and SASL; None: the link is plain.
+            greet: Speaks first on each connection, before anybody else. Raises KafkaError to give it up.
+            on_lost: Called when a connection has ended that was in use.
+            keeps_connected: Whether a connection is opened before anybody asks.
+        """
+        self.node_id = node_id
+        self.connection: Connection | None = None
+        """The one in use."""
+        self.refusal: str | None = None
+        """Why the last attempt to connect failed."""
+        self._address = address
+        self._credentials = credentials
+        self._greet = greet
+        self._on_lost = on_lost
+        self._keeps_connected = keeps_connected
+        self._failures = 0
+        self._wanted = trio.Event()
+        self._changed = trio.Event()
+
+    async def run(self) -> None:
+        """Connect, and connect again, until cancelled."""
+        pause_s = BACKOFF_S_MIN
+        while True:
+            if not self._keeps_connected:
+                await self._wanted.wait()
+                self._wanted = trio.Event()
+            was_up = await self._connect_and_serve()
+            self._failures += not was_up
+            self._tell()
+            pause_s = BACKOFF_S_MIN if was_up else min(2 * pause_s, BACKOFF_S_MAX)
+            await trio.sleep(pause_s)
+
+    async def _connect_and_serve(self) -> bool:
+        """Returns when the connection has ended, or could not be made: whether it was in use."""
+        address = self._address()
+        if address is None:
+            self.refusal = "its address is not known"
+            return False
+        name = f"node {self.node_id} at {address[0]}:{address[1]}"
+        try:
+            stream, lifetime_ms = await dial(address, self._credentials)
+        except ConnectionLost as error:
+            self.refusal = f"{name}: {error.message}"
+            return False
+        if hasattr(socket, "TCP_USER_TIMEOUT"):  # only Linux has it
+            stream.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNANSWERED_MS_MAX)
+        connection = Connection(stream, name)
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(connection.run)
+                try:
+                    if self._greet is not None:
+                        with trio.fail_after(CONNECT_TIMEOUT_S):
+                            await self._greet(connection)
+                except (KafkaError, MalformedMessage, trio.TooSlowError) as error:
+                    self.refusal = str(error) or f"{name} does not answer"
+                    connection.close(self.refusal)
+                    return False
+                self.refusal = None
+                self.connection = connection
+                self._tell()
+                if self._credentials is not None:
+                    nursery.start_soon(connection.renew_session, self._credentials, address[0], lifetime_ms)
+                await connection.closed.wait()
+                nursery.cancel_scope.cancel()
+                return True
+        finally:
+            if self.connection is connection:
+                self.connection = None
+                if self._on_lost is not None:
+                    self._on_lost()
+
+    def _tell(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
+
+    async def connected(self) -> Connection:
+        """Return the connection; waits for one attempt to make it. Raises: ConnectionLost."""
+        failures = self._failures
+        while self.connection is None or self.connection.closed.is_set():
+            if self._failures > failures:
+                raise ConnectionLost(self.refusal or f"node {self.node_id} cannot be reached")
+            self._wanted.set()
+            await self._changed.wait()
+        return self.connection
+
+    def send_nowait(self, key: int, body: bytes) -> bool:
+        """Send what is not answered, if there is a connection; False: it is lost."""
+        return self.connection is not None and self.connection.send_nowait(key, body)
+
+    async def call(self, key: int, body: bytes, *, timeout_s: float) -> bytes:
+        """As `Connection.call`. Raises: ConnectionLost, KafkaError (REQUEST_TIMED_OUT)."""
+        answer: bytes = await self._in_time(lambda connection: connection.call(key, body), timeout_s)
+        return answer
+
+    async def request(self, api: ApiKey, message: Any, *, version: int | None = None, timeout_s: float) -> Any:
+        """As `Connection.request`. Raises: as that; KafkaError (REQUEST_TIMED_OUT)."""
+        return await self._in_time(lambda connection: connection.request(api, message, version=version), timeout_s)
+
+    async def _in_time(self, ask: Callable[[Connection], Awaitable[Any]], timeout_s: float) -> Any:
+        with trio.move_on_after(timeout_s):
+            return await ask(await self.connected())
+        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"node {self.node_id} did not answer within {timeout_s:g} s")

@@ -1,0 +1,116 @@
+"""The other end: a listener that serves the nodes of a cluster."""
+
+from __future__ import annotations
+
+import functools
+import socket
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import trio
+
+from ottla._auth.principals import ANONYMOUS
+from ottla.broker.rpc.connection import FrameStream
+from ottla.broker.rpc.frames import RequestFrame, parse_request
+from ottla.broker.rpc.peer import UNANSWERED_MS_MAX
+from ottla.broker.rpc.tls import Stream
+
+REQUESTS_MAX: Final = 1_000
+"""Requests of one connection that are being answered; beyond that it is given up."""
+
+
+class Caller:
+    """A node at the other end of a connection that it has opened."""
+
+    def __init__(self, address: tuple[str, int], frames: FrameStream) -> None:
+        self.address = address
+        self.peer = f"{address[0]}:{address[1]}"
+        self.frames = frames
+        self.listener_name = ""
+        self.principal = ANONYMOUS
+        self.node_id = -1
+        """Who it says it is; -1 before it did."""
+        self.answered: trio.Event | None = None
+        """Set when its latest request of Kafka's protocol has been answered."""
+        self.close: Callable[[str], None] = frames.close
+
+
+Serve = Callable[[Caller, RequestFrame], Awaitable[bytes | None] | None]
+"""Takes a request at once, in the order of sending, and returns what makes the response: header and body, or None."""
+
+
+async def serve_nodes(
+    listening: socket.socket,
+    serve: Serve,
+    on_closed: Callable[[Caller], None],
+    *,
+    wrap: Callable[[trio.SocketStream], Stream] = lambda stream: stream,
+    on_opened: Callable[[Caller], None] = lambda _: None,
+    connections_max: int = 1_000,
+) -> None:
+    """Accept and serve until cancelled, then close.
+
+    Args:
+        on_opened, on_closed: Told when a connection has begun and ended.
+        wrap: Adds TLS to an accepted stream.
+    """
+    listener = trio.SocketListener(trio.socket.from_stdlib_socket(listening))
+    limiter = trio.CapacityLimiter(connections_max)
+
+    async def handle(stream: trio.SocketStream) -> None:
+        if not limiter.available_tokens:
+            return  # waiting connections would use up the descriptors
+        _keep_alive(stream)
+        async with limiter:
+            await _serve_one(wrap(stream), serve, on_opened, on_closed)
+
+    await trio.serve_listeners(handle, [listener])
+
+
+def _keep_alive(stream: trio.SocketStream) -> None:
+    """Have the kernel end a connection that the caller has forgotten, as after a power failure or a cut network.
+
+    The listener only answers, so it would never notice, and would refuse the node's next start as a second one.
+    """
+    stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in {"TCP_KEEPIDLE": 2, "TCP_KEEPINTVL": 1, "TCP_USER_TIMEOUT": UNANSWERED_MS_MAX}.items():
+        if hasattr(socket, name):
+            stream.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+async def _serve_one(
+    stream: Stream, serve: Serve, on_opened: Callable[[Caller], None], on_closed: Callable[[Caller], None]
+) -> None:
+    async with trio.open_nursery() as nursery:
+        answering = 0
+
+        async def answer(work: Awaitable[bytes | None]) -> None:
+            nonlocal answering
+            answering += 1
+            try:
+                response = await work
+            finally:
+                answering -= 1
+            if response is not None and not frames.send_nowait(response):
+                frames.close("it does not read what it asked for")
+
+        def on_frame(frame: bytes) -> None:
+            work = serve(caller, parse_request(frame))
+            if work is None:
+                return
+            if answering >= REQUESTS_MAX:
+                frames.close(f"it has more than {REQUESTS_MAX} requests open")
+            nursery.start_soon(functools.partial(answer, work))
+
+        frames = FrameStream(stream, on_frame)
+        try:
+            address = stream.socket.getpeername()
+        except OSError:
+            return  # it has gone already
+        caller = Caller((address[0].removeprefix("::ffff:"), address[1]), frames)
+        on_opened(caller)
+        try:
+            await frames.run()
+        finally:
+            on_closed(caller)
+            nursery.cancel_scope.cancel()

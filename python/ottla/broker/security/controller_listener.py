@@ -1,0 +1,213 @@
+"""TLS, SASL and authorization on a controller's listeners. No request reaches the controller without passing here.
+
+The requests that only nodes know need CLUSTER_ACTION on the cluster. ACLs are metadata, so a controller that starts
+does not know them: until it has caught up, it serves `super.users` only. Kafka does the same.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from ottla._auth.principals import InvalidRules
+from ottla._auth.scram import AuthenticationFailed
+from ottla._protocol.errors import MalformedMessage
+from ottla._protocol.versions import ApiKey
+from ottla.broker.clock import now_ms
+from ottla.broker.config import BrokerConfig
+from ottla.broker.controller import messages
+from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.network.connection import Answer, Last, Refuse
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.observability.metrics import Metrics
+from ottla.broker.rpc.frames import FRAME_BYTES_MAX, RequestFrame, response_frame
+from ottla.broker.rpc.server import Caller, Serve, serve_nodes
+from ottla.broker.rpc.tls import Stream, TlsStream
+from ottla.broker.rpc.values import encode_value
+from ottla.broker.security.authentication import EXCHANGE_MAX_S, Authentication, Gate, Identity
+from ottla.broker.security.listener_security import ListenerSecurity, controller_security
+from ottla.broker.security.listeners import SESSION_CHECK_S
+from ottla.broker.security.runtime import AclView
+
+if TYPE_CHECKING:
+    from ottla.broker.security.tls import ListenerTls
+
+log = EventLog("controller_listener")
+
+UNAUTHENTICATED_MAX: Final = 256
+"""Connections that have not logged in. One more ends the oldest, so idle connections cannot keep a node out."""
+HANDSHAKE_THREADS: Final = 2
+
+
+class _Session:
+    """The authentication state of one connection."""
+
+    def __init__(self, caller: Caller, gate: Gate | None) -> None:
+        self.caller = caller
+        self.peer = caller.address
+        self.gate = gate
+        self.identity: Identity | None = None
+        self.expires_ms: int | None = None
+        self.is_waiting = False
+        """The gate is answering a request, or has refused one."""
+
+    def admit(self, admission: int) -> None:
+        raise AuthenticationFailed("controllers do not serve SaslHandshake version 0")
+
+    def on_authenticated(self, identity: Identity, expires_ms: int | None) -> None:
+        self.identity, self.expires_ms, self.gate = identity, expires_ms, None
+        self.caller.principal = identity.principal
+
+
+class ControllerEntrance:
+    """The listeners of one controller."""
+
+    def __init__(self, config: BrokerConfig, listening: Mapping[str, socket.socket], metrics: Metrics) -> None:
+        """SLOW: reads key stores. Args: listening: By listener name. Raises: InvalidConfig."""
+        self._config = config
+        self._listening = {controller_security(config, name): sock for name, sock in listening.items()}
+        self._tls: dict[str, ListenerTls] = {}
+        for security in self._listening:
+            security.check(config)
+            if security.has_tls:
+                from ottla.broker.security.tls import ListenerTls
+
+                self._tls[security.name] = ListenerTls(security, config)
+        self._metrics = metrics
+        self._image: Callable[[], MetadataImage] | None = None
+        self._authentication = Authentication(
+            config=lambda: config, image=lambda: self._image() if self._image else MetadataImage(), metrics=metrics
+        )
+        self._acls = AclView(config)
+        self._threads = trio.CapacityLimiter(HANDSHAKE_THREADS)
+        self._sessions: dict[Caller, _Session] = {}
+        self._unauthenticated: dict[Caller, int] = {}
+        """With the time of connecting, the oldest first."""
+
+    def on_caught_up(self, image: Callable[[], MetadataImage]) -> None:
+        """Use the ACLs and users of the committed metadata from now on."""
+        self._image = image
+
+    @property
+    def is_caught_up(self) -> bool:
+        return self._image is not None
+
+    @property
+    def acls(self) -> AclView:
+        """The committed ACLs."""
+        if self._image is not None and self._acls.authorizer is not None:
+            self._acls.update(self._image())
+        return self._acls
+
+    async def run(self, serve: Serve, on_closed: Callable[[Caller], None]) -> None:
+        """Accept connections and pass permitted requests to `serve`, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            for security, sock in self._listening.items():
+                if (provider := self._authentication.add_listener(security)) is not None:
+                    nursery.start_soon(provider.run)
+                nursery.start_soon(
+                    partial(
+                        serve_nodes,
+                        sock,
+                        partial(self._on_request, security, serve),
+                        partial(self._on_closed, on_closed),
+                        wrap=partial(self._wrap, security),
+                        on_opened=partial(self._on_opened, security),
+                    )
+                )
+            if self._tls:
+                from ottla.broker.security.tls import refresh_certificates
+
+                nursery.start_soon(refresh_certificates, None, self._tls, lambda: self._config, self._metrics)
+            while True:
+                await trio.sleep(SESSION_CHECK_S)
+                for caller, opened_ms in self._unauthenticated.items():
+                    if now_ms() - opened_ms > EXCHANGE_MAX_S * 1000:
+                        caller.close("it took too long to authenticate")
+
+    def _wrap(self, security: ListenerSecurity, stream: trio.SocketStream) -> Stream:
+        tls = self._tls.get(security.name)
+        return stream if tls is None else TlsStream(stream, tls.settings.accept(), self._threads)
+
+    def _on_opened(self, security: ListenerSecurity, caller: Caller) -> None:
+        self._sessions[caller] = _Session(caller, Gate(self._authentication, security) if security.has_sasl else None)
+        caller.listener_name = security.name
+        caller.frames.buffer.bytes_max = self._config.integer("sasl.server.max.receive.size")
+        self._unauthenticated[caller] = now_ms()
+        if len(self._unauthenticated) > UNAUTHENTICATED_MAX:
+            oldest = next(iter(self._unauthenticated))
+            del self._unauthenticated[oldest]
+            oldest.close("too many connections have not authenticated")
+
+    def _on_closed(self, on_closed: Callable[[Caller], None], caller: Caller) -> None:
+        session = self._sessions.pop(caller)
+        if self._unauthenticated.pop(caller, None) is not None and not session.is_waiting:
+            log.info("connection_closed", peer=caller.peer, reason=caller.frames.reason)
+        on_closed(caller)
+
+    def _on_request(
+        self, security: ListenerSecurity, serve: Serve, caller: Caller, request: RequestFrame
+    ) -> Awaitable[bytes | None] | None:
+        """Raises: MalformedMessage, which ends the connection."""
+        session = self._sessions[caller]
+        if session.is_waiting:
+            raise MalformedMessage("a request came before the login was answered")
+        is_expired = session.expires_ms is not None and now_ms() >= session.expires_ms
+        if session.gate is None and session.identity and (is_expired or request.key == ApiKey.SASL_HANDSHAKE):
+            session.gate = session.identity.new_gate()
+        if session.gate is not None:
+            session.is_waiting = True
+            return self._log_in(session, session.gate, request, serve)
+        if caller in self._unauthenticated:
+            self._identify(security, caller)
+        if request.key == ApiKey.API_VERSIONS or (request.key < messages.HELLO and self.is_caught_up):
+            return serve(caller, request)  # `AdminApi` applies the ACLs of each API
+        if not self.acls.may_act_for_cluster(caller.principal, caller.address[0]):
+            self._refuse(caller, request)
+            return None
+        caller.frames.buffer.bytes_max = FRAME_BYTES_MAX
+        return serve(caller, request)
+
+    def _identify(self, security: ListenerSecurity, caller: Caller) -> None:
+        """Take the principal from the client's certificate. Raises: MalformedMessage."""
+        stream = caller.frames.stream
+        if isinstance(stream, TlsStream) and (certificate := stream.session.peer_certificate()) is not None:
+            try:
+                caller.principal = self._tls[security.name].principal_of(certificate)
+            except InvalidRules as error:
+                raise MalformedMessage(str(error)) from error
+        del self._unauthenticated[caller]
+
+    async def _log_in(self, session: _Session, gate: Gate, request: RequestFrame, serve: Serve) -> bytes | None:
+        caller = session.caller
+
+        async def answer_versions() -> Answer:
+            work = serve(caller, request)
+            return None if work is None else await work
+
+        # From version 2 on, the header of SaslAuthenticate ends with a count of tagged fields. None are defined.
+        body = request.body[1:] if request.key == ApiKey.SASL_AUTHENTICATE and request.version >= 2 else request.body
+        answer: Answer = Refuse(f"API key {request.key} is unknown")
+        try:
+            if request.key >= 0:
+                asked = (0, request.key, request.version, request.correlation_id, None, body)
+                answer = await gate.answer(session, asked, answer_versions)
+        except Exception as error:  # a bug that foreign bytes reach ends one connection, not the controller
+            log.error("connection_failed", peer=caller.peer, error=error)
+        if isinstance(answer, (Last, Refuse)):
+            caller.frames.finish(answer.answer if isinstance(answer, Last) else None, answer.reason)
+            return None
+        session.is_waiting = False
+        if session.gate is None:
+            self._unauthenticated.pop(caller, None)
+        return answer
+
+    def _refuse(self, caller: Caller, request: RequestFrame) -> None:
+        reason = f"{caller.principal} lacks CLUSTER_ACTION on the cluster: add it to the controllers' super.users"
+        welcome = encode_value(messages.Welcome(node_id=-1, refusal=reason, may_pass=True))
+        is_hello = request.key == messages.HELLO
+        caller.frames.finish(response_frame(request.correlation_id, welcome) if is_hello else None, reason)

@@ -1,0 +1,1 @@
+"""Sans-I/O authorization rules, quota arithmetic and server-side SASL exchanges."""

@@ -1,0 +1,151 @@
+"""Quotas: how much a client may ask for, and how long it is kept waiting when it asks for more.
+
+A quota belongs to a user, to a client id, to both, or to all that have none of their own; the most particular one
+counts. Whoever shares it is counted together. What goes beyond it is served, and the client then waits until its mean
+over the last seconds is back at the quota: the answer says for how long, and meanwhile nothing is read from it.
+
+Source: Kafka's `ClientQuotaManager` (KIP-13, KIP-55, KIP-124, KIP-219, KIP-599).
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from ottla.broker.metadata.core.held_records import ClientQuotaRecord
+
+T = TypeVar("T")
+
+USER: Final = "user"
+CLIENT_ID: Final = "client-id"
+IP: Final = "ip"
+ENTITY_TYPES: Final = (USER, CLIENT_ID, IP)
+
+PRODUCER_BYTE_RATE: Final = "producer_byte_rate"
+CONSUMER_BYTE_RATE: Final = "consumer_byte_rate"
+REQUEST_PERCENTAGE: Final = "request_percentage"
+CONTROLLER_MUTATION_RATE: Final = "controller_mutation_rate"
+CONNECTION_CREATION_RATE: Final = "connection_creation_rate"
+KEYS_OF_CLIENTS: Final = (PRODUCER_BYTE_RATE, CONSUMER_BYTE_RATE, REQUEST_PERCENTAGE, CONTROLLER_MUTATION_RATE)
+KEYS_OF_IPS: Final = (CONNECTION_CREATION_RATE,)
+WHOLE_NUMBERS: Final = (PRODUCER_BYTE_RATE, CONSUMER_BYTE_RATE, CONNECTION_CREATION_RATE)
+
+_DEFAULT: Final = None
+_ABSENT: Final = ""
+"""No name: entities have one, or None for all others."""
+
+
+class Sharer(NamedTuple):
+    """Who is counted together: an empty name stands for everybody's."""
+
+    key: str
+    user: str
+    client_id: str
+
+
+class RecentSharers(Generic[T]):
+    """A value for each sharer, in bounded memory: clients choose their own ids, and may never repeat one."""
+
+    def __init__(self, bytes_max: int = 32 << 20) -> None:
+        self.values: OrderedDict[Sharer, T] = OrderedDict()
+        """The most recently used last."""
+        self._bytes_max = bytes_max
+        self._bytes = 0
+
+    def get(self, sharer: Sharer, make: Callable[[], T]) -> T:
+        """Return the sharer's value, a new one if it has none."""
+        if sharer not in self.values:
+            self.values[sharer] = make()
+            self._bytes += _size(sharer)
+        self.values.move_to_end(sharer)
+        return self.values[sharer]
+
+    def trim(self) -> bool:
+        """If the bound is passed, forget the least recently used half and return True."""
+        if self._bytes <= self._bytes_max:
+            return False
+        while self._bytes > self._bytes_max // 2:
+            self._bytes -= _size(self.values.popitem(last=False)[0])
+        return True
+
+
+def _size(sharer: Sharer) -> int:
+    """Roughly the bytes of a sharer and its meter."""
+    return 600 + len(sharer.user) + len(sharer.client_id)
+
+
+class Quotas:
+    """What is set for whom."""
+
+    def __init__(self, records: Iterable[ClientQuotaRecord] = ()) -> None:
+        self._values: dict[tuple[str, str | None, str | None], float] = {}
+        self._of_addresses: dict[str | None, float] = {}
+        for record in records:
+            names: Mapping[str, str | None] = {part.entity_type: part.entity_name for part in record.entity}
+            if IP in names:
+                self._of_addresses[names[IP]] = record.value
+            else:
+                self._values[record.key, names.get(USER, _ABSENT), names.get(CLIENT_ID, _ABSENT)] = record.value
+
+    def __bool__(self) -> bool:
+        return bool(self._values)
+
+    def find(self, key: str, user: str, client_id: str) -> tuple[Sharer, float] | None:
+        """The quota that counts for a client, and with whom it is shared; None: it has none."""
+        for of_user, of_client in (
+            (user, client_id),
+            (user, _DEFAULT),
+            (user, _ABSENT),
+            (_DEFAULT, client_id),
+            (_DEFAULT, _DEFAULT),
+            (_DEFAULT, _ABSENT),
+            (_ABSENT, client_id),
+            (_ABSENT, _DEFAULT),
+        ):
+            value = self._values.get((key, of_user, of_client))
+            if value is not None:
+                return Sharer(key, "" if of_user == _ABSENT else user, "" if of_client == _ABSENT else client_id), value
+        return None
+
+    def connections_per_second(self, address: str) -> float | None:
+        """How many connections an address may open in a second."""
+        return self._of_addresses.get(address, self._of_addresses.get(None))
+
+
+class Meter:
+    """The mean of something over the last seconds, and how long to wait until it is back at a limit."""
+
+    __slots__ = ("_samples", "_total", "_window_ms", "_windows_max")
+
+    def __init__(self, *, windows: int, window_ms: int) -> None:
+        """Args: windows, window_ms: As many windows of such a length are looked at (`quota.window.num`)."""
+        self._window_ms = window_ms
+        self._windows_max = windows
+        self._samples: deque[list[float]] = deque()
+        """(begin in ms, amount) of each window in which there was something."""
+        self._total = 0.0
+
+    def record(self, amount: float, now_ms: int) -> None:
+        """Count something."""
+        self._forget(now_ms)
+        if not self._samples or now_ms - self._samples[-1][0] >= self._window_ms:
+            self._samples.append([now_ms, 0.0])
+        self._samples[-1][1] += amount
+        self._total += amount
+
+    def wait_ms(self, limit: float, now_ms: int) -> int:
+        """How long to wait until the mean a second is at `limit` again; 0: it is."""
+        self._forget(now_ms)
+        if not self._samples:
+            return 0
+        # The mean is taken over all windows but the current one at least, so that a burst at the start is none.
+        span_ms = max(now_ms - self._samples[0][0], (self._windows_max - 1) * self._window_ms)
+        excess = self._total * 1000 / span_ms - limit
+        return 0 if excess <= 0 else max(1, round(excess / limit * span_ms))
+
+    def _forget(self, now_ms: int) -> None:
+        while self._samples and now_ms - self._samples[0][0] >= self._windows_max * self._window_ms:
+            self._total -= self._samples.popleft()[1]
+        if not self._samples:
+            self._total = 0.0

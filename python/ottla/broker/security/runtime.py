@@ -1,0 +1,260 @@
+"""Who may do what on this broker: the shell around `ottla._auth.acl` and its table of rules.
+
+Requests that Python answers are checked in dispatch. For Produce and Fetch the data plane asks what a principal may do
+at an address, once for each topic, and keeps the answers until an ACL changes. Each pair of principal and address has a
+number there, for as long as it has a connection.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, fields, is_dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from ottla._auth.acl import CLUSTER_NAME, NO_ID, Authorizer, Operation, ResourceType
+from ottla._protocol.versions import ApiKey
+from ottla.broker.config import BrokerConfig
+from ottla.broker.config.protection import AUTHORIZER, allows_without_acl, is_authorizer, super_users
+from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
+from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.security.core.authorization import Asked, Verdict
+from ottla.broker.security.core.rules import rule_of
+from ottla.broker.security.forwarding import Requester
+
+if TYPE_CHECKING:
+    from ottla._native import DataPlane
+    from ottla.broker.metadata.runtime import Published
+    from ottla.broker.network.context import RequestContext
+
+log = EventLog("authorizer")
+
+EVERYTHING: Final = 0
+NOTHING: Final = -1
+TOKENS: Final = -2
+UNIDENTIFIED: Final = -3
+"""How far a connection is let in (`DataPlane.admit`); other numbers are those of principals."""
+
+QUESTION: Final = -2
+"""In the place of an API key: the data plane asks for permissions (`DataPlane.permit`)."""
+_ACTIONS: Final[tuple[tuple[Operation, ResourceType], ...]] = (
+    (Operation.WRITE, ResourceType.TOPIC),
+    (Operation.READ, ResourceType.TOPIC),
+    (Operation.WRITE, ResourceType.TRANSACTIONAL_ID),
+    (Operation.CLUSTER_ACTION, ResourceType.CLUSTER),
+)
+"""What the data plane asks for, by its numbers."""
+COUNT: Final = 4
+"""It asks whose quotas count for the client id that it names."""
+
+ANONYMOUS: Final = "User:ANONYMOUS"
+
+_AUDITED: Final = frozenset(
+    {
+        ApiKey.ADD_RAFT_VOTER,
+        ApiKey.ALTER_CLIENT_QUOTAS,
+        ApiKey.ALTER_CONFIGS,
+        ApiKey.ALTER_PARTITION_REASSIGNMENTS,
+        ApiKey.ALTER_REPLICA_LOG_DIRS,
+        ApiKey.ALTER_SHARE_GROUP_OFFSETS,
+        ApiKey.ALTER_USER_SCRAM_CREDENTIALS,
+        ApiKey.CREATE_ACLS,
+        ApiKey.CREATE_DELEGATION_TOKEN,
+        ApiKey.CREATE_PARTITIONS,
+        ApiKey.CREATE_TOPICS,
+        ApiKey.DELETE_ACLS,
+        ApiKey.DELETE_GROUPS,
+        ApiKey.DELETE_RECORDS,
+        ApiKey.DELETE_SHARE_GROUP_OFFSETS,
+        ApiKey.DELETE_TOPICS,
+        ApiKey.ELECT_LEADERS,
+        ApiKey.EXPIRE_DELEGATION_TOKEN,
+        ApiKey.INCREMENTAL_ALTER_CONFIGS,
+        ApiKey.OFFSET_DELETE,
+        ApiKey.REMOVE_RAFT_VOTER,
+        ApiKey.RENEW_DELEGATION_TOKEN,
+        ApiKey.UNREGISTER_BROKER,
+        ApiKey.UPDATE_FEATURES,
+    }
+)
+"""Requests that change what others rely on: the log says who had them done."""
+_NAME_FIELD: Final = re.compile(
+    r"(\w+_)?names?(_filter)?|principal(_filter)?|topic|feature|(group|broker|voter|topic)_id"
+)
+_NAMES_CHARS_MAX: Final = 8192
+
+
+def _names(value: Any, field: str = "") -> Iterator[str]:
+    """The topics, groups, users and configuration keys that a request names; never values, which may be secrets."""
+    if is_dataclass(value):
+        for each in fields(value):
+            yield from _names(getattr(value, each.name), each.name)
+    elif isinstance(value, (tuple, list)):
+        for item in value:
+            yield from _names(item, field)
+    elif value is not None and value != NO_ID and _NAME_FIELD.fullmatch(field):
+        yield str(value)
+
+
+def read_question(question: bytes) -> list[tuple[int, str]]:
+    """The actions and names that the data plane asks about: a byte, the length of the name in four, the name."""
+    found, at = [], 0
+    while at < len(question):
+        action, length = struct.unpack_from(">BI", question, at)
+        at += 5 + length
+        found.append((action, question[at - length : at].decode()))
+    return found
+
+
+@dataclass(slots=True)
+class _Known:
+    """A pair of principal and address."""
+
+    number: int
+    connections: int = 0
+
+
+class AclView:
+    """Decides by the ACLs of one metadata image, and writes the audit log. Until `update`, only super users pass."""
+
+    def __init__(self, config: BrokerConfig) -> None:
+        self._super_users = super_users(config.static)
+        self._opens = allows_without_acl(config.static)
+        self._acls: Mapping[Any, Any] | None = None
+        self._image = MetadataImage()
+        self._creates_topics = False
+        self.authorizer: Authorizer | None = None
+        """None: there is none, and everything is allowed."""
+        if is_authorizer(config.text(AUTHORIZER) or ""):
+            self.authorizer = Authorizer((), super_users=self._super_users, allow_everyone_if_no_acl_found=False)
+
+    def update(self, image: MetadataImage) -> bool:
+        """Decide by this image from now on; returns whether the ACLs have changed."""
+        self._image = image
+        acls = image.held_of(AccessControlEntryRecord)
+        if self.authorizer is None or acls is self._acls:
+            return False
+        self._acls = acls
+        self.authorizer = Authorizer(
+            image.held_by(AccessControlEntryRecord),
+            super_users=self._super_users,
+            allow_everyone_if_no_acl_found=self._opens,
+        )
+        return True
+
+    def allows(self, principal: str, host: str, operation: Operation, kind: ResourceType, name: str) -> bool:
+        """Decide outside of the table, and log what is denied."""
+        if self.authorizer is None:
+            return True
+        decision = self.authorizer.decide(principal, host, operation, kind, name)
+        if not decision.is_allowed:
+            _log_denied(principal, host, operation, kind, name, str(decision))
+        return decision.is_allowed
+
+    def may_act_for_cluster(self, principal: str, host: str) -> bool:
+        """Whether the principal may do what brokers do."""
+        return self.allows(principal, host, Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME)
+
+    def check_for(self, requester: Requester, request: Any, **logged: str) -> Verdict | None:
+        """What may be done of a request; None: everything. Args: logged: More fields for the audit log."""
+        if self.authorizer is None:
+            return None
+        asked = Asked(
+            api=requester.api,
+            version=requester.version,
+            principal=requester.principal,
+            host=requester.host,
+            authorizer=self.authorizer,
+            topic_name=self._topic_name,
+            exists=lambda name: self._image.topic(name) is not None,
+            creates_topics=self._creates_topics,
+        )
+        verdict = rule_of(asked.api)(asked, request)
+        for operation, kind, name, decision in asked.denials:
+            _log_denied(asked.principal, asked.host, operation, kind, name, str(decision), api=asked.api.name, **logged)
+        if asked.api in _AUDITED and (verdict is None or verdict.request is not None):
+            names = ",".join(dict.fromkeys(_names(request if verdict is None else verdict.request)))[:_NAMES_CHARS_MAX]
+            log.audit(
+                "administered", principal=asked.principal, host=asked.host, api=asked.api.name, names=names, **logged
+            )
+        return verdict
+
+    def _topic_name(self, topic_id: Any) -> str | None:
+        topic = self._image.topics.get(topic_id)
+        return None if topic is None else topic.name
+
+
+class AccessControl(AclView):
+    """A broker's view: it follows the published metadata, and keeps the data plane's permissions in step."""
+
+    def __init__(self, plane: DataPlane, config: BrokerConfig, *, on_changed: Callable[[], None]) -> None:
+        """
+        Args:
+            config: What the broker was started with.
+            on_changed: Called after ACLs have changed: what was allowed before may not be.
+        """
+        super().__init__(config)
+        self._plane = plane
+        self._on_changed = on_changed
+        self._known: dict[tuple[str, str], _Known] = {}
+        self._last_number = 0
+
+    def on_published(self, published: Published) -> None:
+        """Take changed ACLs."""
+        self._creates_topics = published.config.boolean("auto.create.topics.enable")
+        is_first = self._acls is None
+        if self.update(published.image):
+            self._plane.clear_permissions()
+            if not is_first:
+                self._on_changed()
+
+    # Connections
+
+    def let_in(self, principal: str, host: str) -> int:
+        """A connection is this principal's now; returns how far the data plane is to let it in."""
+        if self.authorizer is None or self.authorizer.is_super_user(principal):
+            return EVERYTHING
+        known = self._known.get((principal, host))
+        if known is None:
+            self._last_number += 1
+            known = self._known[principal, host] = _Known(self._last_number)
+        known.connections += 1
+        return known.number
+
+    def let_go(self, principal: str, host: str) -> None:
+        """A connection for which `let_in` was called is over, or another principal's."""
+        known = self._known.get((principal, host))
+        if known is not None:
+            known.connections -= 1
+            if not known.connections:
+                del self._known[principal, host]
+                self._plane.forget_principal(known.number)
+
+    def may(self, principal: str, host: str, action: int, name: str) -> bool:
+        """What the data plane asks."""
+        if action >= len(_ACTIONS):
+            return True  # it is told something else
+        operation, kind = _ACTIONS[action]
+        return self.allows(principal, host, operation, kind, name)
+
+    def check(self, context: RequestContext, request: Any) -> Verdict | None:
+        """What may be done of a client's request; None: everything."""
+        if self.authorizer is None:
+            return None
+        return self.check_for(context.requester(), request)
+
+
+def _log_denied(
+    principal: str, host: str, operation: Operation, kind: ResourceType, name: str, reason: str, **more: str
+) -> None:
+    log.info(
+        "denied",
+        principal=principal,
+        host=host,
+        operation=operation.name,
+        resource=f"{kind.name}:{name}",
+        **more,
+        reason=reason,
+    )

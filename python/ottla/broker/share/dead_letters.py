@@ -1,0 +1,208 @@
+"""Writes the dead letters of share groups (KIP-1191).
+
+A record that a group gives up is kept as on its way (`RecordState.ARCHIVING`) until its dead letter is in the log of
+the group's dead-letter topic. Where that cannot be written, the record is held, the log says why, and it is tried
+again: a topic that is made or enabled meanwhile gets all of them. A broker that dies in between writes them again, so
+that one may be there twice, and none is missing.
+
+Kafka archives a record whose dead letter it cannot write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from ottla._native import build_batch, decode_batches
+from ottla._protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
+from ottla.broker.clock import wall_ms
+from ottla.broker.config import BrokerConfig, ResourceType
+from ottla.broker.config.dead_letters import DEAD_LETTERS_ENABLED, dead_letter_fault
+from ottla.broker.metadata.core.features import SHARE_VERSION_FEATURE
+from ottla.broker.metadata.core.image import MetadataImage, TopicImage
+from ottla.broker.metadata.runtime import Published
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.observability.metrics import ShareCounters
+from ottla.broker.replication.leaders import PartitionLeaders
+from ottla.broker.share.core.dead_letters import Content, DeadLetter, Source
+from ottla.broker.share.core.records import Run
+from ottla.broker.share.settings import ShareSettingsTable
+from ottla.broker.threads import in_thread
+from ottla.errors import ErrorCode, KafkaError
+
+if TYPE_CHECKING:
+    from ottla._native import Partition
+    from ottla.broker.share.runtime import LedSharePartition
+
+log = EventLog("dead_letters")
+
+LETTERS_MAX: Final = 500
+"""So many are written at once."""
+READ_BYTES: Final = 1 << 20
+"""As much is read at once of the records whose content dead letters repeat."""
+RETRY_MIN_S: Final = 1.0
+RETRY_MAX_S: Final = 30.0
+_DIVISIBLE: Final = frozenset({ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.INVALID_RECORD})
+"""Errors of a batch that may be those of one record, or of all together."""
+
+
+class DeadLetters:
+    """Writes dead letters; whoever leads share partitions says when."""
+
+    def __init__(
+        self,
+        leaders: PartitionLeaders,
+        settings: ShareSettingsTable,
+        *,
+        image: Callable[[], MetadataImage],
+        config: Callable[[], BrokerConfig],
+        create_topics: Callable[[Any], Awaitable[Any]],
+        counters: ShareCounters,
+    ) -> None:
+        """
+        Args:
+            image: The metadata now.
+            config: The broker's configuration now.
+            create_topics: The controller's.
+        """
+        self._leaders = leaders
+        self._settings = settings
+        self._image = image
+        self._config = config
+        self._create_topics = create_topics
+        self._counters = counters
+        self._changed = trio.Event()
+
+    def on_published(self, published: Published) -> None:
+        """The metadata changed: what failed may work now."""
+        self._changed.set()
+        self._changed = trio.Event()
+
+    async def write(self, led: LedSharePartition, on_done: Callable[[], None]) -> None:
+        """Write the dead letters of a share partition until none is missing, or it is led no more.
+
+        Args:
+            on_done: Has what became of records written to the share coordinator.
+        """
+        source = Source(led.topic, led.key.partition, led.key.group_id)
+        runs: list[Run] = []
+        reason, retry_s = "", RETRY_MIN_S
+        while led.error is None:
+            # What could not be written is not forgotten with the beginning of the log.
+            runs = runs or _first(led.machine.dead_letters())
+            if not runs:
+                return
+            changed = self._changed
+            try:
+                await self._write(led, source, runs)
+            except (KafkaError, OSError) as error:
+                self._counters.dead_letter_failures += 1
+                if str(error) != reason:
+                    reason = str(error)
+                    held = sum(run.size for run in led.machine.dead_letters())
+                    log.warning("dead_letters_not_written", **source._asdict(), held_records=held, reason=reason)
+                with trio.move_on_after(retry_s):
+                    await changed.wait()
+                retry_s = min(retry_s * 2, RETRY_MAX_S)
+                continue
+            if reason:
+                log.info("dead_letters_written_again", **source._asdict())
+            led.machine.on_dead_letters(runs)
+            on_done()
+            runs, reason, retry_s = [], "", RETRY_MIN_S
+
+    async def _write(self, led: LedSharePartition, source: Source, runs: Sequence[Run]) -> None:
+        """Write the dead letters of some runs. Raises: KafkaError, OSError."""
+        settings = self._settings.of(source.group_id)
+        if not settings.dead_letter_topic:
+            log.info("dead_letters_not_wanted", **source._asdict(), records=sum(run.size for run in runs))
+            return
+        topic = await self._topic(settings.dead_letter_topic)
+        index = source.target(len(topic.partitions))
+        contents: dict[int, Content] = {}
+        if settings.copies_dead_letters:
+            contents = await in_thread(partial(_contents, led.native, runs))
+        now = wall_ms()
+        letters = [letter for run in runs for letter in source.letters(run, contents, wall_ms=now)]
+        await self._append(topic.name, index, letters)
+        self._counters.dead_letters += len(letters)
+
+    async def _topic(self, name: str) -> TopicImage:
+        """The topic of a group's dead letters, which may have to be made. Raises: KafkaError."""
+        image = self._image()
+        topic = image.topic(name)
+        fault = dead_letter_fault(
+            name,
+            None if topic is None else image.config(ResourceType.TOPIC, name),
+            config=self._config(),
+            share_version=image.features.get(SHARE_VERSION_FEATURE, 0),
+        )
+        if fault is not None:
+            raise KafkaError(ErrorCode.INVALID_CONFIG, fault)
+        if topic is not None:
+            return topic
+        configs = {DEAD_LETTERS_ENABLED: "true", "message.timestamp.type": "CreateTime"}
+        wanted = CreatableTopic(
+            name=name,
+            num_partitions=-1,
+            replication_factor=-1,
+            configs=tuple(CreatableTopicConfig(name=key, value=value) for key, value in configs.items()),
+        )
+        created = (await self._create_topics(CreateTopicsRequest(topics=(wanted,)))).topics[0]
+        topic = self._image().topic(name)
+        if topic is None:
+            raise KafkaError(created.error_code, created.error_message or f"{name} could not be created")
+        log.info("topic_created", topic=name)
+        return topic
+
+    async def _append(self, topic: str, index: int, letters: Sequence[DeadLetter]) -> None:
+        """Commit dead letters, in several batches if one would be too large. Raises: KafkaError.
+
+        A letter that is too large by itself goes without the record's key and value.
+        """
+        try:
+            await self._leaders.produce(topic, index, build_batch(letters))
+        except KafkaError as error:
+            if error.code not in _DIVISIBLE:
+                raise
+            key, value, timestamp_ms, headers = letters[0]
+            if half := len(letters) // 2:
+                await self._append(topic, index, letters[:half])
+                await self._append(topic, index, letters[half:])
+            elif key is None and value is None:
+                raise
+            else:
+                log.warning("dead_letter_without_content", topic=topic, reason=str(error), headers=dict(headers))
+                await self._append(topic, index, [(None, None, timestamp_ms, headers)])
+
+
+def _first(runs: Sequence[Run]) -> list[Run]:
+    """As many records as are written at once."""
+    found, left = [], LETTERS_MAX
+    for run in runs:
+        if left <= 0:
+            break
+        last_offset = min(run.last_offset, run.first_offset + left - 1)
+        found.append(run.cut(run.first_offset, last_offset))
+        left -= found[-1].size
+    return found
+
+
+def _contents(native: Partition, runs: Sequence[Run]) -> dict[int, Content]:
+    """Keys and values of the records that are still in the log. SLOW. Raises: KafkaError, OSError."""
+    found: dict[int, Content] = {}
+    for run in runs:
+        at = max(run.first_offset, native.offsets().log_start_offset)
+        while at <= run.last_offset:
+            data, batches = native.read_batches(at, max_bytes=READ_BYTES)
+            if not batches:
+                break
+            for batch in decode_batches(data):
+                for offset, _, key, value, _ in batch.records:
+                    if at <= offset <= run.last_offset:
+                        found[offset] = (key, value)
+            at = batches[-1][1] + 1
+    return found

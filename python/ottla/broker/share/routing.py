@@ -1,0 +1,109 @@
+"""States of share partitions over several brokers: each goes to the broker that coordinates it (APIs 83 to 87)."""
+
+from __future__ import annotations
+
+import uuid
+from collections import defaultdict
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from ottla._protocol.codec import response_class
+from ottla._protocol.versions import ApiKey
+from ottla.broker.rpc.broker_peers import BrokerPeers
+from ottla.broker.share.core.coordinator.state import SharePartition
+from ottla.errors import ErrorCode, KafkaError
+
+if TYPE_CHECKING:
+    from ottla.broker.share.coordinator import ShareCoordinator
+
+_METHODS: Final = {
+    ApiKey.INITIALIZE_SHARE_GROUP_STATE: "initialize_share_group_state",
+    ApiKey.READ_SHARE_GROUP_STATE: "read_share_group_state",
+    ApiKey.WRITE_SHARE_GROUP_STATE: "write_share_group_state",
+    ApiKey.DELETE_SHARE_GROUP_STATE: "delete_share_group_state",
+    ApiKey.READ_SHARE_GROUP_STATE_SUMMARY: "read_share_group_state_summary",
+}
+
+
+class ShareStatesEverywhere:
+    """Stands for the share coordinator of this broker, and leaves to it what it coordinates."""
+
+    def __init__(self, here: ShareCoordinator, peers: BrokerPeers, *, node_id: int) -> None:
+        self._here = here
+        self._peers = peers
+        self._node_id = node_id
+
+    async def ensure_topic(self) -> None:
+        """As `ShareCoordinator.ensure_topic`."""
+        await self._here.ensure_topic()
+
+    async def initialize_share_group_state(self, request: Any) -> Any:
+        return await self._spread(ApiKey.INITIALIZE_SHARE_GROUP_STATE, request)
+
+    async def read_share_group_state(self, request: Any) -> Any:
+        return await self._spread(ApiKey.READ_SHARE_GROUP_STATE, request)
+
+    async def write_share_group_state(self, request: Any) -> Any:
+        return await self._spread(ApiKey.WRITE_SHARE_GROUP_STATE, request)
+
+    async def delete_share_group_state(self, request: Any) -> Any:
+        return await self._spread(ApiKey.DELETE_SHARE_GROUP_STATE, request)
+
+    async def read_share_group_state_summary(self, request: Any) -> Any:
+        return await self._spread(ApiKey.READ_SHARE_GROUP_STATE_SUMMARY, request)
+
+    async def _spread(self, api: ApiKey, request: Any) -> Any:
+        """Ask each coordinator for its part, and put the answers together by topic."""
+        by_leader: dict[int, dict[uuid.UUID, list[Any]]] = defaultdict(lambda: defaultdict(list))
+        for topic in request.topics:
+            for partition in topic.partitions:
+                key = SharePartition(request.group_id, topic.topic_id, partition.partition).coordinator_key
+                by_leader[self._leader_of(key)][topic.topic_id].append(partition)
+        if set(by_leader) <= {self._node_id}:
+            return await getattr(self._here, _METHODS[api])(request)
+        results: dict[uuid.UUID, Any] = {}
+
+        async def ask(leader: int, parts: dict[uuid.UUID, list[Any]]) -> None:
+            kinds = {topic.topic_id: topic for topic in request.topics}
+            topics = tuple(replace(kinds[topic_id], partitions=tuple(found)) for topic_id, found in parts.items())
+            response = await self._ask_one(api, leader, replace(request, topics=topics))
+            for result in response.results:
+                known = results.get(result.topic_id)
+                before = () if known is None else known.partitions
+                results[result.topic_id] = replace(result, partitions=(*before, *result.partitions))
+
+        async with trio.open_nursery() as nursery:
+            for leader, parts in by_leader.items():
+                nursery.start_soon(ask, leader, parts)
+        return response_class(api)(results=tuple(results.values()))
+
+    def _leader_of(self, key: str) -> int:
+        try:
+            return self._here.leader_of(self._here.partition_for(key))
+        except KafkaError:
+            return self._node_id  # which says what is wrong
+
+    async def _ask_one(self, api: ApiKey, leader: int, request: Any) -> Any:
+        """A response whatever happens: errors are in it, a partition each."""
+        if leader == self._node_id:
+            return await getattr(self._here, _METHODS[api])(request)
+        try:
+            if leader < 0:
+                raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+            return await self._peers.request(leader, api, request)
+        except KafkaError as error:
+            # The coordinator of this broker coordinates none of these, and says so for each in the right form.
+            refused = await getattr(self._here, _METHODS[api])(request)
+            code, text = error.code, str(error)
+            return replace(
+                refused,
+                results=tuple(
+                    replace(
+                        topic,
+                        partitions=tuple(replace(p, error_code=code, error_message=text) for p in topic.partitions),
+                    )
+                    for topic in refused.results
+                ),
+            )

@@ -1,0 +1,113 @@
+"""What is configured for share groups: by the broker, and for single groups."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+from ottla.broker.config import BrokerConfig
+from ottla.broker.config.dead_letters import SHARE_VERSION_MIN
+from ottla.broker.config.group import DEAD_LETTER_TOPIC
+from ottla.broker.groups.runtime import GROUP_RESOURCE, group_settings
+from ottla.broker.metadata.core.features import SHARE_VERSION_FEATURE
+from ottla.broker.metadata.core.image import ConfigResource, MetadataImage
+from ottla.broker.metadata.runtime import Published
+from ottla.broker.share.core.partition import ShareSettings
+
+_KEYS: Final = {
+    "record_lock_duration_ms": (
+        "group.share.record.lock.duration.ms",
+        "group.share.min.record.lock.duration.ms",
+        "group.share.max.record.lock.duration.ms",
+    ),
+    "delivery_count_limit": (
+        "group.share.delivery.count.limit",
+        "group.share.min.delivery.count.limit",
+        "group.share.max.delivery.count.limit",
+    ),
+    "partition_max_record_locks": (
+        "group.share.partition.max.record.locks",
+        "group.share.min.partition.max.record.locks",
+        "group.share.max.partition.max.record.locks",
+    ),
+}
+_DURATION: Final = re.compile(r"by_duration:P(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d+)?)S)?)?\Z", re.I)
+LATEST: Final = -1
+"""As a start: behind the last record."""
+EARLIEST: Final = -2
+"""As a start: at the first record."""
+
+
+class ShareGroupSettings(NamedTuple):
+    """What counts for one share group."""
+
+    partitions: ShareSettings = ShareSettings()
+    committed_only: bool = False
+    """`share.isolation.level`."""
+    start: int = LATEST
+    """`share.auto.offset.reset`: LATEST, EARLIEST, or how many milliseconds before now."""
+    dead_letter_topic: str = ""
+    """`errors.deadletterqueue.topic.name`; empty: none, or share.version does not know of them."""
+    copies_dead_letters: bool = False
+    """`errors.deadletterqueue.copy.record.enable`."""
+
+
+class ShareSettingsTable:
+    """The settings of every share group, as they are now."""
+
+    def __init__(self, config: BrokerConfig, image: Callable[[], MetadataImage]) -> None:
+        self._config = config
+        self._image = image
+        self._known: dict[str, ShareGroupSettings] = {}
+
+    def on_published(self, published: Published) -> None:
+        """Follow the metadata."""
+        is_other_version = published.delta.base.features is not published.image.features
+        if published.config is not self._config or published.delta.changed_configs or is_other_version:
+            self._config = published.config
+            self._known.clear()
+
+    def of(self, group_id: str) -> ShareGroupSettings:
+        """The settings of a group."""
+        image = self._image()
+        texts = image.configs.get(ConfigResource(GROUP_RESOURCE, group_id))
+        # Whoever makes up names of groups fills no table.
+        known = group_id if texts else ""
+        found = self._known.get(known)
+        if found is None:
+            found = self._known[known] = share_group_settings(
+                self._config, texts or {}, share_version=image.features.get(SHARE_VERSION_FEATURE, 0)
+            )
+        return found
+
+
+def share_group_settings(
+    config: BrokerConfig, texts: Mapping[str, str], *, share_version: int = 0
+) -> ShareGroupSettings:
+    """A group's settings out of the broker's and its own.
+
+    Args:
+        share_version: The finalised level of share.version.
+    """
+    dead_letter_topic = texts.get(DEAD_LETTER_TOPIC, "") if share_version >= SHARE_VERSION_MIN else ""
+    return ShareGroupSettings(
+        ShareSettings(
+            **group_settings(config, _KEYS, texts),
+            renew_acknowledge_enable=texts.get("share.renew.acknowledge.enable", "true").lower() == "true",
+            has_dead_letters=bool(dead_letter_topic),
+        ),
+        committed_only=texts.get("share.isolation.level", "").lower() == "read_committed",
+        start=_start(texts.get("share.auto.offset.reset", "latest")),
+        dead_letter_topic=dead_letter_topic,
+        copies_dead_letters=texts.get("errors.deadletterqueue.copy.record.enable", "").lower() == "true",
+    )
+
+
+def _start(text: str) -> int:
+    if text.lower() in ("latest", "earliest"):
+        return EARLIEST if text.lower() == "earliest" else LATEST
+    match = _DURATION.match(text)
+    assert match is not None, f"{text!r} was let in as a configuration"
+    days, hours, minutes, seconds = match.groups(default="0")
+    return (int(days) * 24 * 60 + int(hours) * 60 + int(minutes)) * 60_000 + int(float(seconds) * 1000)

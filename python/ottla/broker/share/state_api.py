@@ -1,0 +1,106 @@
+"""The APIs of the share coordinator, for other brokers: initialise, read, write and delete what share groups have done.
+
+Without an authorizer everybody may act for the cluster, as in Kafka.
+
+Source: Kafka's `KafkaApis` (handleInitializeShareGroupStateRequest and its neighbours).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import Any, Final
+
+from ottla._protocol.messages import initialize_share_group_state, read_share_group_state, write_share_group_state
+from ottla._protocol.messages.delete_share_group_state import (
+    DeleteShareGroupStateRequest,
+    DeleteShareGroupStateResponse,
+)
+from ottla._protocol.messages.initialize_share_group_state import (
+    InitializeShareGroupStateRequest,
+    InitializeShareGroupStateResponse,
+)
+from ottla._protocol.messages.read_share_group_state import ReadShareGroupStateRequest, ReadShareGroupStateResponse
+from ottla._protocol.messages.read_share_group_state_summary import (
+    ReadShareGroupStateSummaryRequest,
+    ReadShareGroupStateSummaryResponse,
+)
+from ottla._protocol.messages.write_share_group_state import WriteShareGroupStateRequest, WriteShareGroupStateResponse
+from ottla._protocol.versions import ApiKey
+from ottla.broker.network.context import RequestContext
+from ottla.errors import ErrorCode
+
+
+async def _with_epochs(
+    epoch: str, request: Any, call: Callable[[Any], Awaitable[Any]], topic_result: type, partition_result: type
+) -> Any:
+    """Ask the share coordinator about the partitions whose epoch is one; only this broker itself may do without.
+
+    Args:
+        epoch: The field that must not be negative.
+        topic_result, partition_result: The classes of the response.
+    """
+    accepted = []
+    results: dict[Any, list[Any]] = {}
+    why = {"error_code": ErrorCode.INVALID_REQUEST, "error_message": f"{epoch} cannot be negative."}
+    for topic in request.topics:
+        known = tuple(p for p in topic.partitions if getattr(p, epoch) >= 0)
+        if len(known) < len(topic.partitions):
+            refused = [p.partition for p in topic.partitions if getattr(p, epoch) < 0]
+            results.setdefault(topic.topic_id, []).extend(partition_result(partition=p, **why) for p in refused)
+        if known or not topic.partitions:
+            accepted.append(replace(topic, partitions=known))
+    if not results:
+        return await call(request)
+    response = await call(replace(request, topics=tuple(accepted)))
+    for topic in response.results:
+        results.setdefault(topic.topic_id, []).extend(topic.partitions)
+    told = (topic_result(topic_id=topic_id, partitions=tuple(of_topic)) for topic_id, of_topic in results.items())
+    return replace(response, results=tuple(told))
+
+
+async def handle_initialize(
+    context: RequestContext, request: InitializeShareGroupStateRequest
+) -> InitializeShareGroupStateResponse:
+    call, module = context.broker.share_coordinator.initialize_share_group_state, initialize_share_group_state
+    response: InitializeShareGroupStateResponse = await _with_epochs(
+        "state_epoch", request, call, module.InitializeStateResult, module.PartitionResult
+    )
+    return response
+
+
+async def handle_read(context: RequestContext, request: ReadShareGroupStateRequest) -> ReadShareGroupStateResponse:
+    call, module = context.broker.share_coordinator.read_share_group_state, read_share_group_state
+    response: ReadShareGroupStateResponse = await _with_epochs(
+        "leader_epoch", request, call, module.ReadStateResult, module.PartitionResult
+    )
+    return response
+
+
+async def handle_write(context: RequestContext, request: WriteShareGroupStateRequest) -> WriteShareGroupStateResponse:
+    call, module = context.broker.share_coordinator.write_share_group_state, write_share_group_state
+    response: WriteShareGroupStateResponse = await _with_epochs(
+        "leader_epoch", request, call, module.WriteStateResult, module.PartitionResult
+    )
+    return response
+
+
+async def handle_delete(
+    context: RequestContext, request: DeleteShareGroupStateRequest
+) -> DeleteShareGroupStateResponse:
+    return await context.broker.share_coordinator.delete_share_group_state(request)
+
+
+async def handle_summary(
+    context: RequestContext, request: ReadShareGroupStateSummaryRequest
+) -> ReadShareGroupStateSummaryResponse:
+    return await context.broker.share_coordinator.read_share_group_state_summary(request)
+
+
+HANDLERS: Final = {
+    ApiKey.INITIALIZE_SHARE_GROUP_STATE: handle_initialize,
+    ApiKey.READ_SHARE_GROUP_STATE: handle_read,
+    ApiKey.WRITE_SHARE_GROUP_STATE: handle_write,
+    ApiKey.DELETE_SHARE_GROUP_STATE: handle_delete,
+    ApiKey.READ_SHARE_GROUP_STATE_SUMMARY: handle_summary,
+}

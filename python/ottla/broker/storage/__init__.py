@@ -1,0 +1,1 @@
+"""Log directories: identity, replica placement, moves, and the schedule of retention and compaction."""

@@ -1,0 +1,206 @@
+"""DeleteRecords, DescribeLogDirs and AlterReplicaLogDirs: the logs themselves."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from ottla._common.topics import is_internal
+from ottla._protocol.messages.alter_replica_log_dirs import (
+    AlterReplicaLogDirPartitionResult,
+    AlterReplicaLogDirsRequest,
+    AlterReplicaLogDirsResponse,
+    AlterReplicaLogDirTopicResult,
+)
+from ottla._protocol.messages.delete_records import (
+    DeleteRecordsPartition,
+    DeleteRecordsPartitionResult,
+    DeleteRecordsRequest,
+    DeleteRecordsResponse,
+    DeleteRecordsTopicResult,
+)
+from ottla._protocol.messages.describe_log_dirs import (
+    DescribeLogDirsPartition,
+    DescribeLogDirsRequest,
+    DescribeLogDirsResponse,
+    DescribeLogDirsResult,
+    DescribeLogDirsTopic,
+)
+from ottla._protocol.versions import ApiKey
+from ottla.broker.network.context import RequestContext
+from ottla.broker.storage.data_dirs import same_directory
+from ottla.broker.threads import in_thread
+from ottla.errors import ErrorCode, KafkaError, code_of
+
+NO_LOW_WATERMARK: Final = -1
+FOLLOWERS_CHECK_S: Final = 0.02
+"""Between looks at how far followers have deleted records: they say so with their fetches."""
+
+
+async def handle_delete_records(context: RequestContext, request: DeleteRecordsRequest) -> DeleteRecordsResponse:
+    topics: dict[str, dict[int, DeleteRecordsPartition]] = {}
+    for topic in request.topics:
+        # As in Kafka the last of several entries of one partition counts.
+        topics.setdefault(topic.name, {}).update((p.partition_index, p) for p in topic.partitions)
+    deleted = {
+        name: [_delete(context, name, wanted) for wanted in partitions.values()]
+        for name, partitions in topics.items()
+        if partitions
+    }
+    deadline_s = trio.current_time() + request.timeout_ms / 1000
+    with trio.move_on_at(deadline_s):
+        await _checkpoint(context, deleted)
+    return DeleteRecordsResponse(
+        topics=tuple(
+            [
+                DeleteRecordsTopicResult(
+                    name=name,
+                    partitions=tuple([await _deleted_everywhere(context, name, each, deadline_s) for each in results]),
+                )
+                for name, results in deleted.items()
+            ]
+        )
+    )
+
+
+async def _checkpoint(context: RequestContext, deleted: Mapping[str, list[DeleteRecordsPartitionResult]]) -> None:
+    """Write the new log start offsets down, so that a crash does not bring the records back."""
+    plane = context.broker.plane
+    log_dirs = {
+        partition.log_dir
+        for topic, results in deleted.items()
+        for result in results
+        if result.error_code is ErrorCode.NONE and (partition := plane.partition(topic, result.partition_index))
+    }
+    for log_dir in log_dirs:
+        # Operators delete records to free a full disk. The periodic checkpoint reports failures, and tries again.
+        with suppress(KafkaError, OSError):
+            await in_thread(partial(plane.write_checkpoints, log_dir), limiter=context.broker.disk_threads[log_dir])
+
+
+async def _deleted_everywhere(
+    context: RequestContext, topic: str, result: DeleteRecordsPartitionResult, deadline_s: float
+) -> DeleteRecordsPartitionResult:
+    """Wait until the followers have deleted the records, too."""
+    partition = context.broker.plane.partition(topic, result.partition_index)
+    registration = context.broker.metadata.image.partition(topic, result.partition_index)
+    is_replicated = registration is not None and len(registration.replicas) > 1
+    if result.error_code is not ErrorCode.NONE or partition is None or not is_replicated:
+        return result
+    while (low_watermark := partition.low_watermark()) < result.low_watermark:
+        if trio.current_time() >= deadline_s:
+            return replace(result, low_watermark=NO_LOW_WATERMARK, error_code=ErrorCode.REQUEST_TIMED_OUT)
+        await trio.sleep(FOLLOWERS_CHECK_S)
+    return replace(result, low_watermark=low_watermark)
+
+
+def _delete(context: RequestContext, topic: str, wanted: DeleteRecordsPartition) -> DeleteRecordsPartitionResult:
+    partition = context.broker.plane.partition(topic, wanted.partition_index)
+    code, low_watermark = ErrorCode.NONE, NO_LOW_WATERMARK
+    if partition is None:
+        code = context.broker.metadata.missing_error(topic, wanted.partition_index)
+    elif is_internal(topic):
+        code = ErrorCode.INVALID_TOPIC_EXCEPTION
+    else:
+        try:
+            low_watermark = partition.delete_records(wanted.offset)
+            context.broker.share_partitions.on_log_start(topic, wanted.partition_index)
+        except (KafkaError, OSError) as error:
+            code = code_of(error)
+    return DeleteRecordsPartitionResult(
+        partition_index=wanted.partition_index, low_watermark=low_watermark, error_code=code
+    )
+
+
+async def handle_describe_log_dirs(context: RequestContext, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse:
+    broker = context.broker
+    wanted: dict[str, Collection[int]] = {}
+    if request.topics is None:
+        wanted |= {topic.name: topic.partitions.keys() for topic in broker.metadata.image.topics.values()}
+    else:
+        for topic in request.topics:  # entries of one topic count together, and each partition once
+            wanted[topic.topic] = dict.fromkeys([*wanted.get(topic.topic, ()), *topic.partitions])
+    found: dict[str, dict[str, list[DescribeLogDirsPartition]]] = {log_dir: {} for log_dir in broker.log_dirs}
+    for name, indexes in wanted.items():
+        for index in indexes:
+            partition = broker.plane.partition(name, index)
+            if partition is not None:
+                size = DescribeLogDirsPartition(partition_index=index, partition_size=partition.size_bytes())
+                found[broker.log_dirs[partition.log_dir]].setdefault(name, []).append(size)
+                future = broker.log_moves.futures.get((name, index))
+                if future is not None and future.log_dir != partition.log_dir:
+                    # The copy goes by bytes, so its lag in records is an estimate.
+                    offsets, left = partition.offsets(), max(0, 1 - future.size_bytes / max(size.partition_size, 1))
+                    lag = round(left * (offsets.log_end_offset - offsets.log_start_offset))
+                    copy = replace(size, partition_size=future.size_bytes, offset_lag=lag, is_future_key=True)
+                    found[broker.log_dirs[future.log_dir]].setdefault(name, []).append(copy)
+    described: dict[str, DescribeLogDirsResult] = {}
+
+    async def describe(log_dir: str, threads: trio.CapacityLimiter) -> None:
+        described[log_dir] = await in_thread(partial(_describe, log_dir, found[log_dir]), limiter=threads)
+
+    # A stalled disk may hold this up: never on the event loop, and none behind another.
+    async with trio.open_nursery() as nursery:
+        for log_dir, threads in zip(broker.log_dirs, broker.space_threads, strict=True):
+            nursery.start_soon(describe, log_dir, threads)
+    results = [described[log_dir] for log_dir in broker.log_dirs]
+    results += map(_offline, broker.offline_log_dirs)
+    return DescribeLogDirsResponse(results=tuple(results))
+
+
+def _offline(log_dir: str) -> DescribeLogDirsResult:
+    return DescribeLogDirsResult(log_dir=str(Path(log_dir).absolute()), error_code=ErrorCode.KAFKA_STORAGE_ERROR)
+
+
+def _describe(log_dir: str, topics: Mapping[str, list[DescribeLogDirsPartition]]) -> DescribeLogDirsResult:
+    path = str(Path(log_dir).absolute())  # who asks is somewhere else
+    try:
+        space = os.statvfs(log_dir)
+    except OSError:
+        return _offline(log_dir)
+    return DescribeLogDirsResult(
+        log_dir=path,
+        topics=tuple(DescribeLogDirsTopic(name=name, partitions=tuple(found)) for name, found in topics.items()),
+        total_bytes=space.f_blocks * space.f_frsize,
+        usable_bytes=space.f_bavail * space.f_frsize,
+    )
+
+
+async def handle_alter_replica_log_dirs(
+    context: RequestContext, request: AlterReplicaLogDirsRequest
+) -> AlterReplicaLogDirsResponse:
+    """Begin moves between this broker's log directories. DescribeLogDirs shows their progress."""
+    wanted = {(t.name, index): to.path for to in request.dirs for t in to.topics for index in t.partitions}
+    results: dict[str, list[AlterReplicaLogDirPartitionResult]] = {}
+    for (name, index), path in wanted.items():
+        code = await _move(context, name, index, path)
+        results.setdefault(name, []).append(AlterReplicaLogDirPartitionResult(partition_index=index, error_code=code))
+    return AlterReplicaLogDirsResponse(
+        results=tuple(
+            AlterReplicaLogDirTopicResult(topic_name=name, partitions=tuple(of)) for name, of in results.items()
+        )
+    )
+
+
+async def _move(context: RequestContext, topic: str, index: int, path: str) -> ErrorCode:
+    broker = context.broker
+    log_dir = same_directory(path, (*broker.log_dirs, *broker.offline_log_dirs))
+    if log_dir in broker.offline_log_dirs:
+        return ErrorCode.KAFKA_STORAGE_ERROR
+    if log_dir not in broker.log_dirs:
+        return ErrorCode.LOG_DIR_NOT_FOUND
+    return await broker.log_moves.request(topic, index, broker.log_dirs.index(log_dir))
+
+
+HANDLERS: Final = {
+    ApiKey.ALTER_REPLICA_LOG_DIRS: handle_alter_replica_log_dirs,
+    ApiKey.DELETE_RECORDS: handle_delete_records,
+    ApiKey.DESCRIBE_LOG_DIRS: handle_describe_log_dirs,
+}

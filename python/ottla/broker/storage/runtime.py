@@ -1,0 +1,194 @@
+"""What logs need from time to time: due syncs, forgotten producers, checkpoints, retention and compaction."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from ottla._common.frozen import frozen
+from ottla.broker.clock import now_ms, rest, wall_ms
+from ottla.broker.metadata.core.records import DIRECTORY_FAILED, DIRECTORY_LOST
+from ottla.broker.observability.event_log import EventLog
+from ottla.broker.threads import in_thread
+from ottla.errors import KafkaError
+
+if TYPE_CHECKING:
+    from ottla._native import DataPlane, LogMaintenance
+    from ottla.broker.config import BrokerConfig
+    from ottla.broker.storage.directories import DirectoryAssignments
+
+log = EventLog("logs")
+
+TICK_S: Final = 1.0
+CHECKPOINT_S: Final = 60.0
+"""Kafka: log.flush.offset.checkpoint.interval.ms."""
+RECOVERY_RETRY_S: Final = 5.0
+RECOVERY_TOLD_S: Final = 2.0
+"""Between two lines of the log on a recovery that takes long."""
+CLEAN_STEP_BYTES: Final = 2 << 20
+"""What compaction reads and writes between two looks at the clock: some milliseconds of work."""
+
+
+@frozen
+class MaintenanceSettings:
+    """Broker configs of retention and compaction, by Kafka's names."""
+
+    retention_check_interval_ms: int
+    cleaner_enable: bool
+    cleaner_backoff_ms: int
+    cleaner_dedupe_buffer_bytes: int
+    cleaner_io_max_bytes_per_second: float
+
+    @classmethod
+    def of(cls, config: BrokerConfig) -> MaintenanceSettings:
+        return cls(
+            retention_check_interval_ms=config.integer("log.retention.check.interval.ms"),
+            cleaner_enable=config.boolean("log.cleaner.enable"),
+            cleaner_backoff_ms=config.integer("log.cleaner.backoff.ms"),
+            cleaner_dedupe_buffer_bytes=config.integer("log.cleaner.dedupe.buffer.size"),
+            cleaner_io_max_bytes_per_second=config.number("log.cleaner.io.max.bytes.per.second"),
+        )
+
+
+async def maintain_logs(
+    plane: DataPlane,
+    settings: Callable[[], MaintenanceSettings],
+    on_log_start: Callable[[str, int], None],
+    on_log_back: Callable[[str, int, int], None],
+    assignments: DirectoryAssignments,
+) -> None:
+    """Look after the logs of all partitions, until cancelled.
+
+    A task for each directory and job: a stalled disk holds up its own only.
+
+    Args:
+        settings: As they are now; asked again for every round.
+        on_log_start: Told of partitions that have lost their beginning to retention.
+        on_log_back: Told of partitions that were offline and may have lost their end, with the high watermark.
+        assignments: Told of logs that are offline, and when they are back.
+    """
+    from ottla._native import LogMaintenance
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_tick, plane, nursery, partial(_bring_back, plane, on_log_back, assignments))
+        for log_dir in range(len(plane.log_dirs())):
+            maintenance = LogMaintenance(plane, log_dir, dedupe_buffer_bytes=settings().cleaner_dedupe_buffer_bytes)
+            nursery.start_soon(_write_checkpoints, plane, log_dir)
+            nursery.start_soon(_delete_old_segments, maintenance, settings, on_log_start)
+            if settings().cleaner_enable:
+                nursery.start_soon(_compact, maintenance, settings)
+
+
+def log_warnings(plane: DataPlane) -> None:
+    """Put into the log what was found wrong and takes no partition offline."""
+    for complaint in plane.warnings():
+        log.warning("log_complaint", reason=complaint)
+
+
+async def tell_of_recoveries(plane: DataPlane) -> None:
+    """Say every few seconds how far each recovery is that takes that long, until cancelled."""
+    known: set[tuple[str, int]] = set()
+    while True:
+        await trio.sleep(RECOVERY_TOLD_S)
+        recovering = plane.recovering()
+        for topic, partition, done_bytes, total_bytes in recovering:
+            if (topic, partition) in known:
+                log.info(
+                    "log_recovery", topic=topic, partition=partition, done_bytes=done_bytes, total_bytes=total_bytes
+                )
+        known = {(topic, partition) for topic, partition, _, _ in recovering}
+
+
+async def _tick(plane: DataPlane, nursery: trio.Nursery, bring_back: Callable[[str, int], Awaitable[None]]) -> None:
+    full: set[str] = set()
+    while True:
+        await trio.sleep(TICK_S)
+        plane.tick(now_ms(), wall_ms())
+        full_before, full = full, set(map(str, plane.full_log_dirs()))
+        for path in sorted(full - full_before):
+            log.error("log_dir_full", log_dir=path)
+        for path in sorted(full_before - full):
+            log.info("log_dir_has_room", log_dir=path)
+        log_warnings(plane)
+        for topic, partition, reason in plane.take_offline():
+            log.error("log_offline", topic=topic, partition=partition, reason=reason)
+            nursery.start_soon(bring_back, topic, partition)
+
+
+async def _bring_back(
+    plane: DataPlane,
+    on_log_back: Callable[[str, int, int], None],
+    assignments: DirectoryAssignments,
+    topic: str,
+    partition: int,
+) -> None:
+    """Recover a log whose write or sync failed, as often as it takes, until it is back or deleted."""
+    topic_id = bytes(16)
+    while (offline := plane.partition(topic, partition)) is not None:
+        topic_id = offline.topic_id
+        if must_be_whole := assignments.is_counted_on(topic, partition, topic_id):
+            assignments.set_failed(topic, partition, topic_id, DIRECTORY_FAILED)  # first: the recovery may hang
+        try:
+            await in_thread(partial(offline.reopen, wall_ms(), must_be_whole=must_be_whole))
+        except (KafkaError, OSError) as error:
+            log.error("log_not_recovered", topic=topic, partition=partition, reason=str(error))
+            is_lost = isinstance(error, KafkaError)  # the disk answers, but the files are short or damaged
+            assignments.set_failed(topic, partition, topic_id, DIRECTORY_LOST if is_lost else DIRECTORY_FAILED)
+            await trio.sleep(RECOVERY_RETRY_S)
+        else:
+            log.info("log_back", topic=topic, partition=partition)
+            on_log_back(topic, partition, offline.offsets().high_watermark)
+            break
+    assignments.set_failed(topic, partition, topic_id, None)
+
+
+async def _write_checkpoints(plane: DataPlane, log_dir: int) -> None:
+    """If one fails the old one stays."""
+    while True:
+        await trio.sleep(CHECKPOINT_S)
+        try:
+            await in_thread(partial(plane.write_checkpoints, log_dir))
+        except (KafkaError, OSError) as error:
+            log.error("checkpoint_failed", log_dir=log_dir, reason=str(error))
+
+
+async def _delete_old_segments(
+    maintenance: LogMaintenance, settings: Callable[[], MaintenanceSettings], on_log_start: Callable[[str, int], None]
+) -> None:
+    while True:
+        await rest(settings().retention_check_interval_ms / 1000)
+        deleted, failed = await in_thread(partial(maintenance.delete_old_segments, wall_ms()))
+        for topic, partition, count in deleted:
+            log.info("segments_deleted", topic=topic, partition=partition, segments=count)
+            on_log_start(topic, partition)
+        for topic, partition, reason in failed:
+            log.error("retention_failed", topic=topic, partition=partition, reason=reason)
+
+
+async def _compact(maintenance: LogMaintenance, settings: Callable[[], MaintenanceSettings]) -> None:
+    """Compact whatever is due, one log after the other; rest for a while when nothing is, or when something failed."""
+    while True:
+        picked = None
+        try:
+            picked = await in_thread(partial(maintenance.pick, wall_ms()))
+            if picked is not None:
+                await _compact_one(maintenance, *picked, settings)
+                continue
+        except (KafkaError, OSError) as error:
+            topic, partition = picked or (None, None)
+            log.error("compaction_failed", topic=topic, partition=partition, reason=str(error))
+        await rest(settings().cleaner_backoff_ms / 1000)
+
+
+async def _compact_one(
+    maintenance: LogMaintenance, topic: str, partition: int, settings: Callable[[], MaintenanceSettings]
+) -> None:
+    while True:
+        moved_bytes, stats = await in_thread(partial(maintenance.clean, CLEAN_STEP_BYTES))
+        if stats is not None:
+            log.info("log_compacted", topic=topic, partition=partition, **stats)
+            return
+        await trio.sleep(moved_bytes / settings().cleaner_io_max_bytes_per_second)

@@ -1,0 +1,165 @@
+"""Transactions over several brokers: markers go to the leaders of partitions, questions to the coordinator.
+
+Each class stands for its counterpart in this broker, and leaves to that what is led here.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Any, TypeAlias
+
+import trio
+
+from ottla._protocol.messages.add_partitions_to_txn import (
+    AddPartitionsToTxnRequest,
+    AddPartitionsToTxnResponse,
+    AddPartitionsToTxnTopic,
+    AddPartitionsToTxnTransaction,
+)
+from ottla._protocol.messages.write_txn_markers import (
+    WritableTxnMarker,
+    WritableTxnMarkerTopic,
+    WriteTxnMarkersRequest,
+    WriteTxnMarkersResponse,
+)
+from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.rpc.broker_peers import BrokerPeers
+from ottla.broker.transactions.markers import TransactionMarkers
+from ottla.broker.transactions.runtime import TransactionCoordinator
+from ottla.errors import ErrorCode, KafkaError
+
+TopicPartition: TypeAlias = tuple[str, int]
+
+
+def _indexes(partitions: Iterable[TopicPartition]) -> Mapping[str, tuple[int, ...]]:
+    topics: dict[str, tuple[int, ...]] = defaultdict(tuple)
+    for topic, index in partitions:
+        topics[topic] += (index,)
+    return topics
+
+
+class MarkersEverywhere:
+    """Has markers written where the partitions are led (Kafka: TransactionMarkerChannelManager)."""
+
+    def __init__(
+        self, here: TransactionMarkers, peers: BrokerPeers, *, node_id: int, image: Callable[[], MetadataImage]
+    ) -> None:
+        self._here = here
+        self._peers = peers
+        self._node_id = node_id
+        self._image = image
+
+    async def write(self, *, partitions: Iterable[TopicPartition], **marker: Any) -> Mapping[TopicPartition, ErrorCode]:
+        """As `TransactionMarkers.write`. What a broker did not answer is to be tried again."""
+        image = self._image()
+        by_leader: dict[int, list[TopicPartition]] = defaultdict(list)
+        for at in partitions:
+            registration = image.partition(*at)
+            by_leader[self._node_id if registration is None else registration.leader].append(at)
+        results: dict[TopicPartition, ErrorCode] = {}
+
+        async def write_at(leader: int, wanted: list[TopicPartition]) -> None:
+            if leader == self._node_id:
+                results.update(await self._here.write(partitions=wanted, **marker))
+            elif leader < 0:
+                results.update(dict.fromkeys(wanted, ErrorCode.LEADER_NOT_AVAILABLE))
+            else:
+                results.update(await self._write_elsewhere(leader, wanted, marker))
+
+        if len(by_leader) == 1:
+            for leader, wanted in by_leader.items():
+                await write_at(leader, wanted)
+            return results
+        async with trio.open_nursery() as nursery:
+            for leader, wanted in by_leader.items():
+                nursery.start_soon(write_at, leader, wanted)
+        return results
+
+    async def _write_elsewhere(
+        self, leader: int, wanted: list[TopicPartition], marker: Mapping[str, Any]
+    ) -> Mapping[TopicPartition, ErrorCode]:
+        request = WriteTxnMarkersRequest(
+            markers=(
+                WritableTxnMarker(
+                    producer_id=marker["producer_id"],
+                    producer_epoch=marker["producer_epoch"],
+                    transaction_result=marker["commit"],
+                    coordinator_epoch=marker["coordinator_epoch"],
+                    transaction_version=marker["transaction_version"],
+                    topics=tuple(
+                        WritableTxnMarkerTopic(name=name, partition_indexes=indexes)
+                        for name, indexes in _indexes(wanted).items()
+                    ),
+                ),
+            )
+        )
+        try:
+            response: WriteTxnMarkersResponse = await self._peers.request(leader, ApiKey.WRITE_TXN_MARKERS, request)
+        except KafkaError as error:
+            return dict.fromkeys(wanted, error.code)
+        found = {
+            (topic.name, partition.partition_index): partition.error_code
+            for result in response.markers
+            for topic in result.topics
+            for partition in topic.partitions
+        }
+        # That broker may not know yet that it leads: the topic is there, or nobody would have been asked.
+        missing = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        return {
+            at: ErrorCode.NOT_LEADER_OR_FOLLOWER if found.get(at, missing) is missing else found[at] for at in wanted
+        }
+
+    def is_open(self, at: TopicPartition, producer_id: int, producer_epoch: int) -> bool:
+        """As `TransactionMarkers.is_open`; another broker's refusal is taken for the last word, as in Kafka."""
+        registration = self._image().partition(*at)
+        is_here = registration is not None and registration.leader == self._node_id
+        return is_here and self._here.is_open(at, producer_id, producer_epoch)
+
+
+class PartitionsOfTransactions:
+    """Asks the coordinator of a transactional id about partitions that are written to here."""
+
+    def __init__(self, here: TransactionCoordinator, peers: BrokerPeers, *, node_id: int) -> None:
+        self._here = here
+        self._peers = peers
+        self._node_id = node_id
+
+    async def __call__(
+        self,
+        transactional_id: str,
+        producer_id: int,
+        producer_epoch: int,
+        partitions: Collection[TopicPartition],
+        *,
+        verify_only: bool,
+    ) -> Mapping[TopicPartition, ErrorCode]:
+        """As `transaction_verifier.AddPartitions`. Raises: KafkaError."""
+        leader = self._here.leader_of(self._here.partition_for(transactional_id))
+        if leader == self._node_id:
+            return await self._here.add_partitions(
+                transactional_id, producer_id, producer_epoch, partitions, verify_only=verify_only
+            )
+        if leader < 0:
+            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        transaction = AddPartitionsToTxnTransaction(
+            transactional_id=transactional_id,
+            producer_id=producer_id,
+            producer_epoch=producer_epoch,
+            verify_only=verify_only,
+            topics=tuple(
+                AddPartitionsToTxnTopic(name=name, partitions=indexes) for name, indexes in _indexes(partitions).items()
+            ),
+        )
+        response: AddPartitionsToTxnResponse = await self._peers.request(
+            leader, ApiKey.ADD_PARTITIONS_TO_TXN, AddPartitionsToTxnRequest(transactions=(transaction,))
+        )
+        if response.error_code is not ErrorCode.NONE:
+            raise KafkaError(response.error_code)
+        return {
+            (topic.name, result.partition_index): result.partition_error_code
+            for answered in response.results_by_transaction
+            for topic in answered.topic_results
+            for result in topic.results_by_partition
+        }

@@ -1,0 +1,152 @@
+"""SHELL. The cluster as a whole, for an administrator: features, the metadata quorum, registrations."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Literal
+
+from ottla._protocol.messages import describe_quorum as describing
+from ottla._protocol.messages.add_raft_voter import AddRaftVoterRequest, Listener
+from ottla._protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from ottla._protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
+from ottla._protocol.messages.unregister_broker import UnregisterBrokerRequest
+from ottla._protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest, UpdateFeaturesResponse
+from ottla._protocol.versions import ApiKey
+from ottla.client._network.connection import SOFTWARE_NAME, SOFTWARE_VERSION
+from ottla.client._network.network import Network
+from ottla.client._results import check, check_each
+
+_UPGRADE_TYPES = {None: 1, "safe": 2, "unsafe": 3}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Feature:
+    """The cluster runs at `level` (0: off); the broker that was asked supports `min_level` to `max_level`."""
+
+    level: int
+    min_level: int
+    max_level: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QuorumReplica:
+    """Times are Unix milliseconds; -1: not known."""
+
+    node_id: int
+    directory_id: uuid.UUID | None
+    log_end_offset: int
+    last_fetch_ms: int
+    last_caught_up_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QuorumDescription:
+    leader_id: int
+    leader_epoch: int
+    high_watermark: int
+    voters: tuple[QuorumReplica, ...]
+    observers: tuple[QuorumReplica, ...]
+    listeners: Mapping[int, Mapping[str, tuple[str, int]]]
+    """Host and port of the controllers, by node id and listener name. Apache Kafka names none for observers."""
+
+    def directory_id(self, node_id: int) -> uuid.UUID:
+        """The directory id that `add_voter` and `remove_voter` need; all zero if it is not known."""
+        known = (replica.directory_id for replica in self.voters + self.observers if replica.node_id == node_id)
+        return next(known, None) or uuid.UUID(int=0)
+
+
+class ClusterClient:
+    """Every call raises KafkaError if the cluster refuses it."""
+
+    def __init__(self, network: Network) -> None:
+        self._network = network
+
+    async def features(self) -> dict[str, Feature]:
+        """By name, such as `metadata.version` (KIP-584)."""
+        request = ApiVersionsRequest(client_software_name=SOFTWARE_NAME, client_software_version=SOFTWARE_VERSION)
+        response: ApiVersionsResponse = await self._network.send_any(ApiKey.API_VERSIONS, request, version_max=4)
+        check(response, "ApiVersions")
+        levels = {feature.name: feature.max_version_level for feature in response.finalized_features}
+        return {
+            f.name: Feature(level=levels.get(f.name, 0), min_level=f.min_version, max_level=f.max_version)
+            for f in response.supported_features
+        }
+
+    async def update_features(
+        self,
+        levels: Mapping[str, int],
+        *,
+        downgrade: Literal["safe", "unsafe"] | None = None,
+        validate_only: bool = False,
+    ) -> None:
+        """Raise levels, or lower them with `downgrade`. An "unsafe" downgrade may lose metadata."""
+        updates = tuple(
+            FeatureUpdateKey(feature=name, max_version_level=level, upgrade_type=_UPGRADE_TYPES[downgrade])
+            for name, level in levels.items()
+        )
+        request = UpdateFeaturesRequest(
+            timeout_ms=self._network.request_timeout_ms, feature_updates=updates, validate_only=validate_only
+        )
+        response: UpdateFeaturesResponse = await self._network.send_any(ApiKey.UPDATE_FEATURES, request)
+        check(response, "UpdateFeatures")
+        check_each({result.feature: result for result in response.results}, "feature")
+
+    async def describe_quorum(self) -> QuorumDescription:
+        """The controllers, and how far each has replicated the metadata log."""
+        partition = describing.DescribeQuorumRequestPartitionData(partition_index=0)
+        topic = describing.DescribeQuorumRequestTopicData(topic_name="__cluster_metadata", partitions=(partition,))
+
+        async def once() -> QuorumDescription:
+            request = describing.DescribeQuorumRequest(topics=(topic,))
+            response: describing.DescribeQuorumResponse = await self._network.send_any(ApiKey.DESCRIBE_QUORUM, request)
+            check(response, "DescribeQuorum")
+            found = response.topics[0].partitions[0]
+            check(found, "DescribeQuorum")
+            return QuorumDescription(
+                leader_id=found.leader_id,
+                leader_epoch=found.leader_epoch,
+                high_watermark=found.high_watermark,
+                voters=_replicas(found.current_voters),
+                observers=_replicas(found.observers),
+                listeners={
+                    node.node_id: {at.name: (at.host, at.port) for at in node.listeners} for node in response.nodes
+                },
+            )
+
+        return await self._network.retrying(once)
+
+    async def add_voter(self, node_id: int, directory_id: uuid.UUID, listeners: Mapping[str, tuple[str, int]]) -> None:
+        """Add a controller to the quorum (KIP-853). `listeners` has host and port by the listener's name."""
+        request = AddRaftVoterRequest(
+            cluster_id=None,
+            timeout_ms=self._network.request_timeout_ms,
+            voter_id=node_id,
+            voter_directory_id=directory_id,
+            listeners=tuple(Listener(name=name, host=host, port=port) for name, (host, port) in listeners.items()),
+            ack_when_committed=True,
+        )
+        check(await self._network.send_any(ApiKey.ADD_RAFT_VOTER, request), f"voter {node_id}")
+
+    async def remove_voter(self, node_id: int, directory_id: uuid.UUID) -> None:
+        request = RemoveRaftVoterRequest(cluster_id=None, voter_id=node_id, voter_directory_id=directory_id)
+        check(await self._network.send_any(ApiKey.REMOVE_RAFT_VOTER, request), f"voter {node_id}")
+
+    async def unregister_broker(self, node_id: int) -> None:
+        """Forget a broker that is gone for good. Its replicas are not reassigned."""
+        request = UnregisterBrokerRequest(broker_id=node_id)
+        check(await self._network.send_any(ApiKey.UNREGISTER_BROKER, request), f"broker {node_id}")
+
+
+def _replicas(states: Iterable[describing.ReplicaState]) -> tuple[QuorumReplica, ...]:
+    return tuple(
+        QuorumReplica(
+            node_id=state.replica_id,
+            directory_id=state.replica_directory_id,
+            log_end_offset=state.log_end_offset,
+            last_fetch_ms=state.last_fetch_timestamp,
+            last_caught_up_ms=state.last_caught_up_timestamp,
+        )
+        for state in states
+    )

@@ -1,0 +1,235 @@
+"""SHELL. Classic, consumer and share groups, as an administrator sees them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from ottla._common.topic_partition import TopicPartition
+from ottla._protocol.messages import alter_share_group_offsets as altering
+from ottla._protocol.messages.delete_groups import DeleteGroupsRequest, DeleteGroupsResponse
+from ottla._protocol.messages.delete_share_group_offsets import (
+    DeleteShareGroupOffsetsRequest,
+    DeleteShareGroupOffsetsRequestTopic,
+)
+from ottla._protocol.messages.describe_share_group_offsets import (
+    DescribeShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsRequestGroup,
+    DescribeShareGroupOffsetsResponseGroup,
+)
+from ottla._protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from ottla._protocol.messages.list_groups import ListGroupsRequest, ListGroupsResponse
+from ottla._protocol.messages.offset_delete import (
+    OffsetDeleteRequest,
+    OffsetDeleteRequestPartition,
+    OffsetDeleteRequestTopic,
+    OffsetDeleteResponse,
+)
+from ottla._protocol.versions import ApiKey
+from ottla.client._admin.group_descriptions import SHARE, GroupDescription, GroupMember, describe_group
+from ottla.client._admin.offsets import EARLIEST, LATEST, OffsetsClient
+from ottla.client._names import topic_names
+from ottla.client._network.network import Network
+from ottla.client._records import OffsetAndMetadata
+from ottla.client._results import check_each
+from ottla.errors import ErrorCode, KafkaError
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GroupListing:
+    group_id: str
+    protocol_type: str
+    state: str
+    kind: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PartitionLag:
+    """How far a group is in a partition. `committed` and `lag` are None where it never said so.
+
+    Of a share group `committed` is where it begins; behind it there may be records that are done with.
+    """
+
+    partition: TopicPartition
+    committed: int | None
+    log_start_offset: int
+    log_end_offset: int
+    lag: int | None
+    """Records that are not yet done with, counted by offset."""
+    members: tuple[GroupMember, ...]
+    """Who reads it: nobody or one, in a share group any number."""
+
+
+class GroupsClient:
+    def __init__(self, network: Network, offsets: OffsetsClient) -> None:
+        self._network, self._offsets = network, offsets
+
+    async def list_groups(self, *, states: Collection[str] = (), kinds: Collection[str] = ()) -> list[GroupListing]:
+        """All groups of all brokers, or those in these states and of these types."""
+        return await self._network.retrying(lambda: self._list_groups(states, kinds))
+
+    async def _list_groups(self, states: Collection[str], kinds: Collection[str]) -> list[GroupListing]:
+        await self._network.refresh(())
+        request = ListGroupsRequest(states_filter=tuple(states), types_filter=tuple(kinds))
+        found: list[GroupListing] = []
+        for node_id in sorted(self._network.view.brokers):
+            response: ListGroupsResponse = await self._network.send(node_id, ApiKey.LIST_GROUPS, request)
+            if response.error_code is not ErrorCode.NONE:
+                raise KafkaError(response.error_code, f"ListGroups at broker {node_id}: {response.error_code.name}")
+            found += [
+                GroupListing(group_id=g.group_id, protocol_type=g.protocol_type, state=g.group_state, kind=g.group_type)
+                for g in response.groups
+            ]
+        return sorted(found, key=lambda g: g.group_id)
+
+    async def describe(self, group_id: str) -> GroupDescription:
+        """Raises KafkaError GROUP_ID_NOT_FOUND for a group that nobody knows."""
+
+        async def once() -> GroupDescription:
+            node_id = await self._network.coordinator(group_id)
+            try:
+                return await describe_group(self._network, node_id, group_id)
+            except KafkaError as error:
+                self._check(error.code, group_id, error.message)
+                raise
+
+        return await self._network.retrying(once)
+
+    async def lag(self, description: GroupDescription) -> list[PartitionLag]:
+        """How far the group is beside the ends of the logs, for all partitions committed or assigned."""
+        done: dict[TopicPartition, int] = {}  # behind the committed offset
+        if description.kind == SHARE:
+            committed, done = await self._share_offsets(description.group_id)
+        else:
+            found = await self._offsets.committed(description.group_id, None, require_stable=False)
+            committed = {p: at.offset for p, at in found.items()}
+        readers: dict[TopicPartition, list[GroupMember]] = {}
+        for member in description.members:
+            for p in member.assignment:
+                readers.setdefault(p, []).append(member)
+        await self._network.refresh({p.topic for p in {*committed, *readers}})
+        known = sorted(p for p in {*committed, *readers} if self._network.view.leader(p) is not None)
+        starts = await self._offsets.list_offsets(dict.fromkeys(known, EARLIEST))
+        ends = await self._offsets.list_offsets(dict.fromkeys(known, LATEST))
+        return [
+            PartitionLag(
+                partition=p,
+                committed=committed.get(p),
+                log_start_offset=starts[p].offset,
+                log_end_offset=ends[p].offset,
+                lag=max(0, ends[p].offset - committed[p] - done.get(p, 0)) if p in committed else None,
+                members=tuple(readers.get(p, ())),
+            )
+            for p in known
+        ]
+
+    async def _share_offsets(self, group_id: str) -> tuple[dict[TopicPartition, int], dict[TopicPartition, int]]:
+        """Where a share group begins in each partition that it has begun, and how many records behind that are done."""
+        asked = DescribeShareGroupOffsetsRequestGroup(group_id=group_id, topics=None)
+        request = DescribeShareGroupOffsetsRequest(groups=(asked,))
+
+        async def once() -> DescribeShareGroupOffsetsResponseGroup:
+            node_id = await self._network.coordinator(group_id)
+            response = await self._network.send(node_id, ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, request)
+            group: DescribeShareGroupOffsetsResponseGroup = response.groups[0]
+            self._check(group.error_code, group_id, group.error_message)
+            return group
+
+        group = await self._network.retrying(once)
+        begun = {
+            TopicPartition(topic.topic_name, p.partition_index): p
+            for topic in group.topics
+            for p in topic.partitions
+            if p.start_offset >= 0
+        }
+        await self._network.refresh({at.topic for at in begun})
+        ends = await self._offsets.list_offsets(dict.fromkeys(begun, LATEST))
+        done = {at: ends[at].offset - p.start_offset - p.lag for at, p in begun.items() if p.lag >= 0}
+        return {at: p.start_offset for at, p in begun.items()}, done
+
+    async def set_offsets(self, group_id: str, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
+        """Set committed offsets from outside. Raises KafkaError UNKNOWN_MEMBER_ID while members are there."""
+        await self._network.retrying(lambda: self._offsets.commit(group_id, offsets))
+
+    async def set_share_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
+        """Set the start offsets of a share group. Raises KafkaError NON_EMPTY_GROUP while members are there."""
+        by_topic: dict[str, list[altering.AlterShareGroupOffsetsRequestPartition]] = {}
+        for (topic, index), offset in offsets.items():
+            entry = altering.AlterShareGroupOffsetsRequestPartition(partition_index=index, start_offset=offset)
+            by_topic.setdefault(topic, []).append(entry)
+        topics = (
+            altering.AlterShareGroupOffsetsRequestTopic(topic_name=t, partitions=tuple(ps))
+            for t, ps in by_topic.items()
+        )
+        request = altering.AlterShareGroupOffsetsRequest(group_id=group_id, topics=tuple(topics))
+
+        async def once() -> None:
+            response = await self._network.send_to_coordinator(group_id, ApiKey.ALTER_SHARE_GROUP_OFFSETS, request)
+            for answer in (response, *(p for topic in response.responses for p in topic.partitions)):
+                self._check(answer.error_code, group_id, answer.error_message)
+
+        await self._network.retrying(once)
+
+    async def delete_offsets(self, group_id: str, partitions: Collection[TopicPartition]) -> None:
+        """Raises KafkaError GROUP_SUBSCRIBED_TO_TOPIC for topics that members read."""
+        by_topic: dict[str, list[OffsetDeleteRequestPartition]] = {}
+        for topic, index in partitions:
+            by_topic.setdefault(topic, []).append(OffsetDeleteRequestPartition(partition_index=index))
+        request = OffsetDeleteRequest(
+            group_id=group_id,
+            topics=tuple(OffsetDeleteRequestTopic(name=t, partitions=tuple(ps)) for t, ps in by_topic.items()),
+        )
+        response: OffsetDeleteResponse = await self._ask(group_id, ApiKey.OFFSET_DELETE, request)
+        rows = {TopicPartition(t.name, p.partition_index): p for t in response.topics for p in t.partitions}
+        check_each(rows, f"group {group_id!r}:")
+
+    async def share_offsets(self, group_id: str) -> dict[TopicPartition, int]:
+        """The start offsets of a share group."""
+        return (await self._share_offsets(group_id))[0]
+
+    async def delete_share_offsets(self, group_id: str, topics: str | Collection[str]) -> None:
+        """Make a share group forget topics. Raises KafkaError NON_EMPTY_GROUP while members are there."""
+        named = tuple(DeleteShareGroupOffsetsRequestTopic(topic_name=name) for name in topic_names(topics))
+        request = DeleteShareGroupOffsetsRequest(group_id=group_id, topics=named)
+        response = await self._ask(group_id, ApiKey.DELETE_SHARE_GROUP_OFFSETS, request)
+        check_each({row.topic_name: row for row in response.responses}, "topic")
+
+    async def remove_members(self, group_id: str, group_instance_ids: Collection[str] | None = None) -> None:
+        """Remove these static members, or all members, without waiting for their sessions to end. Raises KafkaError."""
+        named: list[tuple[str, str | None]] = [("", instance_id) for instance_id in group_instance_ids or ()]
+        if group_instance_ids is None:
+            named = [(m.member_id, m.group_instance_id) for m in (await self.describe(group_id)).members]
+        reason = "an administrator removed the member"
+        if members := tuple(MemberIdentity(member_id=m, group_instance_id=i, reason=reason) for m, i in named):
+            response = await self._ask(
+                group_id, ApiKey.LEAVE_GROUP, LeaveGroupRequest(group_id=group_id, members=members)
+            )
+            check_each({row.group_instance_id or row.member_id: row for row in response.members}, "member")
+
+    async def _ask(self, group_id: str, api: ApiKey, request: object) -> Any:
+        """Ask the coordinator, wherever it moves, until the response as a whole has no error."""
+
+        async def once() -> Any:
+            response = await self._network.send_to_coordinator(group_id, api, request)
+            self._check(response.error_code, group_id, getattr(response, "error_message", None))
+            return response
+
+        return await self._network.retrying(once)
+
+    async def delete(self, group_id: str) -> None:
+        """Raises KafkaError NON_EMPTY_GROUP, GROUP_ID_NOT_FOUND."""
+
+        async def once() -> None:
+            node_id = await self._network.coordinator(group_id)
+            request = DeleteGroupsRequest(groups_names=(group_id,))
+            response: DeleteGroupsResponse = await self._network.send(node_id, ApiKey.DELETE_GROUPS, request)
+            self._check(response.results[0].error_code, group_id, None)
+
+        await self._network.retrying(once)
+
+    def _check(self, code: ErrorCode, group_id: str, message: str | None) -> None:
+        if code in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE):
+            self._network.forget_coordinator(group_id)
+        if code is not ErrorCode.NONE:
+            raise KafkaError(code, f"group {group_id!r}: {message or code.name}")

@@ -1,0 +1,105 @@
+"""SHELL. Delegation tokens (KIP-48), for an administrator who has logged in by other means."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Collection
+from dataclasses import dataclass, field
+
+from ottla._protocol.messages import create_delegation_token as creating
+from ottla._protocol.messages import describe_delegation_token as describing
+from ottla._protocol.messages.expire_delegation_token import ExpireDelegationTokenRequest
+from ottla._protocol.messages.renew_delegation_token import RenewDelegationTokenRequest
+from ottla._protocol.versions import ApiKey
+from ottla.client._network.network import Network
+from ottla.client._results import check
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DelegationToken:
+    """Log in by SCRAM with `token_id`, `password` and `sasl_is_delegation_token=True`. Times are Unix milliseconds."""
+
+    token_id: str
+    hmac: bytes = field(repr=False)
+    owner: str
+    renewers: tuple[str, ...]
+    issued_ms: int
+    expires_ms: int
+    expires_at_latest_ms: int
+
+    @property
+    def password(self) -> str:
+        return base64.b64encode(self.hmac).decode()
+
+
+class TokensClient:
+    """Principals are written `User:ann`. Every call raises KafkaError if the broker refuses it."""
+
+    def __init__(self, network: Network) -> None:
+        self._network = network
+
+    async def create(
+        self, *, owner: str | None = None, renewers: Collection[str] = (), max_lifetime_ms: int = -1
+    ) -> DelegationToken:
+        """Without an `owner` the token is the caller's. -1 takes the broker's lifetime."""
+        of_owner = {} if owner is None else _principal(owner)
+        request = creating.CreateDelegationTokenRequest(
+            renewers=tuple(creating.CreatableRenewers(**_principal(renewer)) for renewer in renewers),
+            max_lifetime_ms=max_lifetime_ms,
+            owner_principal_type=of_owner.get("principal_type"),
+            owner_principal_name=of_owner.get("principal_name"),
+        )
+        made: creating.CreateDelegationTokenResponse = await self._network.send_any(
+            ApiKey.CREATE_DELEGATION_TOKEN, request
+        )
+        check(made, "CreateDelegationToken")
+        return DelegationToken(
+            token_id=made.token_id,
+            hmac=made.hmac,
+            owner=f"{made.principal_type}:{made.principal_name}",
+            renewers=tuple(renewers),
+            issued_ms=made.issue_timestamp_ms,
+            expires_ms=made.expiry_timestamp_ms,
+            expires_at_latest_ms=made.max_timestamp_ms,
+        )
+
+    async def describe(self, *owners: str) -> list[DelegationToken]:
+        """The tokens of these owners, or all that the caller may see."""
+        named = tuple(describing.DescribeDelegationTokenOwner(**_principal(owner)) for owner in owners)
+        response: describing.DescribeDelegationTokenResponse = await self._network.send_any(
+            ApiKey.DESCRIBE_DELEGATION_TOKEN, describing.DescribeDelegationTokenRequest(owners=named or None)
+        )
+        check(response, "DescribeDelegationToken")
+        return [
+            DelegationToken(
+                token_id=token.token_id,
+                hmac=token.hmac,
+                owner=f"{token.principal_type}:{token.principal_name}",
+                renewers=tuple(f"{one.principal_type}:{one.principal_name}" for one in token.renewers),
+                issued_ms=token.issue_timestamp,
+                expires_ms=token.expiry_timestamp,
+                expires_at_latest_ms=token.max_timestamp,
+            )
+            for token in response.tokens
+        ]
+
+    async def renew(self, hmac: bytes, *, period_ms: int = -1) -> int:
+        """Returns when the token expires now. -1 takes the broker's period."""
+        request = RenewDelegationTokenRequest(hmac=hmac, renew_period_ms=period_ms)
+        response = await self._network.send_any(ApiKey.RENEW_DELEGATION_TOKEN, request)
+        check(response, "RenewDelegationToken")
+        return int(response.expiry_timestamp_ms)
+
+    async def expire(self, hmac: bytes, *, after_ms: int = -1) -> int:
+        """Returns when the token expires now. -1 ends it at once."""
+        request = ExpireDelegationTokenRequest(hmac=hmac, expiry_time_period_ms=after_ms)
+        response = await self._network.send_any(ApiKey.EXPIRE_DELEGATION_TOKEN, request)
+        check(response, "ExpireDelegationToken")
+        return int(response.expiry_timestamp_ms)
+
+
+def _principal(text: str) -> dict[str, str]:
+    kind, colon, name = text.partition(":")
+    if not colon:
+        raise ValueError(f"a principal has a type and a name, such as 'User:{text}'")
+    return {"principal_type": kind, "principal_name": name}

@@ -1,0 +1,103 @@
+"""SHELL. What producers, consumers and the admin client share: connections and tasks for the length of a block."""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+from types import TracebackType
+from typing import TYPE_CHECKING, Self, cast
+
+from ottla.client._network.forks import refuse, watch
+from ottla.client._network.network import ClientStatistics, ClosedClient, Network, parse_servers, read_security
+from ottla.client._network.thread import Tasks, call, locked, log
+from ottla.client._security_settings import SecuritySettings
+
+if TYPE_CHECKING:
+    from ottla.client._producer.producer import Producer
+
+
+class Client:
+    """A client works inside one `async with` block. Different tasks may enter and leave it."""
+
+    def __init__(self, servers: object, client_id: str, request_timeout_ms: int, security: SecuritySettings) -> None:
+        self._servers = parse_servers(cast(str, servers))
+        self._security = read_security(security, self._servers)
+        self._client_id, self._request_timeout_ms = client_id, request_timeout_ms
+        self._tasks = Tasks(self._on_error)
+        self._network: Network | None = None
+        self._was_opened = self._is_inherited = False
+        watch(self)
+
+    def on_forked(self) -> None:
+        self._is_inherited = self._was_opened
+
+    async def __aenter__(self) -> Self:
+        if self._was_opened:
+            raise ClosedClient(f"this {type(self).__name__} was opened before: make a new one")
+        self._was_opened = True
+        if self._security is not None and self._security.tokens is not None:
+            self._security.tokens.use_current_loop()
+        self._network = Network(
+            self._servers,
+            client_id=self._client_id,
+            request_timeout_ms=self._request_timeout_ms,
+            security=self._security,
+        )
+        self._on_opened()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if self._must_close:
+            await call(partial(self._close, has_failed=kind is not None), shielded=True)
+
+    @property
+    def _must_close(self) -> bool:
+        """The parent closes an inherited client. When the interpreter ends, the client thread has stopped already."""
+        return self._network is not None and not self._is_inherited and not sys.is_finalizing()
+
+    async def _close(self, *, has_failed: bool) -> None:
+        network = self.network
+        try:
+            await self._goodbye(has_failed=has_failed)
+        finally:
+            await self._tasks.aclose()
+            self._network = None
+            await network.aclose()
+            self._on_closed()
+
+    def _on_opened(self) -> None:
+        """Build the parts that need the network. Runs in the caller's thread."""
+
+    async def _goodbye(self, *, has_failed: bool) -> None:
+        """Send the last requests, within a time limit."""
+
+    def _on_closed(self) -> None:
+        """Wake the callers that still wait."""
+
+    def _on_error(self, error: Exception) -> None:
+        log.error("a task of %s failed", self._client_id, exc_info=error)
+
+    @property
+    def network(self) -> Network:
+        """The client's connections. Raises: ClosedClient, ForkedClient."""
+        if self._is_inherited:
+            refuse()
+        if self._network is None:
+            name = type(self).__name__.lower()
+            raise ClosedClient(f"the {name} is used outside its `async with` block (or `with` block)")
+        return self._network
+
+    @locked
+    def statistics(self) -> ClientStatistics:
+        """Connections and requests of this client so far."""
+        return self.network.statistics()
+
+    def _new_producer(self) -> Producer:
+        """A producer for the same brokers, with the same credentials."""
+        from ottla.client._producer.producer import Producer
+
+        producer = Producer([f"[{host}]:{port}" for host, port in self._servers], client_id=self._client_id)
+        producer._security = self._security
+        return producer

@@ -1,0 +1,1 @@
+"""The consumer and the share consumer."""

@@ -1,0 +1,127 @@
+"""Records as columns: batches of Apache Arrow, which Polars, DuckDB, pandas and pyarrow take without copying.
+
+Rust builds the columns and exports them through the Arrow C data interface. Columns of JSON values and `send_arrow`
+need pyarrow (`pip install ottla[arrow]`).
+"""
+
+from __future__ import annotations
+
+import base64
+import functools
+import json
+import re
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from importlib.util import find_spec
+from typing import Any, Final
+
+from ottla._common.extras import needs_extra
+from ottla._native import ConsumerRecord, RecordSlice
+from ottla.client._records import ProducerRecord
+
+BATCH_RECORDS: Final = 10_000
+_NO_OBJECT: Final = re.compile(rb"\n(?![ \t\r]*\{|\Z)")
+_HAS_PYARROW: Final = find_spec("pyarrow") is not None
+
+
+@functools.cache
+def load_pyarrow() -> Any:
+    """Raises: ModuleNotFoundError that says how to install it."""
+    with needs_extra("arrow", "this call"):
+        import pyarrow.json
+
+    return pyarrow
+
+
+def record_batch(records: RecordSlice, schema: Any = None) -> Any:
+    """Records of one topic as a `pyarrow.RecordBatch`, whose metadata name the topic.
+
+    Args:
+        schema: Of JSON objects in the values, which become the columns instead. No value, or a field that is missing,
+            is null.
+    Raises: ValueError (a value is no JSON, or does not fit the schema).
+    """
+    pa = load_pyarrow()
+    if schema is None:
+        return pa.record_batch(records)
+    lines = records.json_lines()
+    parse = pa.json.ParseOptions(explicit_schema=schema, unexpected_field_behavior="ignore")
+    read = pa.json.ReadOptions(block_size=len(lines) + 1, use_threads=False)
+    try:
+        if _NO_OBJECT.search(b"\n" + lines):
+            raise ValueError("it does not begin with {")
+        table = pa.json.read_json(pa.BufferReader(lines), read_options=read, parse_options=parse)
+        if table.num_rows != len(records):
+            raise ValueError(f"{len(records)} values hold {table.num_rows} objects")
+    except ValueError as error:
+        each = records.records()
+        where = f"{records.topic}, from offset {each[0].offset} to {each[-1].offset}"
+        raise ValueError(f"{where}: a value is no JSON object of this schema: {error}") from error
+    (batch,) = table.combine_chunks().to_batches()
+    return batch.replace_schema_metadata({"topic": records.topic})
+
+
+def longest_valid(raw: RecordSlice, schema: Any) -> tuple[Any, list[ConsumerRecord], Exception | None]:
+    """A batch of leading records that convert, and the rest; or None, all records, and the error of the first."""
+    if schema is None and not _HAS_PYARROW:
+        return raw, [], None
+    rest: list[ConsumerRecord] = []
+    while True:
+        try:
+            return record_batch(raw, schema), rest, None
+        except ValueError as error:
+            records = raw.records()
+            half = len(records) // 2
+            raw, rest = RecordSlice(records[:half]), records[half:] + rest
+            if not half:
+                return None, rest, error
+
+
+def producer_records(data: Any, topic: str | None) -> Iterator[object]:
+    """The records in a table, a batch or a stream of Arrow, whoever made it.
+
+    `key`, `value`, `partition`, `timestamp`, `headers` and `topic` are what they say. Without a `value` the other
+    columns become a JSON object.
+    """
+    pa = load_pyarrow()
+    batches = pa.RecordBatchReader.from_stream(data) if hasattr(data, "__arrow_c_stream__") else [pa.record_batch(data)]
+    for batch in batches:
+        names = set(batch.schema.names)
+        if topic is not None and names in ({"value"}, {"key", "value"}):
+            values = map(_bytes, batch.column("value").to_pylist())
+            yield from (
+                zip(map(_bytes, batch.column("key").to_pylist()), values, strict=True) if "key" in names else values
+            )
+            continue
+        of_value = names - {"key", "partition", "timestamp", "headers", "topic"}
+        for row in batch.to_pylist():
+            value = (
+                row["value"]
+                if "value" in names
+                else json.dumps({n: row[n] for n in row if n in of_value}, default=_as_text)
+            )
+            timestamp = row.get("timestamp")
+            yield ProducerRecord(
+                _bytes(value),
+                key=_bytes(row.get("key")),
+                topic=row.get("topic") or topic,
+                partition=row.get("partition"),
+                headers=[(header["key"], _bytes(header["value"])) for header in row.get("headers") or ()],
+                timestamp_ms=timestamp if timestamp is None or isinstance(timestamp, int) else _ms(timestamp),
+            )
+
+
+def _bytes(value: Any) -> bytes | None:
+    if value is None or isinstance(value, bytes):
+        return value
+    return (json.dumps(value, default=_as_text) if isinstance(value, dict | list) else str(value)).encode()
+
+
+def _as_text(value: object) -> str:
+    """What JSON has no type for. Bytes become Base64, as in Kafka Connect."""
+    return base64.b64encode(value).decode() if isinstance(value, bytes) else str(value)
+
+
+def _ms(timestamp: datetime) -> int:
+    """Arrow counts a timestamp without a time zone from the epoch in UTC, too."""
+    return round(timestamp.replace(tzinfo=timestamp.tzinfo or UTC).timestamp() * 1000)

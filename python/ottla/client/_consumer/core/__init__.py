@@ -1,0 +1,1 @@
+"""Sans-I/O state machines of consumers: membership, subscriptions and fetch sessions."""

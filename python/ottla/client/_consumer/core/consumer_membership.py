@@ -1,0 +1,151 @@
+"""A member of a group of the consumer protocol (KIP-848): the broker assigns, and heartbeats carry everything.
+
+The member says what it subscribes to. An answer may bring a new target. The member gives up what is not in the target,
+then takes what is new, and says what it has: only then does the broker give the former to others.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from ottla._common.topic_partition import TopicPartition
+from ottla._protocol.messages.consumer_group_heartbeat import (
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatRequestTopicPartitions,
+    ConsumerGroupHeartbeatResponse,
+)
+from ottla.errors import ErrorCode, KafkaError
+
+LEAVE_EPOCH: Final = -1
+LEAVE_STATIC_EPOCH: Final = -2
+FIRST_INTERVAL_MS: Final = 3_000
+
+Target = tuple[tuple[uuid.UUID, int], ...]
+
+_FENCED = frozenset({ErrorCode.FENCED_MEMBER_EPOCH, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.STALE_MEMBER_EPOCH})
+
+
+@dataclass(slots=True, kw_only=True)
+class ConsumerMembership:
+    group_id: str
+    member_id: str
+    rebalance_timeout_ms: int
+    group_instance_id: str | None = None
+    rack_id: str | None = None
+    server_assignor: str | None = None
+    topics: list[str] = field(default_factory=list)
+    member_epoch: int = 0
+    """0: not joined."""
+    assignment: list[TopicPartition] = field(default_factory=list)
+    target: Target | None = None
+    """What is to be taken over by `on_reconciled`; None: nothing new."""
+    losses: int = 0
+    """How often the group went on without this member: what it had read then may have been read by others."""
+    _owned: Target = ()
+    _says_topics: bool = True
+    _says_owned: bool = True
+    _is_answered: bool = True
+    _said_owned: Target = ()
+    _interval_ms: int = FIRST_INTERVAL_MS
+    _due_ms: int = 0
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the member has what the broker wants it to have, as far as it knows."""
+        return self.member_epoch > 0 and self.target is None
+
+    def subscribe(self, topics: list[str]) -> None:
+        self.topics = topics
+        self._says_topics, self._due_ms = True, 0
+
+    def heartbeat_due_ms(self) -> int:
+        return self._due_ms
+
+    def heartbeat_request(self, *, now_ms: int) -> ConsumerGroupHeartbeatRequest:
+        """What has not changed since the last answer is left out."""
+        self._due_ms = now_ms + self._interval_ms
+        # A lost answer may have carried an assignment: only a full request makes the coordinator repeat it.
+        joins = self.member_epoch == 0 or not self._is_answered
+        self._is_answered, self._said_owned = False, self._owned
+        owned: dict[uuid.UUID, list[int]] = {}
+        for topic_id, partition in self._owned:
+            owned.setdefault(topic_id, []).append(partition)
+        partitions = tuple(
+            ConsumerGroupHeartbeatRequestTopicPartitions(topic_id=topic_id, partitions=tuple(indexes))
+            for topic_id, indexes in owned.items()
+        )
+        return ConsumerGroupHeartbeatRequest(
+            group_id=self.group_id,
+            member_id=self.member_id,
+            member_epoch=self.member_epoch,
+            instance_id=self.group_instance_id,
+            rack_id=self.rack_id if joins else None,
+            rebalance_timeout_ms=self.rebalance_timeout_ms if joins else -1,
+            subscribed_topic_names=tuple(self.topics) if joins or self._says_topics else None,
+            server_assignor=self.server_assignor if joins else None,
+            topic_partitions=partitions if joins or self._says_owned else None,
+        )
+
+    def on_heartbeat(
+        self, request: ConsumerGroupHeartbeatRequest, response: ConsumerGroupHeartbeatResponse, *, now_ms: int
+    ) -> None:
+        """Take an answer in. Raises: KafkaError, retriable if the coordinator has moved or is loading."""
+        code = response.error_code
+        if code in _FENCED or (code is ErrorCode.GROUP_ID_NOT_FOUND and request.member_epoch > 0):
+            if request.member_epoch == self.member_epoch:
+                self.on_lost()
+            return
+        if code is not ErrorCode.NONE:
+            self._due_ms = 0 if code.retriable else self._due_ms
+            raise KafkaError(code, f"group {self.group_id}: {response.error_message or code.name}")
+        if request.member_epoch != self.member_epoch:
+            return  # the member was lost, or has left, since
+        self.member_epoch, self._is_answered = response.member_epoch, True
+        self.member_id = response.member_id or self.member_id
+        self._interval_ms = response.heartbeat_interval_ms or self._interval_ms
+        self._due_ms = min(self._due_ms, now_ms + self._interval_ms)
+        if request.subscribed_topic_names == tuple(self.topics):
+            self._says_topics = False
+        if request.topic_partitions is not None and self._said_owned == self._owned:
+            self._says_owned = False
+        if response.assignment is not None:
+            target = tuple(sorted((t.topic_id or uuid.UUID(int=0), p) for t in response.assignment.topic_partitions
+                                  for p in t.partitions))  # fmt: skip
+            # Said again, it may ask for nothing but an answer.
+            self.target = target
+            if target == self._owned:
+                self._reconciled()
+
+    def on_reconciled(self, names: Mapping[uuid.UUID, str]) -> None:
+        """The member has given up what the target lacks, and begins with the rest. Topics without a name wait."""
+        if self.target is None:
+            return
+        self._owned = tuple((topic_id, p) for topic_id, p in self.target if topic_id in names)
+        self.assignment = sorted(TopicPartition(names[topic_id], p) for topic_id, p in self._owned)
+        self._reconciled()
+
+    def _reconciled(self) -> None:
+        self.target = None
+        self._says_owned, self._due_ms = True, 0
+
+    def on_lost(self) -> None:
+        """The group goes on without this member: it has nothing any more, and joins anew."""
+        self.member_epoch, self._due_ms, self.losses = 0, 0, self.losses + 1
+        self.assignment, self._owned, self.target = [], (), None
+        self._says_topics = self._says_owned = True
+
+    def leave_request(self) -> ConsumerGroupHeartbeatRequest | None:
+        """What says goodbye; a static member may come back. None: it never joined."""
+        if self.member_epoch == 0 and self._is_answered:
+            return None
+        static = self.group_instance_id is not None
+        return ConsumerGroupHeartbeatRequest(
+            group_id=self.group_id,
+            member_id=self.member_id,
+            member_epoch=LEAVE_STATIC_EPOCH if static else LEAVE_EPOCH,
+            instance_id=self.group_instance_id,
+            topic_partitions=None,
+        )

@@ -1,0 +1,118 @@
+"""What members of a classic group tell each other through the coordinator (Kafka: `ConsumerProtocol`).
+
+A subscription is version, topics, user data, and from version 1 on the partitions that the member owns, from 2 on the
+generation that it got them in. An assignment is version, partitions, user data.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from ottla._common.topic_partition import TopicPartition
+
+SUBSCRIPTION_VERSION: Final = 2
+NO_GENERATION: Final = -1
+
+
+class MalformedSubscription(Exception):
+    """A member's metadata or assignment that does not parse."""
+
+
+@dataclass(frozen=True, slots=True)
+class MemberSubscription:
+    """What an assignor knows of a member. `owned` are partitions that it reads now."""
+
+    topics: tuple[str, ...]
+    owned: tuple[TopicPartition, ...] = ()
+    generation_id: int = NO_GENERATION
+    user_data: bytes | None = None
+
+
+def _string(text: str) -> bytes:
+    raw = text.encode()
+    return struct.pack(">h", len(raw)) + raw
+
+
+def encode_partitions(partitions: Iterable[TopicPartition]) -> bytes:
+    by_topic: dict[str, list[int]] = {}
+    for topic, partition in sorted(partitions):
+        by_topic.setdefault(topic, []).append(partition)
+    out = struct.pack(">i", len(by_topic))
+    for topic, indexes in by_topic.items():
+        out += _string(topic) + struct.pack(f">i{len(indexes)}i", len(indexes), *indexes)
+    return out
+
+
+class Reader:
+    """Reads fields in turn. Raises MalformedSubscription."""
+
+    def __init__(self, data: bytes) -> None:
+        self.data = data
+        self.position: int = 0
+
+    def unpack(self, form: str) -> int:
+        try:
+            (value,) = struct.unpack_from(">" + form, self.data, self.position)
+        except struct.error as error:
+            raise MalformedSubscription(str(error)) from error
+        self.position += struct.calcsize(">" + form)
+        return int(value)
+
+    def bytes(self, size: int) -> bytes:
+        if size < 0 or self.position + size > len(self.data):
+            raise MalformedSubscription(f"a field claims {size} bytes")
+        self.position += size
+        return self.data[self.position - size : self.position]
+
+    def string(self) -> str:
+        return self.bytes(self.unpack("h")).decode("utf-8", "replace")
+
+    def partitions(self) -> list[TopicPartition]:
+        found = []
+        for _ in range(self.unpack("i")):
+            topic = self.string()
+            found += [TopicPartition(topic, self.unpack("i")) for _ in range(self.unpack("i"))]
+        return found
+
+
+def encode_subscription(subscription: MemberSubscription) -> bytes:
+    topics, user_data = sorted(subscription.topics), subscription.user_data
+    out = struct.pack(">hi", SUBSCRIPTION_VERSION, len(topics)) + b"".join(_string(t) for t in topics)
+    out += struct.pack(">i", -1) if user_data is None else struct.pack(">i", len(user_data)) + user_data
+    return out + encode_partitions(subscription.owned) + struct.pack(">i", subscription.generation_id)
+
+
+def decode_subscription(data: bytes) -> MemberSubscription:
+    """A subscription of any version. Raises MalformedSubscription."""
+    reader = Reader(data)
+    version = reader.unpack("h")
+    topics = tuple(reader.string() for _ in range(reader.unpack("i")))
+    size = reader.unpack("i") if reader.position < len(data) else -1
+    user_data = None if size < 0 else reader.bytes(size)
+    owned = tuple(reader.partitions()) if version >= 1 else ()
+    generation_id = reader.unpack("i") if version >= 2 else NO_GENERATION
+    return MemberSubscription(topics, owned, generation_id, user_data)
+
+
+def encode_assignment(partitions: Iterable[TopicPartition], user_data: bytes | None = None) -> bytes:
+    tail = struct.pack(">i", -1) if user_data is None else struct.pack(">i", len(user_data)) + user_data
+    return struct.pack(">h", 1) + encode_partitions(partitions) + tail
+
+
+def decode_assignment(data: bytes) -> list[TopicPartition]:
+    """The partitions of an assignment of any version; empty bytes assign nothing. Raises MalformedSubscription."""
+    return decode_assignment_with_user_data(data)[0]
+
+
+def decode_assignment_with_user_data(data: bytes) -> tuple[list[TopicPartition], bytes | None]:
+    """As `decode_assignment`, with what the leader's assignor said besides."""
+    if not data:
+        return [], None
+    reader = Reader(data)
+    reader.unpack("h")
+    partitions = reader.partitions()
+    size = reader.unpack("i") if reader.position < len(data) else -1
+    return partitions, None if size < 0 else reader.bytes(size)

@@ -1,0 +1,104 @@
+"""What one broker remembers of a consumer's fetches (KIP-227): a request names only what has changed since the last."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from ottla._common.topic_partition import TopicPartition
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic
+from ottla.errors import ErrorCode
+
+LOST = frozenset(
+    {
+        ErrorCode.FETCH_SESSION_ID_NOT_FOUND,
+        ErrorCode.INVALID_FETCH_SESSION_EPOCH,
+        ErrorCode.FETCH_SESSION_TOPIC_ID_ERROR,
+        ErrorCode.INCONSISTENT_TOPIC_ID,
+    }
+)
+
+
+class From(NamedTuple):
+    """Where to read on, and the leader epoch that the client knows."""
+
+    offset: int
+    leader_epoch: int
+
+
+@dataclass(slots=True)
+class FetchSession:
+    """With one broker. One request is under way at a time."""
+
+    session_id: int = 0
+    epoch: int = 0
+    """0: the next request opens a session, and names everything."""
+    known: dict[TopicPartition, From] = field(default_factory=dict)
+    """What the broker is asked for, the request under way included."""
+
+    def request(
+        self,
+        wanted: Mapping[TopicPartition, From],
+        *,
+        max_wait_ms: int,
+        min_bytes: int,
+        max_bytes: int,
+        partition_bytes_max: int,
+        read_committed: bool,
+        rack: str | None,
+    ) -> FetchRequest:
+        is_new = self.epoch == 0
+        named = {at: place for at, place in wanted.items() if is_new or self.known.get(at) != place}
+        forgotten = [] if is_new else [at for at in self.known if at not in wanted]
+        self.known = dict(wanted)
+        return FetchRequest(
+            replica_id=-1,
+            max_wait_ms=max_wait_ms,
+            min_bytes=min_bytes,
+            max_bytes=max_bytes,
+            isolation_level=int(read_committed),
+            session_id=self.session_id,
+            session_epoch=self.epoch,
+            topics=tuple(
+                FetchTopic(
+                    topic=topic,
+                    partitions=tuple(
+                        FetchPartition(
+                            partition=at.partition,
+                            current_leader_epoch=named[at].leader_epoch,
+                            fetch_offset=named[at].offset,
+                            last_fetched_epoch=-1,
+                            log_start_offset=-1,
+                            partition_max_bytes=partition_bytes_max,
+                        )
+                        for at in places
+                    ),
+                )
+                for topic, places in _by_topic(named).items()
+            ),
+            forgotten_topics_data=tuple(
+                ForgottenTopic(topic=topic, partitions=tuple(at.partition for at in places))
+                for topic, places in _by_topic(forgotten).items()
+            ),
+            rack_id=rack or "",
+        )
+
+    def on_response(self, response: FetchResponse) -> None:
+        """The broker keeps a session, or has no room for one and says 0."""
+        if response.error_code in LOST:
+            self.on_lost()
+        elif response.error_code is ErrorCode.NONE:
+            self.session_id = response.session_id
+            self.epoch = 0 if response.session_id == 0 else 1 if self.epoch == 2**31 - 1 else self.epoch + 1
+
+    def on_lost(self) -> None:
+        """Begin anew; a broker that still has the old session ends it then."""
+        self.epoch, self.known = 0, {}
+
+
+def _by_topic(places: Iterable[TopicPartition]) -> dict[str, list[TopicPartition]]:
+    found: dict[str, list[TopicPartition]] = {}
+    for at in places:
+        found.setdefault(at.topic, []).append(at)
+    return found

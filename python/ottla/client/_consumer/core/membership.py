@@ -1,0 +1,247 @@
+"""A member of a classic consumer group: what to send to the coordinator next, and what its answers mean.
+
+    UNJOINED --join--> JOINING --joined--> SYNCING --synced--> STABLE --rebalance--> UNJOINED
+
+The machine says `next_request`; the shell sends it and feeds the answer to the `on_*` of its kind. Member ids
+survive a rejoin; they are dropped when the coordinator no longer knows them. Source: Kafka's
+`ConsumerCoordinator` and `AbstractCoordinator`, KIP-394 (member id first), KIP-345 (static members).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from enum import Enum, auto
+
+from ottla._common.topic_partition import TopicPartition
+from ottla._protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
+from ottla._protocol.messages.join_group import (
+    JoinGroupRequest,
+    JoinGroupRequestProtocol,
+    JoinGroupResponse,
+)
+from ottla._protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
+from ottla._protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse
+from ottla.client._consumer.core.assignors import Assignor
+from ottla.client._consumer.core.consumer_protocol import (
+    MalformedSubscription,
+    MemberSubscription,
+    decode_assignment_with_user_data,
+    decode_subscription,
+    encode_assignment,
+    encode_subscription,
+)
+from ottla.errors import ErrorCode, KafkaError
+
+COORDINATOR_LOST = frozenset({ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE})
+_REJOIN = frozenset({ErrorCode.REBALANCE_IN_PROGRESS})
+_FORGOTTEN = frozenset({ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION})
+
+
+class MemberState(Enum):
+    UNJOINED = auto()
+    JOINING = auto()
+    SYNCING = auto()
+    STABLE = auto()
+
+
+class Outcome(Enum):
+    """What the shell has to do after an answer."""
+
+    CONTINUE = auto()
+    ASSIGNED = auto()
+    BACK_OFF = auto()
+    FIND_COORDINATOR = auto()
+
+
+@dataclass(slots=True, kw_only=True)
+class Membership:
+    group_id: str
+    assignors: tuple[Assignor, ...]
+    session_timeout_ms: int
+    rebalance_timeout_ms: int
+    heartbeat_interval_ms: int
+    group_instance_id: str | None = None
+    topics: list[str] = field(default_factory=list)
+    state: MemberState = MemberState.UNJOINED
+    member_id: str = ""
+    generation_id: int = -1
+    assignment: list[TopicPartition] = field(default_factory=list)
+    user_data: bytes | None = None
+    """What the group's leader said besides."""
+    losses: int = 0
+    """How often the group went on without this member: what it had read then may have been read by others."""
+    _assigned_in: int = -1
+    """The generation that `assignment` is of."""
+    _protocol: str = ""
+    _assignments: tuple[SyncGroupRequestAssignment, ...] = ()
+    _heartbeat_due_ms: int = 0
+
+    @property
+    def is_cooperative(self) -> bool:
+        """Whether partitions are kept during a rebalance (KIP-429)."""
+        return all(assignor.is_cooperative for assignor in self.assignors)
+
+    def join_request(self) -> JoinGroupRequest:
+        assert self.state in (MemberState.UNJOINED, MemberState.JOINING)
+        self.state = MemberState.JOINING
+        owned, generation_id = self.assignment, self._assigned_in
+
+        def metadata(assignor: Assignor) -> bytes:
+            return encode_subscription(
+                MemberSubscription(
+                    topics=tuple(self.topics),
+                    owned=tuple(owned) if self.is_cooperative else (),
+                    generation_id=generation_id,
+                    user_data=assignor.user_data(owned, generation_id),
+                )
+            )
+
+        return JoinGroupRequest(
+            group_id=self.group_id,
+            session_timeout_ms=self.session_timeout_ms,
+            rebalance_timeout_ms=self.rebalance_timeout_ms,
+            member_id=self.member_id,
+            group_instance_id=self.group_instance_id,
+            protocol_type="consumer",
+            protocols=tuple(JoinGroupRequestProtocol(name=a.name, metadata=metadata(a)) for a in self.assignors),
+        )
+
+    def on_join(
+        self, response: JoinGroupResponse, counts: Callable[[set[str]], Mapping[str, int]], *, now_ms: int
+    ) -> Outcome:
+        """Take the answer in. `counts` gives the partition counts of topics; only a leader asks for them."""
+        if response.error_code is ErrorCode.MEMBER_ID_REQUIRED:
+            self.member_id = response.member_id
+            return Outcome.CONTINUE
+        if response.error_code is not ErrorCode.NONE:
+            return self._on_error(response.error_code)
+        self.member_id, self.generation_id = response.member_id, response.generation_id
+        self._protocol = response.protocol_name or ""
+        self._assignments = ()
+        if response.leader == response.member_id and not response.skip_assignment:
+            self._assignments = self._assign(response, counts)
+        self.state = MemberState.SYNCING
+        self._heartbeat_due_ms = now_ms + self.heartbeat_interval_ms
+        return Outcome.CONTINUE
+
+    def topics_to_assign(self, response: JoinGroupResponse) -> set[str]:
+        """The topics of all members, if this member leads a group of consumers."""
+        topics: set[str] = set()
+        for member in response.members if self.assignors else ():
+            with suppress(MalformedSubscription):  # `on_join` raises it
+                topics.update(decode_subscription(member.metadata).topics)
+        return topics
+
+    def _assign(
+        self, response: JoinGroupResponse, counts: Callable[[set[str]], Mapping[str, int]]
+    ) -> tuple[SyncGroupRequestAssignment, ...]:
+        assignor = next((a for a in self.assignors if a.name == self._protocol), None)
+        if assignor is None:
+            raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, f"the group chose {self._protocol!r}")
+        subscriptions: dict[str, MemberSubscription] = {}
+        for member in response.members:
+            try:
+                subscriptions[member.member_id] = decode_subscription(member.metadata)
+            except MalformedSubscription as error:
+                text = f"member {member.member_id} sent a subscription that does not parse: {error}"
+                raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, text) from error
+        shares = assignor.assign(subscriptions, counts({t for s in subscriptions.values() for t in s.topics}))
+        return tuple(
+            SyncGroupRequestAssignment(
+                member_id=member, assignment=encode_assignment(partitions, assignor.assigned_user_data(member))
+            )
+            for member, partitions in shares.items()
+        )
+
+    def sync_request(self) -> SyncGroupRequest:
+        assert self.state is MemberState.SYNCING
+        return SyncGroupRequest(
+            group_id=self.group_id,
+            generation_id=self.generation_id,
+            member_id=self.member_id,
+            group_instance_id=self.group_instance_id,
+            protocol_type="consumer",
+            protocol_name=self._protocol,
+            assignments=self._assignments,
+        )
+
+    def on_sync(self, response: SyncGroupResponse) -> Outcome:
+        if response.error_code is not ErrorCode.NONE:
+            return self._on_error(response.error_code)
+        owned = self.assignment
+        self.assignment, self.user_data = decode_assignment_with_user_data(response.assignment)
+        self._assigned_in = self.generation_id
+        self.state = MemberState.STABLE
+        if self.is_cooperative and not set(owned) <= set(self.assignment):
+            # Others get in the next rebalance what this member gives up now.
+            self.state = MemberState.UNJOINED
+        return Outcome.ASSIGNED
+
+    def heartbeat_due_ms(self) -> int | None:
+        """When `heartbeat_request` is to be sent next; None while the member has no generation to keep."""
+        # A member that must join again keeps its session until the application polls (KIP-62).
+        return self._heartbeat_due_ms if self.state is not MemberState.JOINING and self.generation_id >= 0 else None
+
+    def heartbeat_request(self, *, now_ms: int) -> HeartbeatRequest:
+        self._heartbeat_due_ms = now_ms + self.heartbeat_interval_ms
+        return HeartbeatRequest(
+            group_id=self.group_id,
+            generation_id=self.generation_id,
+            member_id=self.member_id,
+            group_instance_id=self.group_instance_id,
+        )
+
+    def on_heartbeat(self, response: HeartbeatResponse, *, generation_id: int) -> Outcome:
+        """`generation_id` is the one that the heartbeat was sent with: an answer to an older one says nothing."""
+        if response.error_code is ErrorCode.NONE or generation_id != self.generation_id:
+            return Outcome.CONTINUE
+        if self.state is MemberState.JOINING or (self.state is MemberState.SYNCING and response.error_code in _REJOIN):
+            return Outcome.CONTINUE  # JoinGroup or SyncGroup will say the same
+        return self._on_error(response.error_code)
+
+    def on_commit_error(self, code: ErrorCode) -> Outcome:
+        """A commit was refused: the membership may be lost with it."""
+        return self._on_error(code) if code in _REJOIN | _FORGOTTEN | COORDINATOR_LOST else Outcome.BACK_OFF
+
+    def request_rejoin(self) -> None:
+        """Join again, keeping the member id: the subscription or its topics' partitions changed."""
+        self.state = MemberState.UNJOINED
+
+    def leave_request(self) -> LeaveGroupRequest | None:
+        """What says goodbye. None for a member that never joined, or a static one (it may come back)."""
+        if not self.member_id or self.group_instance_id is not None:
+            return None
+        member = MemberIdentity(member_id=self.member_id, reason="the consumer is being closed")
+        return LeaveGroupRequest(group_id=self.group_id, member_id=self.member_id, members=(member,))
+
+    def on_left(self) -> None:
+        self.state, self.member_id, self.generation_id = MemberState.UNJOINED, "", -1
+        self.assignment, self.losses = [], self.losses + 1
+
+    def _on_error(self, code: ErrorCode) -> Outcome:
+        if code in COORDINATOR_LOST:
+            if self.state in (MemberState.JOINING, MemberState.SYNCING):
+                self.state = MemberState.UNJOINED
+            return Outcome.FIND_COORDINATOR
+        if code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
+            if self.state is not MemberState.STABLE:
+                self.state = MemberState.UNJOINED
+            return Outcome.BACK_OFF
+        if code in _REJOIN:
+            self.state = MemberState.UNJOINED
+            return Outcome.CONTINUE
+        if code in _FORGOTTEN:
+            if code is ErrorCode.UNKNOWN_MEMBER_ID:
+                self.member_id = ""
+            self.state, self.generation_id, self.losses = MemberState.UNJOINED, -1, self.losses + 1
+            if self.is_cooperative:
+                self.assignment = []  # others may have them already
+            return Outcome.CONTINUE
+        raise KafkaError(code, f"group {self.group_id!r}: {code.name}")
+
+    def on_disconnect(self) -> None:
+        """The connection to the coordinator broke: what was under way is asked again elsewhere."""
+        if self.state in (MemberState.JOINING, MemberState.SYNCING):
+            self.state = MemberState.UNJOINED

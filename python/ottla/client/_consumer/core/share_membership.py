@@ -1,0 +1,67 @@
+"""A member of a share group (KIP-932): heartbeats say what it subscribes to, and bring the partitions to fetch from."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from ottla._protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
+from ottla.client._consumer.core.share_session import Place
+from ottla.errors import ErrorCode, KafkaError
+
+LEAVE_EPOCH: Final = -1
+_FENCED: Final = frozenset({ErrorCode.FENCED_MEMBER_EPOCH, ErrorCode.UNKNOWN_MEMBER_ID})
+
+
+@dataclass(slots=True, kw_only=True)
+class ShareMembership:
+    group_id: str
+    member_id: str
+    topics: tuple[str, ...] = ()
+    rack_id: str | None = None
+    member_epoch: int = 0
+    """0: not joined."""
+    assignment: tuple[Place, ...] = ()
+    interval_ms: int = 0
+    """Until the next heartbeat."""
+    _said: tuple[str, ...] = field(default=())
+
+    def heartbeat_request(self) -> ShareGroupHeartbeatRequest:
+        joins = self.member_epoch == 0
+        is_new = joins or self.topics != self._said
+        self._said = self.topics
+        return ShareGroupHeartbeatRequest(
+            group_id=self.group_id,
+            member_id=self.member_id,
+            member_epoch=self.member_epoch,
+            rack_id=self.rack_id if joins else None,
+            subscribed_topic_names=self.topics if is_new else None,
+        )
+
+    def on_heartbeat(self, response: ShareGroupHeartbeatResponse) -> None:
+        """Raises: KafkaError, if the coordinator refuses; a member that it forgot joins again with the next one."""
+        if response.error_code in _FENCED:
+            self.on_lost()
+            return
+        if response.error_code is not ErrorCode.NONE:
+            self._said = ()  # it may not have been heard
+            raise KafkaError(response.error_code, response.error_message)
+        self.member_epoch, self.interval_ms = response.member_epoch, response.heartbeat_interval_ms
+        if response.assignment is not None:
+            self.assignment = tuple(
+                (topic.topic_id, partition)
+                for topic in response.assignment.topic_partitions
+                if topic.topic_id is not None
+                for partition in topic.partitions
+            )
+
+    def on_lost(self) -> None:
+        self.member_epoch, self.assignment, self.interval_ms = 0, (), 0
+
+    def leave_request(self) -> ShareGroupHeartbeatRequest | None:
+        """None: it never joined."""
+        if self.member_epoch == 0:
+            return None
+        return ShareGroupHeartbeatRequest(
+            group_id=self.group_id, member_id=self.member_id, member_epoch=LEAVE_EPOCH, subscribed_topic_names=None
+        )

@@ -1,0 +1,284 @@
+"""The partitions that a consumer reads: positions, what has been fetched and not handed out, and what to fetch."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from enum import Enum
+
+from ottla._common.topic_partition import TopicPartition
+from ottla._native import ConsumerRecord, FetchedRecords, RecordSlice
+from ottla.client._records import OffsetAndMetadata
+from ottla.errors import ErrorCode, KafkaError
+
+
+class OffsetReset(Enum):
+    """Where to start without a committed offset (Kafka: auto.offset.reset)."""
+
+    EARLIEST = "earliest"
+    LATEST = "latest"
+    NONE = "none"
+
+
+@dataclass(slots=True, eq=False)
+class PartitionState:
+    """`position` is the next offset to hand out; None until it is known. `fetch_offset` runs ahead of it."""
+
+    position: int | None = None
+    fetch_offset: int = 0
+    leader_epoch: int = -1
+    """Of the last record before the position; -1: not known."""
+    validated_epoch: int = -1
+    """Of the last leader that was asked whether it has that record."""
+    high_watermark: int = -1
+    end_offset: int = -1
+    """The first offset that cannot be read yet: the high watermark, or the last stable offset."""
+    buffered: FetchedRecords | None = None
+    reset: OffsetReset | None = None
+    safe_offset: int | None = None
+    """What lies below was committed, or passed over by `seek`: where an aborted transaction goes back to."""
+    taken_offset: int = -1
+    """The position after the last record that was taken since a seek; -1: none was."""
+    in_doubt: int | None = None
+    """The offset of a transaction whose commit may or may not have succeeded."""
+    paused: bool = False
+    is_held: bool = False
+    """The last `take` passed over its buffered records, for lack of `room`."""
+
+    def must_validate(self, leader_epoch: int) -> bool:
+        """Whether a leader of this epoch may have another log than the one that was read (KIP-320)."""
+        return 0 <= self.leader_epoch < leader_epoch and self.validated_epoch < leader_epoch
+
+
+@dataclass(slots=True)
+class Subscription:
+    """All partitions assigned now. A partition that is assigned anew starts without a position."""
+
+    partitions: dict[TopicPartition, PartitionState] = field(default_factory=dict)
+    unread: list[ConsumerRecord] = field(default_factory=list)
+    """Records that were taken but not handed out, the next one last. An iteration pops them."""
+    revoked: set[TopicPartition] = field(default_factory=set)
+    """Partitions that the group has taken away."""
+    has_lost_work: bool = False
+    """The group took a partition whose records were handed out and not committed."""
+    is_changed: bool = False
+    """There may be something new to fetch."""
+    room: Callable[[TopicPartition], int] | None = None
+    """How many buffered records of a partition may be taken now; None: all."""
+    _turn: int = 0
+
+    def assign(self, partitions: list[TopicPartition]) -> None:
+        """Replace the assignment; partitions that stay keep position and records."""
+        self._drop_unread(self.partitions.keys() - set(partitions))
+        self.partitions = {p: self.partitions.get(p) or PartitionState() for p in partitions}
+        self.revoked -= set(partitions)
+
+    def revoke(self, partitions: Collection[TopicPartition]) -> None:
+        self.revoked.update(partitions)
+        for at, position in self.positions().items():
+            state = self.partitions[at]
+            if at in self.revoked and min(state.taken_offset, position.offset) > (state.safe_offset or 0):
+                self.has_lost_work = True
+        self.assign([at for at in self.partitions if at not in self.revoked])
+
+    def state(self, partition: TopicPartition) -> PartitionState:
+        """Raises KeyError if it is not assigned. A rebalance can come between any two calls of the application, so a
+        revoked partition has an empty state instead."""
+        if (state := self.partitions.get(partition)) is not None:
+            return state
+        if partition in self.revoked:
+            return PartitionState()
+        raise KeyError(f"{partition} is not assigned to this consumer")
+
+    def positions(self) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Behind the last record handed out, where a position is known."""
+        known = {
+            p: OffsetAndMetadata(s.position, s.leader_epoch)
+            for p, s in self.partitions.items()
+            if s.position is not None
+        }
+        following = {(record.topic, record.partition): record for record in self.unread}  # the next one comes last
+        return known | {TopicPartition(*at): OffsetAndMetadata(record.offset) for at, record in following.items()}
+
+    def seek(self, partition: TopicPartition, offset: int, *, leader_epoch: int = -1) -> None:
+        """Raises KeyError for a partition that is not assigned."""
+        state = self.state(partition)
+        state.leader_epoch, state.taken_offset = leader_epoch, -1
+        state.position = state.fetch_offset = state.safe_offset = offset
+        state.reset = state.buffered = state.in_doubt = None
+        self._drop_unread({partition})
+        self.is_changed = True
+
+    def set_paused(self, partitions: Collection[TopicPartition], paused: bool) -> None:
+        """Unread records of a paused partition are fetched again later."""
+        for state in [self.state(at) for at in partitions]:
+            self.is_changed |= state.paused != paused
+            state.paused = paused
+        if paused and self.unread:
+            for at, position in self.positions().items():
+                state = self.partitions[at]
+                if state.paused and state.position != position.offset:
+                    state.position = state.fetch_offset = position.offset
+                    state.buffered, state.leader_epoch = None, -1
+            self._drop_unread(set(partitions))
+
+    def _drop_unread(self, partitions: Collection[tuple[str, int]]) -> None:
+        if self.unread and partitions:
+            self.unread = [record for record in self.unread if (record.topic, record.partition) not in partitions]
+
+    def put_back(self, records: list[ConsumerRecord]) -> None:
+        """Records that were just taken shall be the next ones."""
+        self.unread.extend(reversed(records))
+
+    def read_ahead(self, records_max: int) -> None:
+        """Move buffered records to `unread`."""
+        with suppress(KafkaError):  # the next `take` raises it again
+            self.put_back(self.take(records_max=records_max))
+
+    def on_committed(self, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
+        for partition, offset in offsets.items():
+            if (state := self.partitions.get(partition)) is not None:
+                state.safe_offset = offset.offset
+
+    def rewind(self, in_doubt: Mapping[TopicPartition, OffsetAndMetadata] | None = None) -> None:
+        """Read what was not committed once more. Partitions `in_doubt` wait for `on_committed_found`."""
+        self.has_lost_work = False
+        for at, state in self.partitions.items():
+            if state.safe_offset is not None and state.position not in (None, state.safe_offset):
+                self.seek(at, state.safe_offset)
+                if in_doubt and at in in_doubt:
+                    state.position, state.in_doubt = None, in_doubt[at].offset
+
+    def on_committed_found(self, at: TopicPartition, found: OffsetAndMetadata | None, reset: OffsetReset) -> None:
+        """The coordinator has answered for a partition without a position."""
+        state = self.partitions[at]
+        if found is not None and state.in_doubt in (None, found.offset):
+            self.seek(at, found.offset, leader_epoch=found.leader_epoch)
+        elif state.in_doubt is not None and state.safe_offset is not None:
+            self.seek(at, state.safe_offset)
+        else:
+            state.reset = reset
+
+    def lacks_positions(self) -> bool:
+        return any(s.position is None or s.reset is not None for s in self.partitions.values())
+
+    def awaits(self, partition: TopicPartition, fetch_offset: int) -> bool:
+        """Whether the answer to a fetch from this offset still counts."""
+        state = self.partitions.get(partition)
+        return state is not None and state.position == state.fetch_offset == fetch_offset and state.reset is None
+
+    def without_position(self) -> list[TopicPartition]:
+        return [p for p, s in self.partitions.items() if s.position is None and s.reset is None]
+
+    def to_reset(self) -> dict[TopicPartition, OffsetReset]:
+        return {p: s.reset for p, s in self.partitions.items() if s.reset is not None}
+
+    def fetchable(self) -> list[TopicPartition]:
+        """Partitions with a position and nothing left in the buffer, in turn so that none starves."""
+        found = [
+            p
+            for p, s in self.partitions.items()
+            if s.position is not None and s.reset is None and s.buffered is None and not s.paused
+        ]
+        if found:
+            self._turn = (self._turn + 1) % len(found)
+            found = found[self._turn :] + found[: self._turn]
+        return found
+
+    def on_fetched(
+        self,
+        partition: TopicPartition,
+        records: FetchedRecords,
+        *,
+        fetch_offset: int,
+        high_watermark: int,
+        end_offset: int | None = None,
+    ) -> None:
+        """Take records in that were fetched from `fetch_offset` on, unless the position was left since."""
+        if not self.awaits(partition, fetch_offset):
+            return
+        state = self.partitions[partition]
+        state.high_watermark = high_watermark
+        state.end_offset = high_watermark if end_offset is None else end_offset
+        state.fetch_offset = records.next_offset
+        if records.is_empty and records.error is None:
+            state.position = state.fetch_offset
+        else:
+            state.buffered = records
+
+    def on_validated(self, partition: TopicPartition, leader_epoch: int, end_offset: int, reset: OffsetReset) -> None:
+        """The leader says where its log leaves the one that was read; -1: it does not know that one at all.
+
+        Raises KafkaError, if records are lost and auto_offset_reset is "none".
+        """
+        state = self.partitions.get(partition)
+        if state is None or state.position is None:
+            return
+        if end_offset >= state.position:
+            state.validated_epoch = leader_epoch
+            return
+        if reset is OffsetReset.NONE:
+            text = f"{partition}: the log was cut at offset {end_offset}, and {state.position} was to be read next"
+            raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, text)
+        if end_offset >= 0:
+            self.seek(partition, end_offset)
+        else:
+            state.reset = reset
+
+    def on_fetch_error(self, partition: TopicPartition, code: ErrorCode, reset: OffsetReset) -> bool:
+        """Returns whether metadata is stale. Raises KafkaError for what no retry mends."""
+        state = self.partitions.get(partition)
+        if state is None:
+            return False
+        if code is ErrorCode.OFFSET_OUT_OF_RANGE:
+            if reset is OffsetReset.NONE:
+                raise KafkaError(code, f"{partition}: offset {state.fetch_offset} is out of range")
+            state.reset = reset
+            return False
+        if code.retriable or code in (ErrorCode.FENCED_LEADER_EPOCH, ErrorCode.UNKNOWN_TOPIC_ID):
+            return True
+        raise KafkaError(code, f"{partition}: {code.name}")
+
+    def take(self, *, records_max: int) -> list[ConsumerRecord]:
+        """Hand buffered records out and move the positions behind them, the partitions in turn.
+
+        Raises: KafkaError CORRUPT_MESSAGE where the next batch of a partition is damaged, until its position is left.
+        """
+        if not self.unread:
+            return RecordSlice(self._take_buffered(records_max, one_topic=False)).records()
+        some = self.unread[-records_max:][::-1]
+        del self.unread[-records_max:]
+        return some
+
+    def take_slice(self, *, records_max: int) -> RecordSlice:
+        """As `take`, but of one topic, and without an object for each record."""
+        some: list[ConsumerRecord] = []
+        while self.unread and len(some) < records_max and (not some or self.unread[-1].topic == some[0].topic):
+            some.append(self.unread.pop())
+        return RecordSlice(some or self._take_buffered(records_max, one_topic=True))
+
+    def _take_buffered(self, left: int, *, one_topic: bool) -> list[RecordSlice]:
+        out: list[RecordSlice] = []
+        for partition, state in list(self.partitions.items()):
+            records = state.buffered
+            if records is None or state.paused or (one_topic and out and out[0].topic != partition.topic):
+                continue
+            if records.is_empty and not out:
+                text = f"{partition}: the batch at offset {records.next_offset} is damaged: {records.error}"
+                raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{text}. Seek behind it to read on.")
+            count = left if self.room is None else min(left, self.room(partition))
+            self.is_changed |= count <= 0 and not state.is_held
+            state.is_held = count <= 0
+            if state.is_held:
+                continue
+            out.append(records.take_slice(count))
+            left -= len(out[-1])
+            state.position = state.taken_offset = records.position
+            state.leader_epoch = records.leader_epoch
+            if records.is_empty and records.error is None:
+                state.buffered, self.is_changed = None, True
+                self.partitions[partition] = self.partitions.pop(partition)
+            if left <= 0:
+                break
+        return out

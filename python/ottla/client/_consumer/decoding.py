@@ -1,0 +1,94 @@
+"""Deserializers of a consumer, and what happens to a record that they refuse."""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Literal
+
+from ottla._native import ConsumerRecord
+from ottla.client._network.thread import log
+from ottla.errors import ErrorCode, InvalidRecordError
+
+if TYPE_CHECKING:
+    from ottla.client._producer.producer import Producer
+
+OnDecodeError = Literal["raise", "skip", "dead_letter"]
+
+
+class DecodeError(InvalidRecordError):
+    """A deserializer refused `record`, whose key and value are bytes. `__cause__` is the deserializer's error."""
+
+    def __init__(self, record: ConsumerRecord, message: str) -> None:
+        super().__init__(ErrorCode.INVALID_RECORD, message)
+        self.record: ConsumerRecord = record
+
+    def __reduce__(self) -> tuple[type[DecodeError], tuple[object, ...]]:
+        return DecodeError, (self.record, self.message)
+
+
+class Decoder:
+    """Runs in the application's thread."""
+
+    def __init__(
+        self,
+        key: Callable[[bytes], object] | None,
+        value: Callable[[bytes], object] | None,
+        on_error: OnDecodeError,
+        dead_letter_topic: str | None,
+        new_producer: Callable[[], Producer],
+    ) -> None:
+        if (on_error == "dead_letter") != (dead_letter_topic is not None):
+            raise ValueError('on_decode_error="dead_letter" and dead_letter_topic go together')
+        self._key, self._value, self._on_error = key, value, on_error
+        self._dead_letter_topic, self._new_producer = dead_letter_topic, new_producer
+        self._producer: Producer | None = None
+        self.is_needed: bool = key is not None or value is not None
+
+    def decode(self, records: list[ConsumerRecord]) -> tuple[list[ConsumerRecord[Any, Any]], Exception | None]:
+        """Decode up to the first record that fails; returns those before it, and its error. Null stays None."""
+        decoded, of_key, of_value = [], self._key, self._value
+        try:
+            for record in records:
+                key, value = record.raw_key, record.raw_value
+                decoded.append(
+                    record.decoded(
+                        key if key is None or of_key is None else of_key(key),
+                        value if value is None or of_value is None else of_value(value),
+                    )
+                )
+        except Exception as error:
+            return decoded, error
+        return decoded, None
+
+    async def dispose(self, record: ConsumerRecord, error: Exception) -> None:
+        """Return when the consumer may pass over the record. Raises: DecodeError, KafkaError, ConnectionError."""
+        if isinstance(error, ConnectionError):
+            raise error  # a schema registry is away: the record may be sound
+        text = f"{record.topic}-{record.partition} at offset {record.offset} cannot be decoded: {error!r}"
+        if self._on_error == "raise":
+            raise DecodeError(record, f'{text}. on_decode_error="skip" or "dead_letter" passes over it.') from error
+        if self._dead_letter_topic is not None:
+            if self._producer is None:
+                self._producer = await self._new_producer().__aenter__()
+            await send_dead_letter(self._producer, self._dead_letter_topic, record, error)
+        log.warning("%s (%s)", text, self._on_error)
+
+    async def aclose(self) -> None:
+        if self._producer is not None:
+            await self._producer._close(has_failed=True)
+
+
+async def send_dead_letter(producer: Producer, topic: str, record: ConsumerRecord[Any, Any], error: Exception) -> None:
+    """Write the record as it was, with headers that say what happened, by the names of Kafka Connect."""
+    about = {
+        "topic": record.topic,
+        "partition": str(record.partition),
+        "offset": str(record.offset),
+        "exception.class.name": type(error).__qualname__,
+        "exception.message": str(error),
+        "exception.stacktrace": "".join(traceback.format_exception(error)),
+    }
+    # An error may quote the whole value, and the letter must still fit the topic.
+    added = [(f"__connect.errors.{name}", text[:8_000].encode(errors="replace")) for name, text in about.items()]
+    await producer.send_and_wait(topic, record.raw_value, key=record.raw_key, headers=[*record.headers, *added])

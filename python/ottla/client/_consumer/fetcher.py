@@ -1,0 +1,249 @@
+"""SHELL. Fetches for a consumer: one request a broker at a time, for all partitions with nothing left in the buffer.
+
+Before a partition is read from a new leader, its position is checked: a leader that was elected without having all of
+the log has other records there, or none (KIP-320).
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+
+import anyio
+
+from ottla._common.topic_partition import TopicPartition
+from ottla._native import FetchedRecords
+from ottla._protocol.messages.fetch import FetchResponse
+from ottla._protocol.messages.offset_for_leader_epoch import (
+    OffsetForLeaderEpochRequest,
+    OffsetForLeaderEpochResponse,
+    OffsetForLeaderPartition,
+    OffsetForLeaderTopic,
+)
+from ottla._protocol.versions import ApiKey
+from ottla.client._consumer.core.fetch_session import LOST, FetchSession, From
+from ottla.client._consumer.core.subscription import OffsetReset, Subscription
+from ottla.client._network.connection import ConnectionLost
+from ottla.client._network.network import RETRY_BACKOFF_MS, Network
+from ottla.client._network.thread import Tasks, log
+from ottla.errors import ErrorCode, KafkaError
+
+FETCH_VERSION_MAX = 12
+"""Topics by name; from 13 on they go by id."""
+HELD_WAIT_MS = 20
+"""So long a fetch waits at a broker whose other partitions are held back: they may need it again at any time."""
+NEAREST_MS = 300_000
+"""So long a replica is read from that the leader has named, before the leader is asked again."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FetchOptions:
+    """Kafka's settings of the same names."""
+
+    max_wait_ms: int
+    min_bytes: int
+    max_bytes: int
+    partition_bytes_max: int
+    read_committed: bool
+    reset: OffsetReset
+    rack: str | None = None
+
+
+class Fetcher:
+    def __init__(
+        self,
+        network: Network,
+        tasks: Tasks,
+        subscription: Subscription,
+        options: FetchOptions,
+        *,
+        on_news: Callable[[KafkaError | None], None],
+        on_stale_metadata: Callable[[], None],
+    ) -> None:
+        self._network, self._tasks = network, tasks
+        self._subscription, self._options = subscription, options
+        self._on_news, self._on_stale_metadata = on_news, on_stale_metadata
+        self._fetching: set[int] = set()
+        self._sessions: dict[int, FetchSession] = {}
+        self._nearest: dict[TopicPartition, tuple[int, float]] = {}
+        """Replicas that leaders have named (KIP-392), and until when to read from them."""
+        self.trouble: KafkaError | None = None
+        """What a leader said last instead of records."""
+
+    def start(self, *, beside_buffered: bool = True) -> None:
+        """Fetch for all partitions that need it, beside the caller.
+
+        A fetch does not wait at a broker whose other partitions have records in the buffer: they need it again soon.
+
+        Args:
+            beside_buffered: Whether such brokers are asked at all.
+        """
+        view = self._network.view
+        buffered: set[int | None] = set()
+        held: set[int | None] = set()
+        for at, state in self._subscription.partitions.items():
+            if state.buffered is not None and not state.paused:
+                source = self._nearest[at][0] if at in self._nearest else view.leader(at)
+                (held if state.is_held else buffered).add(source)
+        by_node: dict[int, list[TopicPartition]] = {}
+        unsure: dict[int, list[TopicPartition]] = {}
+        for partition in self._subscription.fetchable():
+            leader = self._network.view.leader(partition)
+            if leader is None:
+                self._on_stale_metadata()
+                continue
+            leader_epoch = self._network.view.leader_epoch(partition)
+            node_id = self._node(partition, leader)
+            if self._subscription.partitions[partition].must_validate(leader_epoch):
+                if leader not in self._fetching:
+                    unsure.setdefault(leader, []).append(partition)
+            elif node_id not in self._fetching:
+                by_node.setdefault(node_id, []).append(partition)
+        for leader, partitions in unsure.items():
+            self._fetching.add(leader)
+            self._tasks.start_soon(self._validate, leader, partitions)
+        for node_id, partitions in by_node.items():
+            if node_id not in self._fetching and (beside_buffered or node_id not in buffered):
+                self._fetching.add(node_id)
+                wait_ms = 0 if node_id in buffered else HELD_WAIT_MS if node_id in held else self._options.max_wait_ms
+                self._tasks.start_soon(self._fetch, node_id, partitions, min(wait_ms, self._options.max_wait_ms))
+
+    def _node(self, partition: TopicPartition, leader: int) -> int:
+        """Whom to read from."""
+        node_id, until_s = self._nearest.get(partition, (leader, 0.0))
+        if until_s > time.monotonic() and node_id in self._network.view.brokers:
+            return node_id
+        self._nearest.pop(partition, None)
+        return leader
+
+    async def _fetch(self, node_id: int, partitions: list[TopicPartition], wait_ms: int) -> None:
+        options = self._options
+        session = self._sessions.setdefault(node_id, FetchSession())
+        wanted = {
+            at: From(self._subscription.partitions[at].fetch_offset, self._network.view.leader_epoch(at))
+            for at in partitions
+            if at in self._subscription.partitions
+        }
+        if any(at in session.known and self._subscription.partitions[at].high_watermark < 0 for at in wanted):
+            session.on_lost()  # assigned anew: the session would not repeat its high watermark
+        request = session.request(
+            wanted,
+            max_wait_ms=wait_ms,
+            min_bytes=options.min_bytes,
+            max_bytes=options.max_bytes,
+            partition_bytes_max=options.partition_bytes_max,
+            read_committed=options.read_committed,
+            rack=options.rack,
+        )
+        error: KafkaError | None = None
+        is_answered = False
+        try:
+            limit_ms = options.max_wait_ms + self._network.request_timeout_ms
+            response = await self._network.send(
+                node_id, ApiKey.FETCH, request, version_max=FETCH_VERSION_MAX, timeout_ms=limit_ms
+            )
+            session.on_response(response)
+            is_answered = True
+            if response.error_code not in LOST and not self._on_fetched(response, wanted):
+                await anyio.sleep(RETRY_BACKOFF_MS / 1000)
+        except ConnectionLost:
+            await self._after_loss(partitions)
+        except KafkaError as raised:
+            error = raised
+        finally:
+            if not is_answered:
+                session.on_lost()
+            self._fetching.discard(node_id)
+            self._on_news(error)
+
+    async def _after_loss(self, partitions: list[TopicPartition]) -> None:
+        for partition in partitions:
+            self._nearest.pop(partition, None)
+        self._on_stale_metadata()
+        await anyio.sleep(RETRY_BACKOFF_MS / 1000)
+
+    def _on_fetched(self, response: FetchResponse, wanted: dict[TopicPartition, From]) -> bool:
+        """Returns False if the response has errors and no records. Raises: KafkaError, if an error will not pass."""
+        self.trouble, has_records = None, False
+        if response.error_code is not ErrorCode.NONE:
+            self.trouble = KafkaError(response.error_code, f"Fetch: {response.error_code.name}")
+            if not self.trouble.retriable:
+                raise self.trouble
+        for topic in response.responses:
+            for data in topic.partitions:
+                partition = TopicPartition(topic.topic, data.partition_index)
+                if partition not in wanted or not self._subscription.awaits(partition, wanted[partition].offset):
+                    continue
+                has_records |= bool(data.records)
+                if data.error_code is not ErrorCode.NONE:
+                    self._on_refused(partition, data.error_code)
+                    continue
+                if data.preferred_read_replica >= 0:
+                    until_s = time.monotonic() + NEAREST_MS / 1000
+                    self._nearest[partition] = data.preferred_read_replica, until_s
+                    continue
+                aborted = data.aborted_transactions or () if self._options.read_committed else ()
+                transactions = sorted(((t.producer_id, t.first_offset) for t in aborted), key=lambda row: row[1])
+                offset = wanted[partition].offset
+                records = FetchedRecords(*partition, data.records or b"", offset, transactions)
+                self._subscription.on_fetched(
+                    partition,
+                    records,
+                    fetch_offset=offset,
+                    high_watermark=data.high_watermark,
+                    end_offset=data.last_stable_offset if self._options.read_committed else None,
+                )
+        return has_records or self.trouble is None
+
+    def _on_refused(self, partition: TopicPartition, code: ErrorCode) -> None:
+        """Raises: KafkaError, if that will not pass."""
+        was_nearest = self._nearest.pop(partition, None) is not None
+        if was_nearest and code is ErrorCode.OFFSET_OUT_OF_RANGE:
+            return  # the replica may be behind: the leader knows
+        self.trouble = KafkaError(code, f"{partition}: {code.name}")
+        if self._subscription.on_fetch_error(partition, code, self._options.reset):
+            self._on_stale_metadata()
+        elif code is ErrorCode.OFFSET_OUT_OF_RANGE:
+            text = "%s has no offset %d, so records may be missed or repeated: reading on by auto_offset_reset=%s"
+            log.warning(text, partition, self._subscription.state(partition).fetch_offset, self._options.reset.value)
+
+    async def _validate(self, leader: int, partitions: list[TopicPartition]) -> None:
+        """Ask a new leader whether its log has what was read of the old one's."""
+        topics: dict[str, list[OffsetForLeaderPartition]] = {}
+        epochs = {at: self._network.view.leader_epoch(at) for at in partitions}
+        states = self._subscription.partitions
+        asked = {at: states[at].position for at in partitions if at in states}
+        for at in asked:
+            row = OffsetForLeaderPartition(
+                partition=at.partition,
+                current_leader_epoch=epochs[at],
+                leader_epoch=self._subscription.partitions[at].leader_epoch,
+            )
+            topics.setdefault(at.topic, []).append(row)
+        request = OffsetForLeaderEpochRequest(
+            replica_id=-1, topics=tuple(OffsetForLeaderTopic(topic=t, partitions=tuple(ps)) for t, ps in topics.items())
+        )
+        error: KafkaError | None = None
+        try:
+            response: OffsetForLeaderEpochResponse = await self._network.send(
+                leader, ApiKey.OFFSET_FOR_LEADER_EPOCH, request
+            )
+            for topic in response.topics:
+                for data in topic.partitions:
+                    at = TopicPartition(topic.topic, data.partition)
+                    if not self._subscription.awaits(at, asked.get(at) or 0):
+                        continue
+                    if data.error_code is ErrorCode.NONE:
+                        self._subscription.on_validated(at, epochs[at], data.end_offset, self._options.reset)
+                    else:
+                        self._on_refused(at, data.error_code)
+            if any(data.error_code for topic in response.topics for data in topic.partitions):
+                await anyio.sleep(RETRY_BACKOFF_MS / 1000)
+        except ConnectionLost:
+            await self._after_loss(partitions)
+        except KafkaError as raised:
+            error = raised
+        finally:
+            self._fetching.discard(leader)
+            self._on_news(error)

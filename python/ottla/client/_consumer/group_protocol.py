@@ -1,0 +1,110 @@
+"""SHELL. How a consumer enters its group: by the newest protocol that it may use and the broker has."""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+import anyio
+
+from ottla._common.topic_partition import TopicPartition
+from ottla.client._consumer.core.assignors import ASSIGNORS, COOPERATIVE_STICKY, RANGE, Assignor
+from ottla.client._consumer.core.consumer_membership import ConsumerMembership
+from ottla.client._consumer.core.membership import Membership
+from ottla.client._consumer.member import ClassicMember, ConsumerMember, Member
+from ottla.client._network.network import Network
+from ottla.client._network.thread import Tasks
+from ottla.errors import ErrorCode, KafkaError
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GroupOptions:
+    """Kafka's settings of the same names."""
+
+    protocol: str
+    """auto, classic or consumer."""
+    assignors: tuple[Assignor, ...]
+    group_instance_id: str | None
+    session_timeout_ms: int
+    heartbeat_interval_ms: int
+    max_poll_interval_ms: int
+    rack: str | None
+    remote_assignor: str | None = None
+
+
+def chosen_assignors(assignors: Sequence[Assignor | str] | None) -> tuple[Assignor, ...]:
+    """Raises: ValueError."""
+    found = []
+    for assignor in assignors or (RANGE, COOPERATIVE_STICKY):
+        if not isinstance(assignor, Assignor) and assignor not in ASSIGNORS:
+            raise ValueError(f"no assignor {assignor!r}: {', '.join(ASSIGNORS)}")
+        found.append(assignor if isinstance(assignor, Assignor) else ASSIGNORS[assignor])
+    return tuple(found)
+
+
+async def enter_group(
+    network: Network,
+    tasks: Tasks,
+    group_id: str,
+    topics: list[str],
+    options: GroupOptions,
+    *,
+    idle_ms: Callable[[], int],
+    on_news: Callable[[KafkaError | None], None],
+    on_revoked: Callable[[Collection[TopicPartition]], Awaitable[None]],
+) -> Member:
+    """Returns: A member whose heartbeats `tasks` sends. Raises: KafkaError."""
+    member: Member
+    if options.protocol != "classic":
+        member = ConsumerMember(
+            network,
+            ConsumerMembership(
+                group_id=group_id,
+                member_id=str(uuid.uuid4()),
+                rebalance_timeout_ms=options.max_poll_interval_ms,
+                group_instance_id=options.group_instance_id,
+                rack_id=options.rack,
+                server_assignor=options.remote_assignor,
+            ),
+            idle_ms=idle_ms,
+            max_poll_interval_ms=options.max_poll_interval_ms,
+            on_news=on_news,
+            on_revoked=on_revoked,
+        )
+        member.subscribe(topics)
+        try:
+            await member.join()
+        except asyncio.CancelledError:
+            with suppress(KafkaError), anyio.move_on_after(1):  # the consumer closes: its partitions must not wait
+                await member.leave()
+            raise
+        except KafkaError as error:
+            # The second one: the group is a classic one that the broker cannot convert.
+            is_classic = error.code in (ErrorCode.UNSUPPORTED_VERSION, ErrorCode.GROUP_ID_NOT_FOUND)
+            if options.protocol != "auto" or not is_classic:
+                raise
+        else:
+            tasks.start_soon(member.run)
+            return member
+    membership = Membership(
+        group_id=group_id,
+        assignors=options.assignors,
+        session_timeout_ms=options.session_timeout_ms,
+        rebalance_timeout_ms=options.max_poll_interval_ms,
+        heartbeat_interval_ms=options.heartbeat_interval_ms,
+        group_instance_id=options.group_instance_id,
+    )
+    member = ClassicMember(
+        network,
+        membership,
+        idle_ms=idle_ms,
+        max_poll_interval_ms=options.max_poll_interval_ms,
+        on_news=on_news,
+        on_revoked=on_revoked,
+    )
+    member.subscribe(topics)
+    tasks.start_soon(member.run)
+    return member

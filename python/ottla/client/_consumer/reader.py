@@ -1,0 +1,363 @@
+"""SHELL. The half of a consumer that runs on the client thread: metadata, group, positions, commits.
+
+Only `poll` starts a rebalance or an automatic commit, because only then are the earlier records known to be processed.
+Both go on when `poll` has returned. During a rebalance the consumer hands out nothing.
+
+Application threads call the plain methods under the client thread's lock.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+
+import anyio
+
+from ottla._common.topic_partition import TopicPartition
+from ottla.client._admin.offsets import EARLIEST, LATEST, OffsetsClient
+from ottla.client._consumer.core.subscription import OffsetReset, Subscription
+from ottla.client._consumer.fetcher import Fetcher, FetchOptions
+from ottla.client._consumer.group_protocol import GroupOptions, enter_group
+from ottla.client._consumer.member import Member, now_ms
+from ottla.client._consumer.partition_scopes import PartitionScopes
+from ottla.client._network.network import RETRY_BACKOFF_MS, Network
+from ottla.client._network.signal import Signal
+from ottla.client._network.thread import Tasks, client_thread, log, on_client_thread
+from ottla.client._records import OffsetAndMetadata
+from ottla.errors import ErrorCode, FencedError, KafkaError
+
+CLOSE_TIMEOUT_MS = 5_000
+CLOSE_TIMEOUT_IN_TROUBLE_MS = 1_000
+"""How long leaving may take, and how long after an exception or while brokers do not answer."""
+
+Offsets = Mapping[TopicPartition, OffsetAndMetadata]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReaderOptions:
+    """Kafka's settings of the same names."""
+
+    group_id: str | None
+    group: GroupOptions
+    fetch: FetchOptions
+    enable_auto_commit: bool
+    auto_commit_interval_ms: int
+    allow_auto_create_topics: bool
+    metadata_max_age_ms: int
+
+
+class Reader:
+    def __init__(
+        self,
+        network: Network,
+        tasks: Tasks,
+        subscription: Subscription,
+        scopes: PartitionScopes,
+        options: ReaderOptions,
+    ) -> None:
+        self._network, self._tasks, self._options = network, tasks, options
+        self._subscription, self._scopes = subscription, scopes
+        self.offsets: OffsetsClient = OffsetsClient(network)
+        self._fetcher = Fetcher(
+            network,
+            tasks,
+            subscription,
+            options.fetch,
+            on_news=self._on_fetched,
+            on_stale_metadata=self._on_stale_metadata,
+        )
+        self.news: Signal = Signal()
+        """Wakes `poll`."""
+        self.wants_poll: bool = False
+        """Tells an iteration to poll before its next record."""
+        self.auto_commit: bool = options.enable_auto_commit and options.group_id is not None
+        self._topics: list[str] | None = None
+        """The subscription; None: partitions are assigned by hand."""
+        self._member: Member | None = None
+        self._losses = 0
+        """The member's losses at the time of the assignment."""
+        self._counts: dict[str, int | None] = {}
+        self._error: Exception | None = None
+        self._is_active = False
+        """Off from `assign` or an error until the next `poll`: the application may want to seek first."""
+        self._is_joining = False
+        self._committing = asyncio.Lock()
+        self._work = Signal()
+        self._metadata_due_ms = self._refreshed_ms = self._commit_due_ms = 0
+        self._last_poll_ms = now_ms()
+        self._thread = client_thread()
+        self._thread.call_soon(partial(tasks.start_soon, self._run))
+
+    # from the application
+
+    def subscribe(self, topics: list[str]) -> None:
+        self._topics, self._metadata_due_ms = topics, 0
+        self._is_active, self.wants_poll = False, True
+        if self._member is not None:
+            self._member.subscribe(topics)
+        self.news.notify()
+
+    @on_client_thread
+    async def assign(self, partitions: list[TopicPartition]) -> None:
+        """Raises KafkaError (a partition does not exist); the assignment stays as it was then."""
+        view = self._network.view
+
+        async def once() -> None:
+            await self._network.refresh({at.topic for at in partitions})
+            for at in partitions:
+                if (count := view.partition_count(at.topic)) is None:
+                    raise view.error_of(at.topic)
+                if not 0 <= at.partition < count:
+                    text = f"{at} does not exist: the topic has partitions 0 to {count - 1}"
+                    raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, text)
+
+        if self._topics is not None:
+            raise ValueError("this consumer has subscribed, so its group assigns the partitions")
+        if not set(partitions) <= self._subscription.partitions.keys():
+            await self._network.retrying(once)
+        self._subscription.assign(partitions)
+        self._is_active = False
+        self.news.notify()
+
+    def on_poll(self) -> bool:
+        """The application has processed all it got. Returns whether it may take more. Raises what went wrong."""
+        self._last_poll_ms = at_ms = now_ms()
+        if self._error is not None:
+            error, self._error = self._error, None
+            raise error
+        if not self._is_active:
+            self._is_active = self._subscription.is_changed = True
+        if not self._is_joining and self._must_join():
+            self._is_joining = self._subscription.is_changed = True
+        if self.auto_commit and at_ms >= self._commit_due_ms and not self._is_joining:
+            self._commit_due_ms = at_ms + self._options.auto_commit_interval_ms
+            if not self._committing.locked():
+                self.commit_soon(self._subscription.positions())
+        self.wants_poll = self._is_joining
+        return not self._is_joining
+
+    def after_poll(self) -> None:
+        """Wake the client thread if it has something new to fetch or to look up."""
+        if self._subscription.is_changed:
+            self._subscription.is_changed = False
+            self._thread.call_soon(self._proceed)
+
+    @property
+    def is_subscribed(self) -> bool:
+        return self._topics is not None
+
+    def identity(self) -> tuple[int, str, str | None]:
+        return self._member.identity if self._member is not None else (-1, "", None)
+
+    def check_membership(self) -> None:
+        """Raises FencedError if the group has dropped this member. Without a member id, no broker would refuse it."""
+        if self._has_lost():
+            text = f"group {self._options.group_id!r} went on without this consumer, and others may have its partitions"
+            raise FencedError(ErrorCode.UNKNOWN_MEMBER_ID, f"{text}: poll more often, or raise max_poll_interval_ms")
+
+    @property
+    def trouble(self) -> KafkaError | None:
+        missing = next((topic for topic, count in self._counts.items() if count is None), None)
+        if self._network.trouble is not None or missing is None:
+            return self._network.trouble or self.offsets.trouble or self._fetcher.trouble
+        return self._network.view.error_of(missing)
+
+    # in the background
+
+    def on_news(self, error: Exception | None) -> None:
+        if error is not None:
+            self._error, self._is_active = error, False
+        self.wants_poll = True
+        self.news.notify()
+
+    def _on_fetched(self, error: KafkaError | None) -> None:
+        self.on_news(error)
+        if self._options.fetch.max_wait_ms and self._options.fetch.min_bytes:
+            self._proceed(is_asked=False)
+        else:
+            self._subscription.is_changed = True  # such fetches never wait: `poll` sets the pace
+
+    def _proceed(self, *, is_asked: bool = True) -> None:
+        if self._has_work():
+            self._work.notify()
+        if self._is_active and not self._is_joining:
+            self._fetcher.start(beside_buffered=is_asked)
+
+    def _on_stale_metadata(self) -> None:
+        self._metadata_due_ms = min(self._metadata_due_ms, self._refreshed_ms + RETRY_BACKOFF_MS)
+        self._work.notify()
+
+    def _has_work(self) -> bool:
+        return self._is_active and (
+            self._is_joining or now_ms() >= self._metadata_due_ms or self._subscription.lacks_positions()
+        )
+
+    async def _run(self) -> None:
+        while True:
+            if not self._has_work():
+                await self._work.wait(max(self._metadata_due_ms - now_ms(), 1) / 1000 if self._is_active else 1.0)
+                continue
+            try:
+                if now_ms() >= self._metadata_due_ms:
+                    await self._refresh_metadata()
+                if self._is_joining:
+                    await self._join()
+                    self._is_joining = False
+                if self._is_active:
+                    await self._find_positions()
+            except Exception as error:
+                self._metadata_due_ms = 0
+                if self._network.may_pass(error):
+                    await asyncio.sleep(RETRY_BACKOFF_MS / 1000)
+                else:
+                    self.on_news(error)
+            self.news.notify()
+            self._proceed()
+
+    async def _refresh_metadata(self) -> None:
+        view = self._network.view
+        topics = {p.topic for p in self._subscription.partitions} | set(self._topics or ())
+        self._metadata_due_ms = now_ms() + max(self._options.metadata_max_age_ms, RETRY_BACKOFF_MS)
+        await self._network.refresh(topics, auto_create=self._options.allow_auto_create_topics)
+        self._refreshed_ms = now_ms()
+        counts = {t: view.partition_count(t) for t in topics}
+        if self._member is not None and any(self._counts.get(t, count) != count for t, count in counts.items()):
+            self._member.on_partitions_changed()
+        self._counts = counts
+        for topic in (topic for topic, count in counts.items() if count is None):
+            self._on_stale_metadata()
+            if not (error := view.error_of(topic)).retriable:
+                raise error
+
+    # the group
+
+    def _must_join(self) -> bool:
+        return self._topics is not None and (self._member is None or not self._member.is_settled or self._has_lost())
+
+    def _has_lost(self) -> bool:
+        return self._member is not None and self._member.losses != self._losses
+
+    async def _join(self) -> None:
+        group_id, subscription, topics = self._options.group_id, self._subscription, self._topics
+        assert group_id is not None
+        assert topics is not None
+        if self._member is None:
+            self._member = await enter_group(
+                self._network,
+                self._tasks,
+                group_id,
+                topics,
+                self._options.group,
+                idle_ms=self._idle_ms,
+                on_news=self.on_news,
+                on_revoked=self._on_revoked,
+            )
+            if self._topics is not None and self._topics != topics:
+                self._member.subscribe(self._topics)
+        member = self._member
+        if self.auto_commit and not self._has_lost():
+            await self._commit_quietly(subscription.positions())
+        await member.join()
+        if self._has_lost():
+            # Committed offsets rule, also for partitions that come back: another member may have read on.
+            losses = member.losses
+            await self._on_revoked(list(subscription.partitions))
+            self._losses = losses
+        subscription.assign(member.assignment)
+        log.info("%s reads %s for group %s", self._network.client_id, [str(p) for p in member.assignment], group_id)
+
+    async def _on_revoked(self, partitions: Collection[TopicPartition]) -> None:
+        await self._scopes.end(partitions)
+        async with self._committing:  # commits that are under way come first
+            self._subscription.revoke(partitions)
+
+    def _idle_ms(self) -> int:
+        self.wants_poll = True  # a slow iteration then polls once for each heartbeat
+        return now_ms() - self._last_poll_ms
+
+    async def goodbye(self, *, has_failed: bool) -> None:
+        """Commit, unless the application has failed, and leave the group."""
+        is_hurried = has_failed or self._network.trouble is not None
+        limit_s = (CLOSE_TIMEOUT_IN_TROUBLE_MS if is_hurried else CLOSE_TIMEOUT_MS) / 1000
+        self._is_active = False
+        with anyio.move_on_after(limit_s):
+            await asyncio.sleep(0)  # a task of `commit_soon` takes its place in the queue
+            await self._commit_quietly(self._subscription.positions() if self.auto_commit and not has_failed else {})
+        await self._tasks.aclose()  # a rebalance under way must not join again
+        if self._member is not None:
+            with suppress(KafkaError), anyio.move_on_after(limit_s):
+                await self._member.leave()
+
+    # offsets
+
+    async def _find_positions(self) -> None:
+        subscription, fetch = self._subscription, self._options.fetch
+        unknown = {at: subscription.partitions[at] for at in subscription.without_position()}
+        committed: Offsets = {}
+        if unknown and self._options.group_id is not None:
+            committed = await self.offsets.committed(self._options.group_id, unknown)
+        for at, state in unknown.items():
+            if subscription.partitions.get(at) is state and state.position is None:
+                subscription.on_committed_found(at, committed.get(at), fetch.reset)
+        resets = subscription.to_reset()
+        for at, reset in resets.items():
+            if reset is OffsetReset.NONE:
+                text = f"{at} has no committed offset: seek, or set auto_offset_reset"
+                raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, text)
+        asked = {p: EARLIEST if r is OffsetReset.EARLIEST else LATEST for p, r in resets.items()}
+        listed, failed = await self.offsets.list_offsets_once(asked, read_committed=fetch.read_committed)
+        for at in listed.keys() & subscription.to_reset().keys():
+            subscription.seek(at, listed[at].offset)
+        self.offsets.trouble = min(failed.values(), key=lambda error: error.retriable, default=None)
+        if self.offsets.trouble is not None:
+            raise self.offsets.trouble
+
+    @on_client_thread
+    async def commit(self, offsets: Offsets) -> None:
+        """Commits reach the coordinator in the order of the calls. Raises KafkaError."""
+
+        async def once() -> None:
+            epoch = self.identity()[0]
+            try:
+                await self._commit_once(offsets)
+            except KafkaError as error:
+                # The group went on in this moment: a heartbeat says to where.
+                if error.code is not ErrorCode.STALE_MEMBER_EPOCH or self._member is None:
+                    raise
+                await self._member.catch_up(epoch)
+                if self.identity()[0] in (0, epoch):
+                    raise
+                await self._commit_once(offsets)
+
+        async with self._committing:
+            if offsets:
+                await self._network.retrying(once)
+                self._subscription.on_committed(offsets)
+
+    async def _commit_once(self, offsets: Offsets) -> None:
+        assert self._options.group_id is not None
+        self.check_membership()
+        generation_id, member_id, instance_id = self.identity()
+        await self.offsets.commit(
+            self._options.group_id,
+            offsets,
+            generation_id=generation_id,
+            member_id=member_id,
+            group_instance_id=instance_id,
+        )
+
+    def commit_soon(self, offsets: Offsets) -> None:
+        if offsets:
+            self._thread.call_soon(partial(self._tasks.start_soon, self._commit_quietly, offsets))
+
+    async def _commit_quietly(self, offsets: Offsets) -> None:
+        """After a failure the next commit covers these records, or another member reads them again."""
+        try:
+            await self.commit(offsets)
+        except KafkaError as error:
+            log.warning("%s did not commit: %s", self._network.client_id, error)
+            if self._member is not None and not self._has_lost() and error.code is not ErrorCode.REBALANCE_IN_PROGRESS:
+                self._member.on_commit_error(error.code)

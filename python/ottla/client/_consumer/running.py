@@ -1,0 +1,247 @@
+"""SHELL. `Consumer.run`: records are handled beside one another, and committed when all before them are done with.
+
+A *lane* is what must stay in order: the records of a key, or of a partition. Each partition has a task with a scope of
+its own. When the group gives the partition to another member, its handlers are cancelled, what was done with is
+committed, and only then the other member begins.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final, Literal, get_args
+
+import anyio
+import anyio.abc
+
+from ottla._common.topic_partition import TopicPartition
+from ottla._native import ConsumerRecord
+from ottla.client._consumer.core.progress import Progress
+from ottla.client._consumer.decoding import send_dead_letter
+from ottla.client._network.network import ClosedClient
+from ottla.client._network.signal import Signal
+from ottla.client._network.thread import client_thread, log
+from ottla.client._records import OffsetAndMetadata
+from ottla.client._tracing import handling
+from ottla.errors import KafkaError
+
+if TYPE_CHECKING:
+    from ottla.client._consumer.consumer import Consumer
+    from ottla.client._producer.producer import Producer
+
+Handler = Callable[[ConsumerRecord[Any, Any]], Awaitable[object]]
+Order = Literal["key", "partition"]
+
+WAITING_MAX: Final = 1_000
+"""Records that are taken and not done with. The partitions share that number, so a slow one holds up no other."""
+COMMIT_TIMEOUT_S: Final = 5.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Retry:
+    """How often a handler that raises gets the same record again, and after which pause, which doubles each time."""
+
+    attempts: int = 3
+    """After the first."""
+    backoff_ms: int = 100
+    backoff_max_ms: int = 10_000
+
+
+class _Partition:
+    """A partition that is being worked on."""
+
+    def __init__(self, partition: TopicPartition) -> None:
+        self.partition = partition
+        self.progress = Progress()
+        self.committed: int | None = None
+        self.waiting = 0
+        """Records that are taken and not done with."""
+        self.wake_at = -1
+        """When so few wait, `poll` may take more."""
+        self.lanes: dict[bytes | None, deque[ConsumerRecord]] = {}
+        self.work: deque[bytes | None] = deque()
+        """Lanes that have records and no task yet."""
+        self.news = Signal()
+
+    def add(self, record: ConsumerRecord, order: Order) -> None:
+        lane = record.raw_key if order == "key" else None
+        self.progress.begin(record.offset)
+        self.waiting += 1
+        if lane in self.lanes:
+            self.lanes[lane].append(record)
+        else:
+            self.lanes[lane] = deque([record])
+            self.work.append(lane)
+            self.news.notify()
+
+
+class Runner:
+    """One call of `Consumer.run`."""
+
+    def __init__(
+        self,
+        consumer: Consumer[Any, Any],
+        handler: Handler,
+        *,
+        concurrency: int,
+        order: Order,
+        retry: Retry,
+        dead_letters: tuple[Producer, str] | None,
+        commit_interval_ms: int,
+    ) -> None:
+        self._consumer, self._handler = consumer, handler
+        self._order, self._retry, self._dead_letters = order, retry, dead_letters
+        self._slots = anyio.Semaphore(concurrency)
+        self._commit_interval_s = commit_interval_ms / 1000
+        self._partitions: dict[TopicPartition, _Partition] = {}
+        self._share_min = 2 * concurrency
+        self._error: Exception | None = None
+        self._scope = anyio.CancelScope()
+
+    async def run(self) -> None:
+        """Until cancelled. Raises: what a handler raised in the end; KafkaError."""
+        self._consumer._subscription.room = self._room
+        try:
+            with self._scope:
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(self._commit_regularly)
+                    try:
+                        await self._take_records(tasks)
+                    except Exception as error:
+                        self._fail(error)
+        finally:
+            self._consumer._subscription.room = None
+        if self._error is not None:
+            raise self._error
+
+    def _fail(self, error: Exception) -> None:
+        """End the run. It raises the first error as it is, not in an exception group."""
+        self._error = self._error or error
+        self._scope.cancel()
+
+    def _room(self, at: TopicPartition) -> int:
+        """How many more records of a partition may wait. A full one gets none until half of them are done with."""
+        share = max(WAITING_MAX // len(self._consumer._subscription.partitions), self._share_min)
+        if (partition := self._partitions.get(at)) is None:
+            return share
+        partition.wake_at = share // 2
+        return share - partition.waiting if partition.waiting <= share // 2 else 0
+
+    async def _take_records(self, tasks: anyio.abc.TaskGroup) -> None:
+        while True:
+            for record in await self._consumer.poll(max_records=WAITING_MAX):
+                at = TopicPartition(record.topic, record.partition)
+                if (partition := self._partitions.get(at)) is None:
+                    partition = self._partitions[at] = _Partition(at)
+                    await tasks.start(self._serve, partition)  # its scope exists before a poll can revoke it
+                partition.add(record, self._order)
+
+    async def _serve(self, partition: _Partition, *, task_status: anyio.abc.TaskStatus[None]) -> None:
+        """Handle the records of a partition for as long as it is this member's."""
+        with self._consumer.partition_scope(partition.partition):
+            task_status.started()
+            try:
+                async with anyio.create_task_group() as tasks:
+                    while True:
+                        while partition.work:
+                            tasks.start_soon(self._keep_lane, partition, partition.work.popleft())
+                        await partition.news.wait()
+                # Only asyncio gets here. To go on would commit the records that waited behind that handler.
+                self._fail(RuntimeError(f"a handler of {partition.partition} raised CancelledError by itself"))
+            finally:
+                self._partitions.pop(partition.partition, None)
+                with anyio.CancelScope(shield=True), anyio.move_on_after(COMMIT_TIMEOUT_S):
+                    await self._commit([partition])
+
+    async def _keep_lane(self, partition: _Partition, lane: bytes | None) -> None:
+        records = partition.lanes[lane]
+        while records:
+            try:
+                async with self._slots:
+                    await self._handle(records[0])
+            except Exception as error:
+                self._fail(error)
+                return
+            partition.waiting -= 1
+            if partition.waiting == partition.wake_at:
+                with client_thread().lock:
+                    self._consumer._reader.news.notify()
+            partition.progress.end(records.popleft().offset)
+        del partition.lanes[lane]
+
+    async def _handle(self, record: ConsumerRecord) -> None:
+        """Raises: what the handler raises the last time, unless there is a topic for dead letters."""
+        left, backoff_ms = self._retry.attempts, self._retry.backoff_ms
+        while True:
+            try:
+                with handling(record):
+                    await self._handler(record)
+                return
+            except Exception as error:
+                where = f"{record.topic}-{record.partition} at offset {record.offset}"
+                if left <= 0:
+                    if self._dead_letters is None:
+                        error.add_note(f"while the record of {where} was handled")
+                        raise
+                    await send_dead_letter(*self._dead_letters, record, error)
+                    log.warning("the record of %s went to the dead letters: %r", where, error)
+                    return
+                log.warning("the record of %s is handled again: %r", where, error)
+            left -= 1
+            await anyio.sleep(backoff_ms / 1000)
+            backoff_ms = min(2 * backoff_ms, self._retry.backoff_max_ms)
+
+    async def _commit_regularly(self) -> None:
+        while True:
+            await anyio.sleep(self._commit_interval_s)
+            await self._commit(list(self._partitions.values()))
+
+    async def _commit(self, partitions: list[_Partition]) -> None:
+        """What fails is committed by the next one, or handled once more by another member."""
+        done = {p.partition: p.progress.next_offset for p in partitions if p.progress.next_offset != p.committed}
+        offsets = {at: OffsetAndMetadata(offset) for at, offset in done.items() if offset is not None}
+        if not offsets:
+            return
+        if self._consumer._options.group_id is None:
+            self._consumer.on_committed(offsets)  # a later `run` goes on from there
+            return
+        try:
+            await self._consumer.commit(offsets)
+        except (KafkaError, ClosedClient) as error:
+            log.warning("handled records were not committed: %s", error)
+        else:
+            for partition in partitions:
+                partition.committed = done.get(partition.partition, partition.committed)
+
+
+async def run(
+    consumer: Consumer[Any, Any],
+    handler: Handler,
+    *,
+    concurrency: int,
+    order: Order,
+    retry: Retry | int,
+    dead_letter_topic: str | None,
+    commit_interval_ms: int,
+) -> None:
+    """See `Consumer.run`."""
+    if concurrency < 1:
+        raise ValueError(f"concurrency={concurrency}: it is 1 or more")
+    if order not in get_args(Order):
+        raise ValueError(f"order={order!r}: it is one of {', '.join(map(repr, get_args(Order)))}")
+    async with AsyncExitStack() as stack:
+        dead_letters = None
+        if dead_letter_topic is not None:
+            dead_letters = (await stack.enter_async_context(consumer._new_producer()), dead_letter_topic)
+        runner = Runner(
+            consumer,
+            handler,
+            concurrency=concurrency,
+            order=order,
+            retry=Retry(attempts=retry) if isinstance(retry, int) else retry,
+            dead_letters=dead_letters,
+            commit_interval_ms=commit_interval_ms,
+        )
+        await runner.run()

@@ -1,0 +1,485 @@
+"""SHELL. A consumer of a queue: the members of a share group get records one by one, and say what became of each."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import math
+import time
+import uuid
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, Generic, Literal, NamedTuple, Self, Unpack
+
+import anyio
+
+from ottla._common.topic_partition import TopicPartition
+from ottla._native import ConsumerRecord, FetchedRecords
+from ottla._protocol.messages.share_acknowledge import ShareAcknowledgeResponse
+from ottla._protocol.messages.share_fetch import PartitionData, ShareFetchResponse
+from ottla._protocol.versions import ApiKey
+from ottla.client._base import Client
+from ottla.client._configuration import SHARE_CONSUMER, accepts_config
+from ottla.client._consumer.core.share_membership import ShareMembership
+from ottla.client._consumer.core.share_session import Acknowledgement, Place, ShareSession
+from ottla.client._consumer.decoding import Decoder, OnDecodeError
+from ottla.client._names import topic_names
+from ottla.client._network.connection import ConnectionLost
+from ottla.client._network.network import RETRY_BACKOFF_MS, Network
+from ottla.client._network.signal import Signal, checkpoint
+from ottla.client._network.thread import client_thread, locked, log, on_client_thread
+from ottla.client._records import K, V
+from ottla.client._security_settings import SecuritySettings
+from ottla.errors import ErrorCode, KafkaError
+
+CLOSE_TIMEOUT_S: Final = 5.0
+EAGER_MS: Final = 50
+"""Until the first look for an assignment, then twice as long each time."""
+TOLD_S: Final = 1.0
+"""How long acknowledgements may wait for a fetch that takes them along."""
+_SESSION_LOST: Final = frozenset(
+    {
+        ErrorCode.SHARE_SESSION_NOT_FOUND,
+        ErrorCode.INVALID_SHARE_SESSION_EPOCH,
+        ErrorCode.SHARE_SESSION_LIMIT_REACHED,
+    }
+)
+
+
+class _Leader:
+    """The session with one broker, and its one request under way."""
+
+    def __init__(self, node_id: int, group_id: str, member_id: str) -> None:
+        self.node_id = node_id
+        self.session = ShareSession(group_id=group_id, member_id=member_id)
+        self.turn = asyncio.Lock()
+        self.is_fetching = False
+        self.is_telling = False
+        """Whether the fetch under way carries acknowledgements."""
+        self.told_s = 0.0
+        """When acknowledgements were sent last."""
+
+
+class _Acquired(NamedTuple):
+    """A record that this member has, and nobody else until `lock_ends_s` on the event loop's clock."""
+
+    leader: _Leader
+    place: Place
+    record: ConsumerRecord
+    delivery_count: int
+    lock_ends_s: float
+
+
+class ShareConsumer(Client, Generic[K, V]):
+    """`async with ShareConsumer("localhost:9092", group_id="workers") as consumer: await consumer.subscribe("jobs")`.
+
+    Then `async for record in consumer`: a record counts as done when the loop asks for the next one, and is given to
+    somebody else if the block ends by an exception. `release`, `reject` and `renew` say otherwise. Any number of
+    members may share a partition.
+    """
+
+    @accepts_config(SHARE_CONSUMER)
+    def __init__(
+        self,
+        bootstrap_servers: str | Sequence[str] | Mapping[str, object],
+        *,
+        group_id: str,
+        client_id: str = "ottla-share-consumer",
+        share_acknowledgement_mode: Literal["implicit", "explicit"] = "implicit",
+        max_poll_records: int = 500,
+        fetch_max_wait_ms: int = 500,
+        fetch_min_bytes: int = 1,
+        fetch_max_bytes: int = 50 * 1024 * 1024,
+        client_rack: str | None = None,
+        request_timeout_ms: int = 30_000,
+        key_deserializer: Callable[[bytes], K] | None = None,
+        value_deserializer: Callable[[bytes], V] | None = None,
+        on_decode_error: OnDecodeError = "raise",
+        dead_letter_topic: str | None = None,
+        **security: Unpack[SecuritySettings],
+    ) -> None:
+        """Args:
+        share_acknowledgement_mode: "implicit": what nothing is said about is accepted by the next `poll`. "explicit":
+            something must be said about each record before.
+        on_decode_error: As a `Consumer`'s. "raise" releases the record; "skip" and "dead_letter" reject it.
+        """
+        super().__init__(bootstrap_servers, client_id, request_timeout_ms, security)
+        self._decoder = Decoder(
+            key_deserializer, value_deserializer, on_decode_error, dead_letter_topic, self._new_producer
+        )
+        self._is_explicit = share_acknowledgement_mode == "explicit"
+        self._max_records = max_poll_records
+        self._limits = (fetch_max_wait_ms, fetch_min_bytes, fetch_max_bytes)
+        member_id = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
+        self._membership = ShareMembership(
+            group_id=group_id, member_id=f"m{member_id[1:]}", rack_id=client_rack
+        )  # a dash in front would be an option to Kafka's tools
+        self._leaders: dict[int, _Leader] = {}
+        self._buffer: list[_Acquired] = []
+        """What is not handed out; the next one last."""
+        self._open: dict[tuple[str, int, int], _Acquired] = {}
+        """What was handed out and nothing was said about, by topic, partition and offset."""
+        self._error: Exception | None = None
+        self._refused: KafkaError | None = None
+        """The first acknowledgement since the last `commit` that the broker did not take."""
+        self._news = Signal()
+        self._subscribed = Signal()
+
+    def _on_opened(self) -> None:
+        client_thread().call_soon(partial(self._tasks.start_soon, self._keep_membership, self.network))
+
+    def _on_error(self, error: Exception) -> None:
+        self._error = error
+        self._news.notify()
+
+    def _on_closed(self) -> None:
+        self._news.notify()
+
+    async def _goodbye(self, *, has_failed: bool) -> None:
+        if not has_failed and not self._is_explicit:
+            self._accept_open()
+        with anyio.move_on_after(CLOSE_TIMEOUT_S), suppress(KafkaError):
+            await self._leave()
+        await self._decoder.aclose()
+
+    async def _leave(self) -> None:
+        """End the sessions, which gives back what nothing was said about, and leave the group."""
+        for leader in list(self._leaders.values()):
+            with suppress(KafkaError):
+                await self._acknowledge(leader, is_last=True)
+        await self._tasks.aclose()  # a heartbeat would join again
+        if (request := self._membership.leave_request()) is not None:
+            await self.network.send_to_coordinator(
+                self._membership.group_id, ApiKey.SHARE_GROUP_HEARTBEAT, request, timeout_ms=1_000
+            )
+
+    @on_client_thread
+    async def subscribe(self, topics: str | Collection[str]) -> None:
+        """Take part in a topic's queue, or in several."""
+        _ = self.network  # raises outside of the block
+        self._membership.topics = tuple(sorted(set(topic_names(topics))))
+        self._membership.interval_ms = 0
+        self._subscribed.notify()
+
+    # records
+
+    async def poll(self, timeout_ms: int = 1_000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
+        """Return records that nobody else has meanwhile, or nothing when `timeout_ms` has passed.
+
+        Raises: KafkaError; RuntimeError (explicit mode: nothing was said about some of the records before).
+        """
+        if self._open and self._is_explicit:
+            raise RuntimeError(
+                f"nothing was said about {len(self._open)} records of the last poll: accept, release, ..."
+            )
+        self._accept_open()
+        limit = max_records or self._max_records
+        deadline_s, thread = time.monotonic() + timeout_ms / 1000, client_thread()
+        await checkpoint()
+        while True:
+            network = self.network
+            with thread.lock:
+                if self._error is not None:
+                    error, self._error = self._error, None
+                    raise error
+                now_s = time.monotonic()
+                while self._buffer and self._buffer[-1].lock_ends_s <= now_s:
+                    self._buffer.pop()  # another member gets it
+                taken = self._buffer[-limit:][::-1]
+                del self._buffer[-limit:]
+                self._open.update((_at(one.record), one) for one in taken)
+                if taken:
+                    self._tell(now_s)
+                else:
+                    thread.call_soon(partial(self._start_fetching, network, limit))
+                news = self._news.next()
+            if taken and (records := await self._decode(taken)):
+                return records
+            if now_s >= deadline_s:
+                return []
+            if not taken:
+                await news.wait(deadline_s - now_s)
+
+    async def _decode(self, taken: list[_Acquired]) -> list[ConsumerRecord[Any, Any]]:
+        records = [one.record for one in taken]
+        if not self._decoder.is_needed:
+            return records
+        decoded, error = self._decoder.decode(records)
+        if error is not None:
+            with client_thread().lock:
+                later = reversed(taken[len(decoded) or 1 :])
+                self._buffer += [one for one in later if self._open.pop(_at(one.record), None)]
+        if error is not None and not decoded:
+            try:
+                await self._decoder.dispose(records[0], error)
+            except BaseException:
+                self._say(Acknowledgement.RELEASE, records[:1])
+                raise
+            self._say(Acknowledgement.REJECT, records[:1])
+        return decoded
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> ConsumerRecord[K, V]:
+        """The next record; the one before it is accepted."""
+        while not (records := await self.poll(max_records=1)):
+            pass
+        return records[0]
+
+    def delivery_count(self, record: ConsumerRecord[Any, Any]) -> int:
+        """How often a record was given to somebody, this time included. Raises: KeyError (it is done with)."""
+        return self._open[_at(record)].delivery_count
+
+    def accept(self, *records: ConsumerRecord[Any, Any]) -> None:
+        """These records are done with. The next `poll` or `commit` says so."""
+        self._say(Acknowledgement.ACCEPT, records)
+
+    def release(self, *records: ConsumerRecord[Any, Any]) -> None:
+        """A member shall get these records once more."""
+        self._say(Acknowledgement.RELEASE, records)
+
+    def reject(self, *records: ConsumerRecord[Any, Any]) -> None:
+        """No member shall get these records any more."""
+        self._say(Acknowledgement.REJECT, records)
+
+    @locked
+    def _accept_open(self) -> None:
+        self.accept(*(one.record for one in self._open.values()))
+
+    @locked
+    def _say(self, what: Acknowledgement, records: Collection[ConsumerRecord]) -> None:
+        for at in map(_at, records):
+            if (one := self._open.pop(at, None)) is None:
+                self._on_refused(at[0], at[1], ErrorCode.INVALID_RECORD_STATE)
+            else:
+                one.leader.session.acknowledge(one.place, (at[2],), what)
+
+    def _tell(self, now_s: float) -> None:
+        """What is still to be handed out keeps nobody waiting for what is done: locks end."""
+        for leader in self._leaders.values():
+            if leader.session.has_acknowledgements and not leader.is_fetching and now_s >= leader.told_s + TOLD_S:
+                leader.told_s = now_s
+                client_thread().call_soon(partial(self._tasks.start_soon, self._acknowledge_beside, leader))
+
+    async def _acknowledge_beside(self, leader: _Leader) -> None:
+        try:
+            await self._acknowledge(leader)
+        except KafkaError as error:
+            self._refused = self._refused or error
+            await self._after_failure(self.network, error)
+
+    @on_client_thread
+    async def renew(self, *records: ConsumerRecord[Any, Any]) -> None:
+        """Have the locks of these records, or of all that nothing was said about, last longer from now on.
+
+        Raises: KafkaError (a lock has ended: somebody else may have the record; the broker does not know this).
+        """
+        by_leader: dict[int, list[tuple[Place, int]]] = {}
+        for at in [_at(record) for record in records] or list(self._open):
+            if (one := self._open.get(at)) is None:
+                self._on_refused(at[0], at[1], ErrorCode.INVALID_RECORD_STATE)
+            else:
+                by_leader.setdefault(one.leader.node_id, []).append((one.place, at[2]))
+        for node_id, places in by_leader.items():
+            await self._acknowledge(self._leaders[node_id], renewed=places)
+        self._raise_refused()
+
+    @on_client_thread
+    async def commit(self) -> None:
+        """Say now what became of records; in implicit mode that accepts those that nothing was said about.
+
+        Raises: KafkaError, if the broker did not take an acknowledgement since the last `commit`.
+        """
+        if not self._is_explicit:
+            self._accept_open()
+        for leader in list(self._leaders.values()):
+            if leader.session.has_acknowledgements or leader.is_telling or not leader.is_fetching:
+                await self._acknowledge(leader)
+        self._raise_refused()
+
+    def _raise_refused(self) -> None:
+        refused, self._refused = self._refused, None
+        if refused is not None:
+            raise refused.with_traceback(None)
+
+    # the leaders
+
+    def _start_fetching(self, network: Network, max_records: int) -> None:
+        names = self._names(network)
+        wanted: dict[int, list[Place]] = {}
+        for topic_id, index in self._membership.assignment:
+            leader = network.view.leader(TopicPartition(names.get(topic_id, ""), index))
+            if leader is not None:
+                wanted.setdefault(leader, []).append((topic_id, index))
+        for node_id in wanted.keys() | self._leaders.keys():
+            leader_ = self._leaders.get(node_id)
+            if leader_ is None:
+                membership = self._membership
+                leader_ = self._leaders[node_id] = _Leader(node_id, membership.group_id, membership.member_id)
+            if not leader_.is_fetching and (node_id in wanted or leader_.session.has_acknowledgements):
+                leader_.is_fetching = True
+                self._tasks.start_soon(self._fetch, network, leader_, wanted.get(node_id, []), max_records)
+
+    @staticmethod
+    def _names(network: Network) -> dict[uuid.UUID, str]:
+        return {topic.topic_id: topic.name for topic in network.view.topics.values() if topic.topic_id is not None}
+
+    async def _fetch(self, network: Network, leader: _Leader, wanted: list[Place], max_records: int) -> None:
+        max_wait_ms, min_bytes, max_bytes = self._limits
+        try:
+            async with leader.turn:
+                leader.is_telling = leader.session.has_acknowledgements
+                request = leader.session.fetch_request(
+                    wanted, max_wait_ms=max_wait_ms, min_bytes=min_bytes, max_bytes=max_bytes, max_records=max_records
+                )
+                response: ShareFetchResponse = await self._ask(network, leader, ApiKey.SHARE_FETCH, request)
+            leader.told_s = now_s = time.monotonic()
+            lock_ends_s = now_s + (response.acquisition_lock_timeout_ms or math.inf) / 1000
+            names, errors = self._names(network), []
+            for topic in response.responses:
+                for data in topic.partitions:
+                    assert topic.topic_id is not None
+                    place = (topic.topic_id, data.partition_index)
+                    try:
+                        self._take(leader, place, names.get(topic.topic_id, ""), data, lock_ends_s)
+                    except KafkaError as error:  # the other partitions' records are acquired all the same
+                        errors.append(error)
+            if errors:
+                raise errors[0]
+        except KafkaError as error:
+            await self._after_failure(network, error)
+        finally:
+            leader.is_fetching = leader.is_telling = False
+            self._news.notify()
+
+    def _take(self, leader: _Leader, place: Place, topic: str, data: PartitionData, lock_ends_s: float) -> None:
+        """Keep what was acquired. Raises: KafkaError."""
+        if data.acknowledge_error_code:
+            self._on_refused(topic, data.partition_index, ErrorCode(data.acknowledge_error_code))
+        if data.error_code is not ErrorCode.NONE:
+            raise KafkaError(data.error_code, f"{topic}-{data.partition_index}: {data.error_code.name}")
+        if not data.acquired_records:
+            return
+        fetched = FetchedRecords(
+            topic, data.partition_index, data.records or b"", data.acquired_records[0].first_offset, []
+        )
+        missing = {
+            offset: acquired.delivery_count
+            for acquired in data.acquired_records
+            for offset in range(acquired.first_offset, acquired.last_offset + 1)
+        }
+        found = []
+        while records := fetched.take(self._max_records):
+            found += [
+                _Acquired(leader, place, record, count, lock_ends_s)
+                for record in records
+                if (count := missing.pop(record.offset, None)) is not None
+            ]
+        self._buffer[:0] = found[::-1]
+        if fetched.error is not None:
+            leader.session.acknowledge(place, missing, Acknowledgement.RELEASE)
+            text = (
+                f"{topic}-{data.partition_index}: the batch at offset {fetched.next_offset} is damaged: {fetched.error}"
+            )
+            raise KafkaError(ErrorCode.CORRUPT_MESSAGE, text)
+        leader.session.acknowledge(place, missing, Acknowledgement.GAP)
+
+    async def _acknowledge(
+        self, leader: _Leader, *, is_last: bool = False, renewed: Collection[tuple[Place, int]] = ()
+    ) -> None:
+        """Raises: KafkaError, if the broker took nothing of it."""
+        async with leader.turn:
+            for place, offset in renewed:
+                leader.session.acknowledge(place, (offset,), Acknowledgement.RENEW)
+            request = leader.session.acknowledge_request(is_last=is_last)
+            if request is None:
+                return
+            response: ShareAcknowledgeResponse = await self._ask(
+                self.network, leader, ApiKey.SHARE_ACKNOWLEDGE, request
+            )
+        names = self._names(self.network)
+        for topic in response.responses:
+            for data in topic.partitions:
+                if data.error_code is not ErrorCode.NONE and topic.topic_id is not None:
+                    self._on_refused(names.get(topic.topic_id, ""), data.partition_index, data.error_code)
+
+    async def _ask(self, network: Network, leader: _Leader, api: ApiKey, request: object) -> Any:
+        """One request of a session. Raises: KafkaError; the session is over then."""
+        is_answered = False
+        try:
+            limit_ms = self._limits[0] + self._request_timeout_ms
+            response = await network.send(leader.node_id, api, request, timeout_ms=limit_ms)
+            if response.error_code is not ErrorCode.NONE:
+                raise KafkaError(response.error_code, response.error_message)
+            leader.session.on_answered()
+            is_answered = True
+            return response
+        finally:
+            if not is_answered:
+                if leader.is_telling or leader.session.has_acknowledgements:
+                    text = f"the session with broker {leader.node_id} ended with acknowledgements unconfirmed"
+                    self._refused = self._refused or KafkaError(ErrorCode.SHARE_SESSION_NOT_FOUND, text)
+                leader.session.on_lost()
+                self._buffer = [one for one in self._buffer if one.leader is not leader]
+                self._open = {at: one for at, one in self._open.items() if one.leader is not leader}
+
+    def _on_refused(self, topic: str, partition: int, code: ErrorCode) -> None:
+        """Somebody else gets the records: what was done with them may be done twice."""
+        text = f"{topic}-{partition}: the broker did not take an acknowledgement: {code.name}"
+        log.warning("%s; the records may be delivered again", text)
+        self._refused = self._refused or KafkaError(code, text)
+
+    async def _after_failure(self, network: Network, error: KafkaError) -> None:
+        if error.code in _SESSION_LOST:
+            return
+        if not error.retriable:
+            self._error = error
+            return
+        await anyio.sleep(RETRY_BACKOFF_MS / 1000)
+        with suppress(KafkaError):
+            await network.refresh(self._membership.topics)
+
+    # the group
+
+    async def _keep_membership(self, network: Network) -> None:
+        """Send heartbeats, from the first subscription to the end."""
+        membership, eager_ms = self._membership, EAGER_MS
+        while True:
+            if not membership.topics:
+                await self._subscribed.wait()
+            try:
+                response = await network.send_to_coordinator(
+                    membership.group_id, ApiKey.SHARE_GROUP_HEARTBEAT, membership.heartbeat_request()
+                )
+                membership.on_heartbeat(response)
+                await self._learn_names(network)
+            except KafkaError as error:
+                if error.code in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE):
+                    network.forget_coordinator(membership.group_id)
+                if not network.may_pass(error):
+                    where = f"share group {membership.group_id!r} of {', '.join(membership.topics)}"
+                    self._on_error(
+                        error if isinstance(error, ConnectionLost) else KafkaError(error.code, f"{where}: {error}")
+                    )
+                    await anyio.sleep(1)
+                if isinstance(error, ConnectionLost):
+                    membership.on_lost()
+                await anyio.sleep(RETRY_BACKOFF_MS / 1000)
+                continue
+            self._news.notify()
+            # Partitions that nobody has read yet are assigned a moment after the first member has come.
+            eager_ms = min(2 * eager_ms, membership.interval_ms) if not membership.assignment else EAGER_MS
+            with anyio.move_on_after((membership.interval_ms if membership.assignment else eager_ms) / 1000):
+                await self._subscribed.wait()
+
+    async def _learn_names(self, network: Network) -> None:
+        names = self._names(network)
+        assigned = [TopicPartition(names.get(topic_id, ""), index) for topic_id, index in self._membership.assignment]
+        if any(network.view.leader(at) is None for at in assigned):
+            await network.refresh(self._membership.topics)
+
+
+def _at(record: ConsumerRecord) -> tuple[str, int, int]:
+    return record.topic, record.partition, record.offset

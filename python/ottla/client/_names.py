@@ -1,0 +1,40 @@
+"""Names where a caller may give one or many."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from ottla._common.topic_partition import TopicPartition
+
+
+def topic_names(names: str | Collection[str]) -> list[str]:
+    """One name is one topic, not a topic for each of its letters. Raises TypeError for what is no name."""
+    if isinstance(names, str):
+        return [names]
+    if isinstance(names, bytes) or not isinstance(names, Collection):
+        raise TypeError(f"topics are given by name, as in ['clicks'], not as {type(names).__name__}")
+    for name in names:
+        if not isinstance(name, str):
+            raise TypeError(f"a topic's name is a str, not {type(name).__name__}: {name!r}")
+    return list(names)
+
+
+def topic_partitions(partitions: Collection[TopicPartition]) -> list[TopicPartition]:
+    """Plain pairs do as well. Raises TypeError for what is no partition."""
+    found = []
+    for partition in partitions:
+        match partition:
+            case (str(topic), int(index)):
+                found.append(TopicPartition(topic, index))
+            case _:
+                raise TypeError(f"this call takes TopicPartition(topic, index), and got {partition!r} for one")
+    return found
+
+
+def checked_offset(offset: int) -> int:
+    """Raises TypeError, or ValueError if no record can have that offset."""
+    if not isinstance(offset, int):
+        raise TypeError(f"an offset is an int, not {type(offset).__name__}")
+    if not 0 <= offset < 2**63:
+        raise ValueError(f"offset {offset}: the first one of a partition is 0, the last one 2**63 - 1")
+    return offset

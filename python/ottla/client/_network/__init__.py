@@ -1,0 +1,1 @@
+"""Broker connections, and the background thread that runs them."""

@@ -1,0 +1,379 @@
+"""SHELL. One connection to one broker: negotiates versions, then many callers share it."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol, cast
+
+import anyio
+
+from ottla._protocol.codec import MalformedMessage
+from ottla._protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from ottla._protocol.versions import API_VERSIONS, ApiKey
+from ottla.client._network.core.wire import Wire, WireError
+from ottla.client._network.thread import log, resolve
+from ottla.errors import ErrorCode, KafkaError
+
+if TYPE_CHECKING:
+    from ottla.client._network.security import Security
+
+NEXT_CANDIDATE_S = 1.0
+"""So long a silent address keeps the client from trying the next one."""
+_VERSIONS_MIN = {ApiKey.PRODUCE: 3, ApiKey.OFFSET_FETCH: 8}
+"""Earlier versions have another layout than this client fills in. OffsetFetch 8 came with Kafka 3.0."""
+SESSION_SHARE = 0.85
+"""Of a session's lifetime; then the client proves again who it is, as Java's do."""
+LOAN_S = 1.0
+"""A connection looks so often whether its borrower has written a request that is not answered."""
+SOFTWARE_NAME, SOFTWARE_VERSION = "ottla", "0.1.0"
+
+
+class ConnectionLost(KafkaError):
+    """The broker went away, or never was there. A request under way may or may not have been carried out."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(ErrorCode.NETWORK_EXCEPTION, message)
+
+    def __reduce__(self) -> tuple[type[KafkaError], tuple[object, ...]]:
+        return type(self), (self.message,)
+
+
+class NotKafka(ConnectionLost):
+    """What listens there speaks something else, and will go on to do so."""
+
+    retriable = False
+
+
+OnAnswer = Callable[[Any], None]
+"""Gets the response, or a ConnectionLost."""
+
+
+class Borrower(Protocol):
+    """Writes one request at a time to the socket of an idle connection, from any thread."""
+
+    api: ApiKey
+    version: int
+    timeout_ms: int
+
+    def begin(self, socket: int, header: bytes) -> None:
+        """The descriptor may be written to until `end`. The first request has this header."""
+
+    def receive(self, socket: int, data: bytes) -> OnAnswer | None:
+        """Take bytes that are one whole response without an error, and return what to call next. None: they are not."""
+
+    def end(self, socket: int) -> tuple[OnAnswer, float, bytes] | None:
+        """If it has written: who gets the response, the seconds since, and the bytes that are still to be written."""
+
+
+async def answer_of(submit: Callable[[OnAnswer], None]) -> Any:
+    """Submit a request and await its response. A cancellation leaves the connection intact. Raises ConnectionLost."""
+    future = asyncio.get_running_loop().create_future()
+    submit(lambda answer: None if future.done() else future.set_result(answer))
+    answer = await future
+    if isinstance(answer, ConnectionLost):
+        raise answer
+    return answer
+
+
+class Connection(asyncio.BufferedProtocol):
+    """Use `open_connection`, on the client thread. Responses come in the order of the requests."""
+
+    def __init__(self, wire: Wire, address: tuple[str, int]) -> None:
+        self._wire = wire
+        self.address: tuple[str, int] = address
+        self._name = "{}:{}".format(*address)
+        self._loop = asyncio.get_running_loop()
+        self._pending: deque[tuple[ApiKey, float, OnAnswer]] = deque()
+        """API, time limit in milliseconds and receiver of each request."""
+        self._deadline_s = math.inf
+        """Of the oldest request. Its time counts from the response before it."""
+        self._timer: asyncio.TimerHandle | None = None
+        self.versions: dict[int, tuple[int, int]] = {}
+        self.is_closed: bool = False
+        self._reason = ""
+        self._answered = 0
+        """Requests, since the versions are known."""
+        self._must_flush = False
+        self._security: Security | None = None
+        self._authenticating = asyncio.Lock()
+        self._authenticate_again_s = math.inf
+        """On the event loop's clock: the broker ends a session that is not renewed (KIP-368)."""
+        self._borrower: Borrower | None = None
+        self._loan_timer: asyncio.TimerHandle | None = None
+
+    def version(self, api: ApiKey, *, at_most: int | None = None) -> int:
+        """The highest version that both sides speak. Raises KafkaError UNSUPPORTED_VERSION."""
+        low, high = API_VERSIONS[api]
+        low = max(low, _VERSIONS_MIN.get(api, 0))
+        peer_low, peer_high = self.versions.get(api, (0, -1))
+        best = min(high, peer_high) if at_most is None else min(high, peer_high, at_most)
+        if best < max(low, peer_low):
+            text = f"{self._name} does not serve {api.name}"
+            if 0 <= peer_high < low:
+                text += f" in version {low} or later, only up to {peer_high}: the broker is too old"
+            raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, text)
+        return best
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether `submit` may be called without `renew_session`."""
+        return not self.is_closed and self._loop.time() < self._authenticate_again_s
+
+    def submit(self, api: ApiKey, version: int, message: Any, timeout_ms: float, on_answer: OnAnswer) -> None:
+        """Send a request. A response that is late ends the connection. Raises ConnectionLost."""
+        if self.is_closed:
+            raise ConnectionLost(self._reason)
+        self.reclaim()
+        frame = self._wire.request(api, version, message)[1]
+        self._pending.append((api, timeout_ms, on_answer))
+        if len(self._pending) == 1:
+            self._watch_oldest()
+        self._transport.write(frame)
+
+    def lend(self, borrower: Borrower) -> None:
+        """Let `borrower` write the next request, if the connection is idle and without TLS.
+
+        Any other use of the connection ends the loan, and so do bytes that the borrower does not take.
+        """
+        if self._pending or self._borrower or self.is_closed or self._socket < 0:
+            return
+        if self._security is not None and self._loop.time() + 2 * LOAN_S > self._authenticate_again_s:
+            return
+        self._borrower = borrower
+        borrower.begin(self._socket, self._wire.header(borrower.api, borrower.version))
+        if self._loan_timer is None:
+            self._loan_timer = self._loop.call_later(min(LOAN_S, borrower.timeout_ms / 1000), self._renew_loan)
+
+    def reclaim(self) -> None:
+        """End the loan, if there is one. The borrower's request becomes one like any other."""
+        borrower, self._borrower = self._borrower, None
+        if borrower is not None and (written := borrower.end(self._socket)) is not None:
+            on_answer, waited_s, rest = written
+            self._wire.on_written(borrower.api, borrower.version)
+            self._pending.append((borrower.api, borrower.timeout_ms, on_answer))
+            self._watch_oldest(waited_s)
+            if rest:
+                self._transport.write(rest)
+
+    def _renew_loan(self) -> None:
+        borrower, self._loan_timer = self._borrower, None
+        if borrower is not None:
+            self.reclaim()
+            self.lend(borrower)
+
+    async def send_unanswered(self, api: ApiKey, version: int, message: Any, timeout_ms: float) -> None:
+        """Send a request that has no response, and wait until the socket has taken it. Raises ConnectionLost."""
+        deadline_s, self._must_flush = self._loop.time() + timeout_ms / 1000, True
+        if not self.is_closed:
+            self._transport.write(self._wire.request(api, version, message, expect_response=False)[1])
+        while not self.is_closed and self._transport.get_write_buffer_size():
+            if self._loop.time() > deadline_s:
+                self._fail(f"{self._name} took no bytes within {timeout_ms} ms")
+            await asyncio.sleep(0.001)
+        if self.is_closed:
+            raise ConnectionLost(self._reason)
+
+    async def _ask(self, api: ApiKey, message: Any, *, timeout_ms: float, version: int | None = None) -> Any:
+        chosen = self.version(api) if version is None else version
+        return await answer_of(partial(self.submit, api, chosen, message, timeout_ms))
+
+    async def authenticate(self, security: Security, timeout_ms: float) -> None:
+        """Log in by SASL. Raises: KafkaError (AuthenticationError), ConnectionLost; the connection is closed then."""
+        try:
+            lifetime_ms = await security.authenticate(self._name, partial(self._ask, timeout_ms=timeout_ms))
+        except BaseException:
+            self.close()  # the broker takes nothing else in the middle of an exchange
+            raise
+        self._security = security
+        self._authenticate_again_s = self._loop.time() + SESSION_SHARE * (lifetime_ms or math.inf) / 1000
+
+    async def renew_session(self, timeout_ms: float) -> None:
+        """Log in again if the session is about to end. Raises: as `authenticate`."""
+        if self._security is not None and not self.is_ready:
+            async with self._authenticating:
+                if not self.is_ready:
+                    await self.authenticate(self._security, timeout_ms)
+
+    async def negotiate(self, timeout_ms: float) -> None:
+        """Learn the versions that the broker speaks (ApiVersions, down to version 0 for an old one)."""
+        message = ApiVersionsRequest(client_software_name=SOFTWARE_NAME, client_software_version=SOFTWARE_VERSION)
+        ask = partial(self._ask, ApiKey.API_VERSIONS, message, timeout_ms=timeout_ms)
+        response: ApiVersionsResponse = await ask(version=4)
+        if response.error_code is ErrorCode.UNSUPPORTED_VERSION:
+            response = await ask(version=0)
+        if response.error_code is not ErrorCode.NONE:
+            raise KafkaError(response.error_code, f"{self._name}: ApiVersions")
+        self._answered = 0
+        self.versions = {k.api_key: (k.min_version, k.max_version) for k in response.api_keys}
+        if ApiKey.PRODUCE in self.versions:
+            self.version(ApiKey.PRODUCE)  # refuses a broker from before record batches (Kafka 0.11)
+
+    @property
+    def waiting_s(self) -> float:
+        """How long the oldest request has waited for its response."""
+        return self._loop.time() - self._deadline_s + self._pending[0][1] / 1000 if self._pending else 0.0
+
+    def close(self, reason: str = "") -> None:
+        if reason:
+            self._fail(f"{self._name} {reason}")
+        else:
+            self._fail(f"the connection to {self._name} was closed here", flush=self._must_flush)
+
+    def _fail(self, reason: str, *, flush: bool = False) -> None:
+        if self.is_closed:
+            return
+        log.debug("%s", reason)
+        self.is_closed, self._reason = True, reason
+        self.reclaim()
+        for timer in (self._timer, self._loan_timer):
+            if timer is not None:
+                timer.cancel()
+        (self._transport.close if flush else self._transport.abort)()
+        while self._pending:
+            self._pending.popleft()[2](ConnectionLost(reason))
+
+    def _watch_oldest(self, waited_s: float = 0.0) -> None:
+        """One timer serves many requests: it is replaced only by an earlier one."""
+        self._deadline_s = self._loop.time() - waited_s + self._pending[0][1] / 1000
+        if self._timer is None or self._deadline_s < self._timer.when():
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = self._loop.call_at(self._deadline_s, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        if self._pending and self._loop.time() < self._deadline_s:
+            self._timer = self._loop.call_at(self._deadline_s, self._on_timer)
+        elif self._pending:
+            api, timeout_ms, _ = self._pending[0]
+            self._fail(f"{self._name}: {api.name} was not answered within {timeout_ms} ms")
+
+    # asyncio's calls
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        self._socket = -1 if transport.get_extra_info("sslcontext") else transport.get_extra_info("socket").fileno()
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._wire.room()
+
+    def buffer_updated(self, nbytes: int) -> None:
+        if self._borrower is not None:
+            if (then := self._borrower.receive(self._socket, self._wire.peek(nbytes))) is not None:
+                self._wire.skip()
+                then(None)
+                return
+            self.reclaim()
+        try:
+            responses = self._wire.on_received(nbytes)
+        except (WireError, MalformedMessage) as error:
+            self._fail(f"{self._name} {error}")
+            return
+        for _, response in responses:
+            if self.is_closed:
+                return
+            self._answered += 1
+            on_answer = self._pending.popleft()[2]
+            if self._pending:
+                self._watch_oldest()
+            on_answer(response)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        reason = "closed the connection" if exc is None else f"broke the connection: {exc}"
+        if self.versions and self._pending and not self._answered and self._security is None:
+            reason += " at the first request: does it want SASL (security_protocol, sasl_mechanism)?"
+        self._fail(f"{self._name} {reason}")
+
+
+async def first_connection(candidates: Sequence[Callable[[], Awaitable[Connection]]]) -> Connection:
+    """Try the candidates in turn; a silent one stays in the race while the next starts. Raises the last error."""
+    if len(candidates) == 1:
+        return await candidates[0]()
+    waiting, running = deque(candidates), set[asyncio.Future[Connection]]()
+    errors: list[Exception] = []
+
+    def discard(loser: asyncio.Future[Connection]) -> None:
+        if not loser.cancelled() and loser.exception() is None:
+            loser.result().close()
+
+    try:
+        while waiting or running:
+            if waiting:
+                running.add(asyncio.ensure_future(waiting.popleft()()))
+            done, _ = await asyncio.wait(running, timeout=NEXT_CANDIDATE_S, return_when=asyncio.FIRST_COMPLETED)
+            for attempt in done:
+                running.remove(attempt)
+                try:
+                    return attempt.result()
+                except (ConnectionLost, OSError) as error:
+                    errors.append(error)
+        # An address at which something answered says more than one that refused.
+        raise max(reversed(errors), key=lambda error: not isinstance(error, OSError))
+    finally:
+        for attempt in running:
+            attempt.cancel()
+            attempt.add_done_callback(discard)
+
+
+async def open_connection(
+    host: str, port: int, *, client_id: str, timeout_ms: int, security: Security | None = None
+) -> Connection:
+    """Connect, negotiate, authenticate.
+
+    Raises: ConnectionLost (NotKafka: it is of no use to try again), KafkaError (one side does not trust the other).
+    """
+
+    def make() -> Connection:
+        return Connection(Wire(client_id=client_id), (host, port))
+
+    async def connect(address: str) -> Connection:
+        if security is None or security.context is None:
+            return (await asyncio.get_running_loop().create_connection(make, address, port))[1]
+        from ottla.client._network.tls import connect_tls
+
+        return await connect_tls(make, address, host, port, security.context)
+
+    connection: Connection | None = None
+    try:
+        with anyio.fail_after(timeout_ms / 1000):
+            connection = await first_connection([partial(connect, address) for address in await resolve(host, port)])
+            try:
+                await connection.negotiate(timeout_ms)
+            except ConnectionLost as lost:
+                await _explain(host, port, lost, security)
+                raise
+            if security is not None and security.mechanism is not None:
+                await connection.authenticate(security, timeout_ms)
+    except BaseException as error:
+        if connection is not None:
+            connection.close()
+        if not isinstance(error, OSError):
+            raise
+        raise ConnectionLost(f"{host}:{port} cannot be reached: {_text(error)}") from error
+    log.debug("%s is connected to %s:%d", client_id, host, port)
+    return connection
+
+
+async def _explain(host: str, port: int, lost: ConnectionLost, security: Security | None) -> None:
+    """Why the first request was not answered. Raises: NotKafka, KafkaError (the broker does not know this client)."""
+    if security is not None and security.context is not None:
+        if "certificate" in str(lost).lower() or "unknown ca" in str(lost).lower():
+            text = f"{host}:{port} does not accept the client's certificate (ssl_certificate_location): {lost}"
+            raise KafkaError(ErrorCode.SASL_AUTHENTICATION_FAILED, text) from lost
+        return
+    from ottla.client._network.protocol_detection import stranger_at
+
+    if (stranger := await stranger_at(host, port)) is not None:
+        raise NotKafka(f"{host}:{port} {stranger}") from lost
+
+
+def _text(error: BaseException) -> str:
+    """What the system says, without what event loops put in its place."""
+    if isinstance(error, OSError) and error.strerror:
+        return os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror
+    return str(error) or "timed out"

@@ -1,0 +1,1 @@
+"""Sans-I/O connection state and cluster metadata."""

@@ -1,0 +1,95 @@
+"""What a client knows of the cluster: brokers, leaders, partition counts. Learned from Metadata responses alone."""
+
+from __future__ import annotations
+
+import uuid
+from dataclasses import dataclass, field
+
+from ottla._common.topic_partition import TopicPartition
+from ottla._protocol.messages.metadata import MetadataResponse
+from ottla.errors import ErrorCode, KafkaError
+
+
+@dataclass(frozen=True, slots=True)
+class Broker:
+    node_id: int
+    host: str
+    port: int
+    rack: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionView:
+    leader_id: int
+    leader_epoch: int
+    replicas: tuple[int, ...]
+    isr: tuple[int, ...]
+    offline_replicas: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class TopicView:
+    name: str
+    topic_id: uuid.UUID | None
+    is_internal: bool
+    partitions: dict[int, PartitionView]
+
+
+@dataclass(slots=True)
+class ClusterView:
+    """The newest metadata. A topic that answered with an error is absent from `topics` and named in `errors`."""
+
+    cluster_id: str | None = None
+    controller_id: int = -1
+    brokers: dict[int, Broker] = field(default_factory=dict)
+    topics: dict[str, TopicView] = field(default_factory=dict)
+    errors: dict[str, ErrorCode] = field(default_factory=dict)
+
+    def update(self, response: MetadataResponse, *, all_topics: bool = False) -> None:
+        """Take a response in. With `all_topics`, topics that it does not name are forgotten."""
+        self.cluster_id = response.cluster_id
+        self.controller_id = response.controller_id
+        self.brokers = {b.node_id: Broker(b.node_id, b.host, b.port, b.rack) for b in response.brokers}
+        # New dictionaries replace the old ones: other threads read the view without a lock.
+        topics, errors = ({}, {}) if all_topics else (dict(self.topics), dict(self.errors))
+        for topic in response.topics:
+            if topic.name is None:
+                continue
+            if topic.error_code is not ErrorCode.NONE:
+                topics.pop(topic.name, None)
+                errors[topic.name] = topic.error_code
+                continue
+            errors.pop(topic.name, None)
+            topics[topic.name] = TopicView(
+                topic.name,
+                topic.topic_id,
+                topic.is_internal,
+                {
+                    p.partition_index: PartitionView(
+                        p.leader_id, p.leader_epoch, p.replica_nodes, p.isr_nodes, p.offline_replicas
+                    )
+                    for p in sorted(topic.partitions, key=lambda p: p.partition_index)
+                },
+            )
+        self.topics, self.errors = topics, errors
+
+    def error_of(self, topic: str) -> KafkaError:
+        """Why a topic is not in the view."""
+        code = self.errors.get(topic, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+        return KafkaError(code, f"topic {topic!r}: {code.name}")
+
+    def leader(self, partition: TopicPartition) -> int | None:
+        """The leader's node id, or None while it is unknown or not alive."""
+        topic = self.topics.get(partition.topic)
+        view = topic.partitions.get(partition.partition) if topic else None
+        return view.leader_id if view and view.leader_id in self.brokers else None
+
+    def leader_epoch(self, partition: TopicPartition) -> int:
+        """The leader's epoch, as far as it is known; -1: not at all."""
+        topic = self.topics.get(partition.topic)
+        view = topic.partitions.get(partition.partition) if topic else None
+        return view.leader_epoch if view else -1
+
+    def partition_count(self, topic: str) -> int | None:
+        view = self.topics.get(topic)
+        return len(view.partitions) if view else None

@@ -1,0 +1,79 @@
+"""SHELL. Small, bounded reads for tools. None waits at the broker, and none leaves a fetch session there."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+from ottla._common.topic_partition import TopicPartition
+from ottla._native import ConsumerRecord, FetchedRecords
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData
+from ottla._protocol.messages.list_offsets import (
+    ListOffsetsPartition,
+    ListOffsetsPartitionResponse,
+    ListOffsetsRequest,
+    ListOffsetsTopic,
+)
+from ottla._protocol.versions import ApiKey
+from ottla.client._network.network import Network
+from ottla.errors import ErrorCode, KafkaError
+
+PARTITIONS_A_REQUEST: Final = 500
+FETCH_VERSION_MAX: Final = 12
+"""The last version that names topics."""
+
+
+async def list_offsets(
+    network: Network, partitions: Iterable[TopicPartition], timestamp: int, *, read_committed: bool = False
+) -> dict[TopicPartition, ListOffsetsPartitionResponse]:
+    """Ask each leader once, in small requests. Partitions without an answer are left out, and delay no others."""
+    by_leader: dict[int, list[TopicPartition]] = {}
+    for partition in partitions:
+        if (leader := network.view.leader(partition)) is not None:
+            by_leader.setdefault(leader, []).append(partition)
+    found = {}
+    for leader, led in by_leader.items():
+        with suppress(KafkaError):
+            for first in range(0, len(led), PARTITIONS_A_REQUEST):
+                topics: dict[str, list[ListOffsetsPartition]] = {}
+                for name, index in led[first : first + PARTITIONS_A_REQUEST]:
+                    topics.setdefault(name, []).append(ListOffsetsPartition(partition_index=index, timestamp=timestamp))
+                asked = tuple(ListOffsetsTopic(name=name, partitions=tuple(each)) for name, each in topics.items())
+                request = ListOffsetsRequest(replica_id=-1, isolation_level=int(read_committed), topics=asked)
+                for topic in (await network.send(leader, ApiKey.LIST_OFFSETS, request)).topics:
+                    for answer in topic.partitions:
+                        if answer.error_code is ErrorCode.NONE:
+                            found[TopicPartition(topic.name, answer.partition_index)] = answer
+    return found
+
+
+async def fetch(
+    network: Network, partition: TopicPartition, offset: int, *, bytes_max: int, read_committed: bool = False
+) -> PartitionData:
+    """Batches from the one that holds `offset`. The first comes whole, whatever its size. Raises: KafkaError."""
+    leader = network.view.leader(partition)
+    if leader is None:
+        raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE, f"{partition} has no leader")
+    asked = FetchPartition(partition=partition.partition, fetch_offset=offset, partition_max_bytes=bytes_max)
+    topics = (FetchTopic(topic=partition.topic, partitions=(asked,)),)
+    request = FetchRequest(isolation_level=int(read_committed), topics=topics)
+    response = await network.send(leader, ApiKey.FETCH, request, version_max=FETCH_VERSION_MAX)
+    if not response.responses:
+        raise KafkaError(ErrorCode.THROTTLING_QUOTA_EXCEEDED, f"broker {leader} throttles the reading of {partition}")
+    data: PartitionData = response.responses[0].partitions[0]
+    if data.error_code is not ErrorCode.NONE:
+        raise KafkaError(data.error_code, f"{partition} at offset {offset}: {data.error_code.name}")
+    return data
+
+
+def records_of(partition: TopicPartition, offset: int, data: PartitionData) -> tuple[list[ConsumerRecord], int]:
+    """The records that `fetch` brought from `offset` on, and where to fetch next. Raises: KafkaError."""
+    aborted = sorted(((t.producer_id, t.first_offset) for t in data.aborted_transactions or ()), key=lambda t: t[1])
+    fetched = FetchedRecords(*partition, data.records or b"", offset, aborted)
+    if fetched.next_offset <= offset and fetched.error is not None:
+        raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{partition} at offset {offset}: {fetched.error}")
+    records: list[ConsumerRecord] = []
+    while not fetched.is_empty:
+        records += fetched.take(1000)
+    return records, fetched.next_offset

@@ -1,0 +1,43 @@
+"""SHELL. Calls the application's token provider for OAUTHBEARER, away from the client thread."""
+
+from __future__ import annotations
+
+import anyio.from_thread
+import anyio.lowlevel
+
+from ottla.client._network.connection import ConnectionLost
+from ottla.client._network.signal import is_blocking
+from ottla.client._network.thread import in_daemon_thread
+from ottla.client._security_settings import GetToken
+from ottla.errors import KafkaError
+
+
+class TokenSource:
+    """A plain provider runs in a thread. An asynchronous one runs on the event loop that opened the client."""
+
+    def __init__(self, provider: GetToken) -> None:
+        self._provider = provider
+        self._loop: anyio.lowlevel.EventLoopToken | None = None
+
+    def use_current_loop(self) -> None:
+        if self._loop is None and not is_blocking():
+            self._loop = anyio.lowlevel.current_token()
+
+    async def get(self) -> str:
+        """Raises: ConnectionLost, so that the client tries again; KafkaError if the provider's refusal is final."""
+        try:
+            return await in_daemon_thread(self._get)
+        except Exception as error:
+            if isinstance(error, KafkaError) and not error.retriable:
+                raise
+            raise ConnectionLost(f"the token provider (sasl_token) failed: {error!r}") from error
+
+    def _get(self) -> str:
+        token = self._provider()
+        if isinstance(token, str):
+            return token
+
+        async def wait() -> str:
+            return await token
+
+        return anyio.run(wait) if self._loop is None else anyio.from_thread.run(wait, token=self._loop)

@@ -1,0 +1,118 @@
+"""SHELL. Waits for a producer's records, and keeps the errors of waits that were cancelled."""
+
+from __future__ import annotations
+
+import copy
+from collections import OrderedDict
+from collections.abc import Coroutine
+from typing import Any
+
+from ottla._common.topic_partition import TopicPartition
+from ottla._native import Delivery
+from ottla.client._network.forks import refuse
+from ottla.client._network.signal import Event
+from ottla.client._network.thread import check_may_wait, client_thread
+from ottla.client._records import RecordMetadata
+
+
+def _parts(delivery: Delivery) -> list[Delivery]:
+    """One delivery for each batch that holds the records now. The client thread must not split one meanwhile."""
+    return [leaf for part in delivery.parts() for leaf in _parts(part)] or [delivery]
+
+
+class DeliveryWaits:
+    """The accumulator leaves a record's error to the first wait for it. If that is cancelled, the error stays here."""
+
+    def __init__(self) -> None:
+        self.is_inherited: bool = False
+        self._abandoned: OrderedDict[Delivery, None] = OrderedDict()
+
+    def start(self, delivery: Delivery) -> Coroutine[Any, Any, RecordMetadata]:
+        """`metadata` for a task that may be cancelled before its first step."""
+        self._abandoned[delivery] = None
+        return self.metadata(delivery)
+
+    async def metadata(self, delivery: Delivery) -> RecordMetadata:
+        """Wait until a record is acknowledged. Raises KafkaError."""
+        await self.wait(delivery)
+        place = delivery.place()
+        assert place is not None
+        return RecordMetadata(
+            topic=delivery.topic, partition=delivery.partition, offset=place[0], timestamp_ms=place[1]
+        )
+
+    async def wait(self, delivery: Delivery) -> None:
+        """Wait until all records of a delivery are acknowledged. Raises KafkaError: the first error there is."""
+        if self.is_inherited:
+            refuse()
+        waiting, error = [delivery], None
+        try:
+            self._abandoned.pop(delivery, None)
+            while waiting and error is None:
+                one = waiting.pop()
+                # `event` also returns None if the client thread splits the batch during the call.
+                while (event := one.event(Event)) is not None or not one.is_done:
+                    if event is not None:
+                        check_may_wait()
+                        await event.wait()
+                if parts := one.parts():
+                    waiting += parts
+                else:
+                    error = one.error
+        except BaseException:
+            self._abandoned[delivery] = None
+            raise
+        self._abandoned.pop(delivery, None)
+        if error is not None:
+            raise copy.copy(error)  # a traceback on the original would keep this frame and the delivery for ever
+
+    def take_unheard(self) -> tuple[BaseException, int] | None:
+        """The first error of the abandoned deliveries that are settled, and the number of their records."""
+        if not self._abandoned:
+            return None
+        failed = []
+        with client_thread().lock:
+            for delivery in list(self._abandoned):
+                parts = _parts(delivery)
+                if all(part.is_done for part in parts):
+                    self._abandoned.pop(delivery, None)
+                    failed += [(part.error, delivery.count) for part in parts if part.error is not None][:1]
+        return (copy.copy(failed[0][0]), sum(count for _, count in failed)) if failed else None
+
+    @property
+    def has_news(self) -> bool:
+        """Whether the oldest abandoned delivery is settled. This takes constant time, unlike `take_unheard`."""
+        for delivery in self._abandoned:
+            return delivery.is_done
+        return False
+
+    def forget(self) -> None:
+        """Drop the errors of cancelled waits: the caller has reported the failure in another way."""
+        self._abandoned.clear()
+
+
+class Deliveries:
+    """Many records on their way. `await deliveries.wait()` says how many were written, or raises KafkaError."""
+
+    def __init__(self, waits: DeliveryWaits) -> None:
+        self._waits = waits
+        self._by_batch: list[Delivery] = []
+        self._count = 0
+
+    def __len__(self) -> int:
+        return self._count
+
+    def end_offsets(self) -> dict[TopicPartition, int]:
+        """For each partition, the offset behind the last of these records that is acknowledged."""
+        ends: dict[TopicPartition, int] = {}
+        for delivery in self._by_batch:
+            if (place := delivery.place()) is not None:
+                partition = TopicPartition(delivery.topic, delivery.partition)
+                ends[partition] = max(ends.get(partition, 0), place[0] + 1)
+        return ends
+
+    async def wait(self) -> int:
+        """Wait until all are acknowledged. Raises KafkaError: the first error there is."""
+        for delivery in self._by_batch:
+            await self._waits.wait(delivery)
+        return self._count

@@ -1,0 +1,490 @@
+"""SHELL. A producer: `send` hands a record over to the accumulator, `Sender` carries batches to the brokers."""
+
+from __future__ import annotations
+
+import dataclasses
+import random
+import time
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Generic, Literal, Unpack
+
+import anyio
+
+from ottla._common.topic_partition import TopicPartition
+from ottla._native import Delivery, RecordAccumulator
+from ottla.client._base import Client
+from ottla.client._configuration import PRODUCER, accepts_config
+from ottla.client._network.network import ClosedClient
+from ottla.client._network.signal import checkpoint, is_blocking
+from ottla.client._network.thread import call, check_may_wait, client_thread, log
+from ottla.client._producer.deliveries import Deliveries, DeliveryWaits
+from ottla.client._producer.sender import Sender
+from ottla.client._producer.transaction import ProducerTransactions
+from ottla.client._records import Headers, K, OffsetAndMetadata, ProducerRecord, RecordMetadata, V, check_timestamp
+from ottla.client._security_settings import SecuritySettings
+from ottla.client._tracing import is_tracing, traced
+from ottla.errors import ErrorCode, KafkaError
+
+if TYPE_CHECKING:
+    from ottla.client._consumer.consumer import Consumer
+
+Compression = Literal["none", "gzip", "snappy", "lz4", "zstd"]
+Row = tuple[str, int | None, bytes | None, bytes | None, int, Headers]
+"""A whole record as a plain tuple: topic, partition, key, value, timestamp_ms, headers."""
+
+YIELD_BYTES = 1024 * 1024
+"""With more waiting, a blocking caller lets the client thread run at each checkpoint."""
+ABORT_TIMEOUT_MS = 5_000
+"""How long a caller waits for an abort. The abort goes on after that."""
+CLOSE_TIMEOUT_AFTER_ERROR_S = 1.0
+"""How long what was sent may take to be written when the block ends by an exception."""
+
+
+def _not_now(*_: object) -> Literal["closed"]:
+    """What `append` is after the end, and outside of transactions."""
+    return "closed"
+
+
+class Producer(Client, Generic[K, V]):
+    """`async with Producer("localhost:9092") as producer: await producer.send("topic", b"value", key=b"key")`.
+
+    `send` hands a record over and returns its delivery, which may be awaited. An error of a record whose delivery
+    nobody awaits is raised by the next `send`, by `flush` or at the end of the block, which flushes.
+
+    Idempotent unless told otherwise or acks is not "all": a batch that is sent again is written once (KIP-98).
+    """
+
+    @accepts_config(PRODUCER)
+    def __init__(
+        self,
+        bootstrap_servers: str | Sequence[str] | Mapping[str, object],
+        *,
+        client_id: str = "ottla-producer",
+        acks: Literal["all", 0, 1] = "all",
+        enable_idempotence: bool | None = None,
+        compression_type: Compression = "none",
+        compression_level: int | None = None,
+        linger_ms: int = 5,
+        batch_size: int = 256 * 1024,
+        buffer_memory_bytes: int = 32 * 1024 * 1024,
+        max_request_size: int = 64 * 1024 * 1024,
+        request_timeout_ms: int = 30_000,
+        delivery_timeout_ms: int = 120_000,
+        retries: int = 2**31 - 1,
+        retry_backoff_ms: int = 100,
+        max_block_ms: int | None = None,
+        metadata_max_age_ms: int = 300_000,
+        transactional_id: str | None = None,
+        transaction_timeout_ms: int = 60_000,
+        key_serializer: Callable[[K], bytes | None] | None = None,
+        value_serializer: Callable[[V], bytes | None] | None = None,
+        **security: Unpack[SecuritySettings],
+    ) -> None:
+        """Args:
+        bootstrap_servers: "host:port,...", or settings by Kafka's names: {"bootstrap.servers": ..., "client.id": ...}.
+        linger_ms: So long a batch waits for more records, unless `batch_size` bytes are there.
+        buffer_memory_bytes: `send` waits while so much is neither acknowledged nor given up.
+        max_request_size: Larger records are refused at once. The topic's max.message.bytes decides after that.
+        retries: So often a batch is sent again, within `delivery_timeout_ms`.
+        max_block_ms: So long `send` waits for a topic or for room. None: `request_timeout_ms` for a topic, and for room
+            until earlier records are settled.
+        transactional_id: For `transaction`. A newer producer with the same one shuts this one out.
+        key_serializer, value_serializer: Turn objects into bytes; see `ottla.client.serializers`. None stays null.
+        """
+        super().__init__(bootstrap_servers, client_id, request_timeout_ms, security)
+        if enable_idempotence and acks != "all":
+            raise ValueError('an idempotent producer needs acks="all"')
+        if transactional_id is not None and not (acks == "all" and enable_idempotence is not False):
+            raise ValueError("a transactional producer is idempotent")
+        self._transactional_id, self._transaction_timeout_ms = transactional_id, transaction_timeout_ms
+        self._transactions: ProducerTransactions | None = None
+        self._key_serializer, self._value_serializer = key_serializer, value_serializer
+        self._serializes = key_serializer is not None or value_serializer is not None
+        self._is_plain = False
+        """Neither serializers nor tracing. `_send_slowly` checks that again, at least every millisecond."""
+        self._max_block_ms = max_block_ms
+        self._tuning = {
+            "retries": retries,
+            "retry_backoff_ms": retry_backoff_ms,
+            "metadata_max_age_ms": metadata_max_age_ms,
+        }
+        self._buffer_memory_bytes = buffer_memory_bytes
+        if delivery_timeout_ms <= linger_ms:
+            raise ValueError(f"delivery_timeout_ms={delivery_timeout_ms} would end while records linger (linger_ms)")
+        if buffer_memory_bytes < 1:
+            raise ValueError("buffer_memory_bytes=0: no record would ever fit")
+        self._acks = -1 if acks == "all" else acks
+        self._idempotent = acks == "all" if enable_idempotence is None else enable_idempotence
+        self._delivery_timeout_ms, self._lingers = delivery_timeout_ms, linger_ms > 0
+        self._max_request_size = max_request_size
+        self._waits = DeliveryWaits()
+        weak = weakref.proxy(self)  # the garbage collector sees no cycle through a native object
+        self._accumulator = RecordAccumulator(
+            compression=compression_type,
+            level=compression_level,
+            batch_bytes_max=batch_size,
+            memory_bytes_max=buffer_memory_bytes,
+            record_bytes_max=max_request_size,
+            linger_ms=linger_ms,
+            delivery_timeout_ms=delivery_timeout_ms,
+            seed=random.getrandbits(64),
+            on_earlier=partial(Producer._on_earlier, weak),
+            wait=partial(self._wait_for, self._waits),
+        )
+        self._append: Callable[..., Delivery | str] = _not_now
+
+    def on_forked(self) -> None:
+        super().on_forked()
+        self._waits.is_inherited = self._is_inherited
+        self._append = _not_now
+
+    def _on_opened(self) -> None:
+        self._sender = Sender(
+            self.network,
+            self._tasks,
+            self._accumulator,
+            acks=self._acks,
+            idempotent=self._idempotent,
+            lingers=self._lingers,
+            delivery_timeout_ms=self._delivery_timeout_ms,
+            transactional_id=self._transactional_id,
+            **self._tuning,
+        )
+        if self._transactional_id is not None:
+            self._transactions = ProducerTransactions(
+                self.network,
+                self._tasks,
+                self._sender,
+                self._accumulator,
+                transactional_id=self._transactional_id,
+                timeout_ms=self._transaction_timeout_ms,
+            )
+            self._sender.before_writing = self._transactions.add
+        else:
+            self._append = self._accumulator.append
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if not self._must_close:
+            if self._accumulator.buffered_bytes and not self._is_inherited:
+                log.error("%s was still open when the interpreter ended: records may be lost", self._client_id)
+            return
+        self._append = _not_now
+        is_flushed = False
+        try:
+            if kind is None:
+                await self._sender.flush()
+                is_flushed = True
+        finally:
+            await super().__aexit__(kind, error, trace)
+            if not is_flushed and (unheard := self._take_unheard()) is not None:
+                log.warning("%s closed, and %d records may not be written: %s", self._client_id, unheard[1], unheard[0])
+        self._raise_unheard()
+
+    async def _goodbye(self, *, has_failed: bool) -> None:
+        with anyio.move_on_after(CLOSE_TIMEOUT_AFTER_ERROR_S):
+            if self._transactions is not None:
+                await self._transactions.abort(timeout_ms=ABORT_TIMEOUT_MS)  # readers would wait for an open one
+            await self._sender.flush()
+        self._sender.close(KafkaError(ErrorCode.OPERATION_NOT_ATTEMPTED, "the producer was closed before"))
+
+    @property
+    def _open_sender(self) -> Sender:
+        _ = self.network  # raises outside of the block
+        return self._sender
+
+    async def send(
+        self,
+        topic: str,
+        value: V | None,
+        *,
+        key: K | None = None,
+        partition: int | None = None,
+        headers: Headers = (),
+        timestamp_ms: int | None = None,
+    ) -> Delivery:
+        """Hand a record over; waits only for metadata and for room.
+
+        Records with the same key go to the same partition, as those of Java's producer do. Without `timestamp_ms`
+        (Unix time) it is now. Raises: KafkaError, also that of an earlier record whose delivery nobody awaited.
+        """
+        taken = (
+            self._is_plain
+            and (timestamp_ms is None or timestamp_ms >= 0)
+            and self._append(topic, value, key, partition, headers, timestamp_ms)
+        )
+        if type(taken) is Delivery:
+            return taken
+        return await self._send_slowly(topic, value, key, partition, headers, timestamp_ms)
+
+    async def _send_slowly(
+        self, topic: str, value: object, key: object, partition: int | None, headers: Headers, timestamp_ms: int | None
+    ) -> Delivery:
+        check_timestamp(timestamp_ms)
+        if self._serializes:
+            key, value = self._serialize(key, value)
+        if traces := is_tracing():
+            headers = traced(topic, headers)
+        self._is_plain = not (traces or self._serializes)
+        while isinstance(taken := self._append(topic, value, key, partition, headers, timestamp_ms), str):
+            await self._prepare(taken, topic, partition)
+        return taken
+
+    def _serialize(self, key: Any, value: Any) -> tuple[Any, Any]:
+        return (
+            key if key is None or self._key_serializer is None else self._key_serializer(key),
+            value if value is None or self._value_serializer is None else self._value_serializer(value),
+        )
+
+    def _serialize_record(self, has_topic: bool, record: Any) -> object:
+        if isinstance(record, ProducerRecord):
+            key, value = self._serialize(record.key, record.value)
+            return dataclasses.replace(record, key=key, value=value)
+        if not has_topic:
+            return record  # a `Row` holds bytes
+        return self._serialize(*record) if type(record) is tuple and len(record) == 2 else self._serialize(None, record)
+
+    async def send_and_wait(
+        self,
+        topic: str,
+        value: V | None,
+        *,
+        key: K | None = None,
+        partition: int | None = None,
+        headers: Headers = (),
+        timestamp_ms: int | None = None,
+    ) -> RecordMetadata:
+        """`send`, then wait until the record is acknowledged."""
+        delivery = await self.send(
+            topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
+        )
+        return await self._waits.metadata(delivery)
+
+    async def send_many(
+        self,
+        records: Iterable[ProducerRecord[K, V] | tuple[K | None, V | None] | V | None] | Iterable[Row],
+        *,
+        topic: str | None = None,
+    ) -> Deliveries:
+        """Hand many records over, at less cost than one by one: `await producer.send_many(values, topic="clicks")`.
+
+        With a `topic`, values or pairs of key and value do. Raises: KafkaError; what was taken before stays taken.
+        """
+        return await self._send_all(
+            map(partial(self._serialize_record, topic is not None), records) if self._serializes else iter(records),
+            topic,
+        )
+
+    async def _send_all(self, iterator: Iterator[object], topic: str | None) -> Deliveries:
+        deliveries = Deliveries(self._waits)
+        refused: list[object] = []
+        while True:
+            if self._append is _not_now:
+                await self._prepare("closed", "", None)
+            try:
+                taken, refusal = self._accumulator.append_many(topic, iterator, refused)
+            except BaseException:
+                self._on_interrupted()
+                raise
+            deliveries._by_batch += taken
+            deliveries._count += sum(delivery.count for delivery in taken)
+            if refusal is None:
+                return deliveries
+            reason, record = refusal
+            refused = [record]
+            if isinstance(record, tuple) and topic is None:
+                record = ProducerRecord(None, topic=record[0], partition=record[1])
+            own = record if isinstance(record, ProducerRecord) else ProducerRecord(None)
+            await self._prepare(reason, own.topic or topic or "", own.partition)
+
+    def transaction(self, consumer: Consumer[Any, Any] | None = None) -> Transaction:
+        """`async with producer.transaction():` commits what the block sends, or aborts it if the block raises.
+
+        Needs a `transactional_id`. With a `consumer`, the transaction commits its positions too, and after an abort the
+        consumer reads the same records again. If the commit is cancelled or times out, the consumer asks the group
+        coordinator for the outcome before it reads on. Raises: KafkaError.
+        """
+        return Transaction(self, consumer)
+
+    def _transactional(self) -> ProducerTransactions:
+        _ = self.network  # raises outside of the block
+        if self._transactions is None:
+            raise ValueError("transaction needs a producer with a transactional_id")
+        return self._transactions
+
+    async def init_transactions(self) -> None:
+        """Shut out an earlier producer with the same transactional id now, and have its transaction ended.
+
+        The first transaction does that too. Raises KafkaError.
+        """
+        await self._transactional().initialize()
+
+    async def send_arrow(self, data: Any, *, topic: str | None = None) -> Deliveries:
+        """Hand the rows of an Arrow table, batch or stream over, be it of Polars, DuckDB, pandas or pyarrow.
+
+        The columns `key`, `value`, `partition`, `timestamp`, `headers` and `topic` are what they say. Without a `value`
+        the other columns become a JSON object. Raises: KafkaError.
+        """
+        from ottla.client._consumer.arrow import producer_records
+
+        return await self._send_all(producer_records(data, topic), topic)
+
+    async def begin_transaction(self) -> None:
+        """For code that `transaction` does not fit. What follows ends with `commit_transaction` or `abort_transaction`.
+
+        Raises KafkaError.
+        """
+        transactions = self._transactional()
+        await transactions.prepare()
+        with client_thread().lock:
+            transactions.begin()
+        self._append = self._accumulator.append
+
+    async def commit_transaction(
+        self,
+        group_id: str = "",
+        offsets: Mapping[TopicPartition, OffsetAndMetadata] | None = None,
+        identity: tuple[int, str, str | None] = (-1, "", None),
+    ) -> None:
+        """Wait for all records, and commit them, with offsets of a group if there are any.
+
+        Args:
+            identity: The generation, member id and instance id that the group's coordinator shall check: a member that
+                the group went on without is refused.
+        Raises: KafkaError. Call `abort_transaction` then. After REQUEST_TIMED_OUT or a cancellation the commit may
+            still succeed; calling this again waits for its outcome.
+        """
+        transactions = self._transactional()
+        self._append = _not_now
+        if offsets:
+            await transactions.add_offsets(group_id, offsets, identity)
+        await transactions.commit()
+
+    async def abort_transaction(self) -> None:
+        """Never raises KafkaError: if the coordinator is away, the abort goes on and the next transaction waits."""
+        transactions = self._transactional()
+        self._append = _not_now
+        timeout_ms = min(self._request_timeout_ms, ABORT_TIMEOUT_MS)
+        await call(partial(transactions.abort, timeout_ms=timeout_ms), shielded=True)
+
+    async def _prepare(self, refusal: str, topic: str, partition: int | None) -> None:
+        """Do what the accumulator needs before it takes a record. Raises KafkaError."""
+        sender = self._open_sender
+        if refusal == "closed" and self._transactions is None:
+            raise ClosedClient("the producer is being closed")
+        if refusal == "closed":
+            text = "a producer with a transactional_id sends inside of `async with producer.transaction()`"
+            raise KafkaError(ErrorCode.INVALID_TXN_STATE, text)
+        if refusal == "checkpoint":
+            if is_blocking() and self._accumulator.buffered_bytes > YIELD_BYTES:
+                time.sleep(0)  # noqa: ASYNC251  # there is no event loop that would release the GIL
+            await checkpoint()
+            if self._waits.has_news:
+                self._raise_unheard()
+            self._accumulator.on_checkpoint()
+        elif refusal == "failure":
+            self._raise_unheard()
+        elif refusal == "memory":
+            await self._wait_for_room(sender)
+        elif refusal == "topic":
+            await sender.find_topic(topic, timeout_ms=self._max_block_ms or self._request_timeout_ms)
+        elif refusal == "partition":
+            await sender.refresh([topic])
+            count = self.network.view.partition_count(topic)
+            if partition is None or count is None or not 0 <= partition < count:
+                raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"{topic}-{partition} does not exist")
+        else:
+            text = f"a record for {topic} has more than max_request_size={self._max_request_size} bytes"
+            raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, text)
+
+    async def _wait_for_room(self, sender: Sender) -> None:
+        began_s = time.monotonic()
+        sender.wake()  # lingering is over
+        while True:
+            with client_thread().lock:
+                if self._accumulator.buffered_bytes < self._buffer_memory_bytes:
+                    return
+                settled = sender.settled.next()
+            left_s = None if self._max_block_ms is None else began_s + self._max_block_ms / 1000 - time.monotonic()
+            if left_s is not None and left_s <= 0:
+                text = (
+                    f"buffer_memory_bytes stayed full for max_block_ms={self._max_block_ms}: brokers are slow or away"
+                )
+                raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, text)
+            check_may_wait()
+            await settled.wait(left_s)
+
+    def _take_unheard(self) -> tuple[BaseException, int] | None:
+        if self._transactions is not None:
+            self._waits.forget()  # the commit raises their errors, and an abort must leave none behind
+        found = [one for one in (self._accumulator.take_unheard(), self._waits.take_unheard()) if one is not None]
+        return (found[0][0], sum(count for _, count in found)) if found else None
+
+    def _raise_unheard(self) -> None:
+        """Raise the error of records whose deliveries nobody awaited."""
+        if (unheard := self._take_unheard()) is not None:
+            error, count = unheard
+            error.add_note(f"{count} {'record was' if count == 1 else 'records were'} not written")
+            raise error.with_traceback(None)
+
+    def _on_earlier(self) -> None:
+        self._sender.wake()
+
+    def _on_interrupted(self) -> None:
+        """Ctrl-C may have cut `_on_earlier` short, and the accumulator does not call it twice."""
+        if self._must_close:
+            self._sender.wake()
+
+    @staticmethod
+    def _wait_for(waits: DeliveryWaits, delivery: Delivery) -> Any:
+        """What `Delivery.wait` returns."""
+        return waits.start(delivery)
+
+    async def flush(self) -> None:
+        """Send all that was handed over without lingering, and wait until it is acknowledged or given up.
+
+        Raises: KafkaError of a record whose delivery nobody awaited.
+        """
+        await self._open_sender.flush()
+        self._raise_unheard()
+
+
+class Transaction:
+    """The block of `Producer.transaction`."""
+
+    def __init__(self, producer: Producer[Any, Any], consumer: Consumer[Any, Any] | None) -> None:
+        self._producer, self._consumer = producer, consumer
+
+    async def __aenter__(self) -> None:
+        if self._consumer is not None:
+            self._consumer._enter_transaction()
+        try:
+            await self._producer.begin_transaction()
+        except BaseException:
+            if self._consumer is not None:
+                self._consumer.rewind()
+            raise
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        producer, consumer = self._producer, self._consumer
+        offsets: dict[TopicPartition, OffsetAndMetadata] = {}
+        is_committed = False
+        try:
+            if kind is None and consumer is None:
+                await producer.commit_transaction()
+            elif kind is None and consumer is not None:
+                offsets, identity = consumer._offsets_for_transaction()
+                await producer.commit_transaction(consumer.group_id, offsets, identity)
+                consumer.on_committed(offsets)
+            is_committed = kind is None
+        finally:
+            if not is_committed:
+                if consumer is not None:
+                    consumer.rewind(in_doubt=offsets)
+                await producer.abort_transaction()

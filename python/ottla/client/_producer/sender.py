@@ -1,0 +1,420 @@
+"""SHELL. Carries a producer's batches from the accumulator to the leaders of their partitions.
+
+An idempotent producer numbers its records in each partition (KIP-98). One batch of a partition is under way at a time,
+and keeps its numbers when it is sent again. When a batch is given up, the broker may or may not have it: a new producer
+id, which begins at 0 everywhere, leaves no gap.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+
+from ottla._common.topic_partition import TopicPartition
+from ottla._native import PendingBatch, RecordAccumulator
+from ottla._protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+from ottla._protocol.messages.produce import (
+    PartitionProduceData,
+    PartitionProduceResponse,
+    ProduceRequest,
+    ProduceResponse,
+    TopicProduceData,
+)
+from ottla._protocol.versions import ApiKey
+from ottla.client._network.connection import Connection, ConnectionLost, OnAnswer
+from ottla.client._network.network import RETRY_BACKOFF_MS, Network
+from ottla.client._network.signal import Signal
+from ottla.client._network.thread import Tasks, check_may_wait, client_thread, log, on_client_thread
+from ottla.errors import ErrorCode, KafkaError
+
+PRODUCE_VERSION_MAX = 11
+"""From 12 on a broker adds partitions to transactions by itself (KIP-890); from 13 on topics go by id."""
+LENT_VERSION_MIN = 9
+"""The accumulator writes only the flexible layout."""
+REQUEST_BYTES_MAX = 16 * 1024 * 1024
+"""A request takes no more batches from here on: brokers refuse more than 100 MiB."""
+
+_LOST_STATE = frozenset(
+    {ErrorCode.UNKNOWN_PRODUCER_ID, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode.INVALID_PRODUCER_EPOCH}
+)
+"""The partition does not know the producer as it knows itself, such as after `DeleteRecords`."""
+
+
+class _Loan:
+    """The connection to a leader, lent to the accumulator: `send` writes a record that may not linger by itself."""
+
+    api = ApiKey.PRODUCE
+
+    def __init__(self, sender: Sender, connection: Connection, node_id: int) -> None:
+        self._sender, self.connection, self._node_id = sender, connection, node_id
+        self.version: int = connection.version(self.api, at_most=PRODUCE_VERSION_MAX)
+        self.timeout_ms: int = sender._network.request_timeout_ms
+        self._fields = struct.pack(">bhi", 0, sender._acks, self.timeout_ms)  # 0: no transactional id
+
+    def begin(self, socket: int, header: bytes) -> None:
+        self._sender._accumulator.lend(self._node_id, socket, header + self._fields)
+
+    def receive(self, socket: int, data: bytes) -> OnAnswer | None:
+        sender = self._sender
+        if (waited_s := sender._accumulator.acknowledge_lent(socket, data)) is None:
+            return None
+        return partial(sender._network.on_answer, self._node_id, self.api, time.monotonic() - waited_s, sender._go_on)
+
+    def end(self, socket: int) -> tuple[OnAnswer, float, bytes] | None:
+        sender = self._sender
+        if (written := sender._accumulator.reclaim(socket)) is None:
+            return None
+        batch, waited_s, rest = written
+        sender._under_way.add(batch)
+        on_response, began_s = partial(sender._on_response, [batch]), time.monotonic() - waited_s
+        return partial(sender._network.on_answer, self._node_id, self.api, began_s, on_response), waited_s, rest
+
+
+class Sender:
+    def __init__(
+        self,
+        network: Network,
+        tasks: Tasks,
+        accumulator: RecordAccumulator,
+        *,
+        acks: int,
+        idempotent: bool,
+        lingers: bool,
+        delivery_timeout_ms: int,
+        transactional_id: str | None,
+        retries: int,
+        retry_backoff_ms: int,
+        metadata_max_age_ms: int,
+    ) -> None:
+        self._network, self._tasks, self._accumulator = network, tasks, accumulator
+        self._acks, self._idempotent = acks, idempotent
+        self._delivery_timeout_ms = delivery_timeout_ms
+        self._transactional_id = transactional_id
+        self._retries, self._retry_backoff_ms = retries, retry_backoff_ms
+        self._metadata_max_age_s = metadata_max_age_ms / 1000
+        self.producer_id: int = -1
+        self.producer_epoch: int = -1
+        self._identifying = asyncio.Lock()
+        self._lingers = lingers
+        self._loans: dict[int, _Loan] = {}
+        """By node id. Only a producer without lingering and without transactions has any."""
+        self._under_way: set[PendingBatch] = set()
+        self._topics: set[str] = set()
+        self._refreshing = False
+        self._flushing: set[object] = set()
+        self._thread = client_thread()
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_closed = False
+        self._metadata_due_s = time.monotonic() + self._metadata_max_age_s
+        self._last_error: Exception | None = None
+        """Why a batch was last sent again."""
+        self.may_retry: bool = True
+        """False while a transaction is being aborted."""
+        self.failure: Exception | None = None
+        """Why a record of the transaction was given up."""
+        self.before_writing: Callable[[set[TopicPartition]], Awaitable[None]] | None = None
+        """Adds partitions to the transaction."""
+        self.settled: Signal = Signal()
+        """A batch was acknowledged or given up."""
+
+    def wake(self) -> None:
+        """Look at the accumulator soon. From any thread."""
+        self._thread.call_soon(self._look)
+
+    def _look(self) -> None:
+        self._reclaim()  # a socket may have taken only a part of a request
+        self._pump()
+
+    def _reclaim(self) -> None:
+        for loan in self._loans.values():
+            loan.connection.reclaim()
+
+    def _pump(self) -> None:
+        """Send the batches that are ready, and set the timer for the next."""
+        if self._is_closed:
+            return
+        accumulator, loop = self._accumulator, self._thread.loop
+        for batch in accumulator.expire():
+            text = f"{_name(batch)}: not written within {self._delivery_timeout_ms} ms (delivery.timeout.ms)"
+            reason = self._network.trouble or self._last_error
+            self._give_up(batch, KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{text}; {reason}" if reason else text))
+        if drained := accumulator.drain(bool(self._flushing)):
+            self._under_way.update(drained)
+            for batches in _requests(drained):
+                connection = self._network.ready(batches[0].leader_id, ApiKey.PRODUCE)
+                has_identity = self.producer_id >= 0 or not self._idempotent
+                if connection is not None and has_identity and self.before_writing is None and self._acks:
+                    self._submit(connection, batches)
+                else:
+                    self._tasks.start_soon(self._prepare_and_submit, batches)
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if (due_ms := accumulator.next_ready_in_ms(bool(self._flushing))) is not None:
+            self._timer = loop.call_later(due_ms / 1000, self._pump)
+            self._refresh_soon(accumulator.without_leader())
+
+    async def flush(self) -> None:
+        """Wait until all that was taken before is acknowledged or given up, without lingering. From any thread."""
+        check_may_wait()
+        mark, token = self._accumulator.mark(), object()
+        try:
+            self._flushing.add(token)
+            if self._accumulator.next_ready_in_ms(True) is not None:
+                self.wake()
+            while True:
+                with self._thread.lock:
+                    if self._accumulator.is_settled(mark):
+                        return
+                    settled = self.settled.next()
+                await settled.wait()
+        finally:
+            self._flushing.discard(token)
+
+    def close(self, error: KafkaError) -> None:
+        """Give up all batches, also those under way, and send no more."""
+        self._reclaim()
+        self._is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+        for batch in [*self._under_way, *self._accumulator.clear()]:
+            self._accumulator.fail(batch, error)
+        self._under_way.clear()
+        self.settled.notify()
+
+    def abandon_waiting(self, error: KafkaError) -> None:
+        """Give up the batches that are not under way."""
+        for batch in self._accumulator.clear():
+            if batch.attempts:  # it has sequence numbers, and the broker may have it
+                self._give_up(batch, error)
+            else:
+                self._accumulator.fail(batch, error)
+        self.settled.notify()
+
+    # metadata
+
+    @on_client_thread
+    async def find_topic(self, topic: str, *, timeout_ms: int) -> None:
+        """Learn of a topic, which is created where the broker allows it. Raises KafkaError."""
+
+        async def once() -> None:
+            await self._network.refresh([topic], auto_create=True)
+            if not self._network.view.partition_count(topic):
+                raise self._network.view.error_of(topic)
+
+        if not self._network.view.partition_count(topic):
+            await self._network.retrying(once, timeout_ms=timeout_ms)
+        self._learn([topic])
+
+    @on_client_thread
+    async def refresh(self, topics: Iterable[str]) -> None:
+        """Raises KafkaError."""
+        asked = set(topics)
+        # A broker that was replaced may lack a topic for which batches wait.
+        await self._network.refresh(asked, auto_create=asked <= set(self._accumulator.without_leader()))
+        self._learn(asked)
+
+    def _learn(self, topics: Iterable[str]) -> None:
+        view = self._network.view
+        for topic in topics:
+            self._topics.add(topic)
+            leaders = [view.leader(TopicPartition(topic, p)) for p in range(view.partition_count(topic) or 0)]
+            self._accumulator.set_leaders(topic, [-1 if leader is None else leader for leader in leaders])
+        self.wake()
+
+    def _keep_metadata_fresh(self) -> None:
+        if (now_s := time.monotonic()) >= self._metadata_due_s:
+            self._metadata_due_s = now_s + self._metadata_max_age_s
+            self._refresh_soon(self._topics)
+
+    def _refresh_soon(self, topics: Iterable[str]) -> None:
+        asked = set(topics)
+        if asked and not self._refreshing:
+            self._refreshing = True
+            self._tasks.start_soon(self._refresh_quietly, asked)
+
+    async def _refresh_quietly(self, topics: set[str]) -> None:
+        try:
+            await self.refresh(topics)
+        except KafkaError as error:
+            self._last_error = error  # the batches wait until their delivery timeout
+        await asyncio.sleep(RETRY_BACKOFF_MS / 1000)
+        self._refreshing = False
+        self.wake()
+
+    # requests
+
+    async def _prepare_and_submit(self, batches: list[PendingBatch]) -> None:
+        network = self._network
+        try:
+            if self.before_writing is not None:
+                await self.before_writing({TopicPartition(batch.topic, batch.partition) for batch in batches})
+            connection = await network.connection(batches[0].leader_id)
+            while self._idempotent and self.producer_id < 0:
+                await self._identify()
+                connection = await network.connection(batches[0].leader_id)
+            if self._acks:
+                self._submit(connection, batches)
+                return
+            version = connection.version(ApiKey.PRODUCE, at_most=PRODUCE_VERSION_MAX)
+            await connection.send_unanswered(
+                ApiKey.PRODUCE, version, self._request(batches), network.request_timeout_ms
+            )
+        except Exception as error:
+            self._on_response(batches, error)
+        else:
+            for batch in batches:
+                self._acknowledge(batch, PartitionProduceResponse(base_offset=-1))
+            self._go_on()
+
+    def _submit(self, connection: Connection, batches: list[PendingBatch]) -> None:
+        on_response = partial(self._on_response, batches)
+        try:
+            request, node_id = self._request(batches), batches[0].leader_id
+            if not self._lingers and self._transactional_id is None:
+                self._remember(connection, node_id)
+            self._network.submit(
+                connection, node_id, ApiKey.PRODUCE, request, on_response, version_max=PRODUCE_VERSION_MAX
+            )
+        except Exception as error:
+            on_response(error)
+
+    def _remember(self, connection: Connection, node_id: int) -> None:
+        known = self._loans.get(node_id)
+        if known is None or known.connection is not connection:
+            self._loans.pop(node_id, None)
+            if (loan := _Loan(self, connection, node_id)).version >= LENT_VERSION_MIN:
+                self._loans[node_id] = loan
+
+    def _on_response(self, batches: list[PendingBatch], response: ProduceResponse | Exception) -> None:
+        if self._is_closed:
+            return
+        if isinstance(response, Exception):
+            for batch in batches:
+                self._retry_or_give_up(batch, response)
+            return
+        loan = self._loans.get(batches[0].leader_id)
+        if loan is not None and (self.producer_id >= 0 or not self._idempotent):
+            loan.connection.lend(loan)  # before an acknowledgement wakes a caller with its next record
+        answers = {(t.name, p.index): p for t in response.responses for p in t.partition_responses}
+        for batch in batches:
+            self._on_answer(batch, answers.get((batch.topic, batch.partition)))
+        self._go_on()
+
+    def _go_on(self, _: object = None) -> None:
+        """Batches were settled."""
+        self.settled.notify()
+        self._keep_metadata_fresh()
+        if self._timer is not None or self._accumulator.buffered_bytes:
+            self._pump()
+
+    def _request(self, batches: list[PendingBatch]) -> ProduceRequest:
+        topics: dict[str, list[PartitionProduceData]] = {}
+        for batch in batches:
+            records = self._accumulator.build(batch, self._transactional_id is not None)
+            topics.setdefault(batch.topic, []).append(PartitionProduceData(index=batch.partition, records=records))
+        return ProduceRequest(
+            transactional_id=self._transactional_id,
+            acks=self._acks,
+            timeout_ms=self._network.request_timeout_ms,
+            topic_data=tuple(TopicProduceData(name=t, partition_data=tuple(d)) for t, d in topics.items()),
+        )
+
+    async def _identify(self) -> None:
+        async with self._identifying:
+            if self.producer_id >= 0:
+                return
+            message = InitProducerIdRequest(transaction_timeout_ms=60_000, producer_id=-1, producer_epoch=-1)
+            response: InitProducerIdResponse = await self._network.send_any(ApiKey.INIT_PRODUCER_ID, message)
+            if response.error_code is not ErrorCode.NONE:
+                raise KafkaError(response.error_code, f"InitProducerId: {response.error_code.name}")
+            self.become(response.producer_id, response.producer_epoch)
+
+    def become(self, producer_id: int, producer_epoch: int) -> None:
+        """Number records from 0 on as this producer; -1: ask for a new id."""
+        self._reclaim()  # `send` must not write a batch without numbers
+        self.producer_id, self.producer_epoch = producer_id, producer_epoch
+        self._accumulator.identify(producer_id, producer_epoch)
+
+    # answers
+
+    def _on_answer(self, batch: PendingBatch, answer: PartitionProduceResponse | None) -> None:
+        if answer is None:
+            self._retry_or_give_up(batch, ConnectionLost(f"{_name(batch)} is missing from the response"))
+            return
+        code = answer.error_code
+        if code in (ErrorCode.NONE, ErrorCode.DUPLICATE_SEQUENCE_NUMBER):
+            self._acknowledge(batch, answer)
+            return
+        details = "; ".join(r.batch_index_error_message or "" for r in answer.record_errors)
+        text = f"{_name(batch)}: {answer.error_message or code.name} {details}".strip()
+        if code is ErrorCode.MESSAGE_TOO_LARGE:
+            self._on_too_large(batch, text)
+        elif code in _LOST_STATE and batch.attempts == 1 and self._transactional_id is None:
+            # Refused at the first attempt, so nothing of it is there: it may come again under another id.
+            self._accumulator.unnumber(batch, is_refused=False)
+            self.become(-1, -1)
+            self._retry_or_give_up(batch, KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, text))
+        else:
+            self._retry_or_give_up(batch, KafkaError(code, text))
+
+    def _on_too_large(self, batch: PendingBatch, text: str) -> None:
+        self._accumulator.unnumber(batch, is_refused=True)
+        self._under_way.discard(batch)
+        if batch.record_count > 1:
+            self._accumulator.split(batch)
+            self.wake()
+            return
+        text += f". The record has {batch.size_bytes} bytes; the topic's max.message.bytes allows less."
+        self._fail(batch, KafkaError(ErrorCode.MESSAGE_TOO_LARGE, text))
+
+    def _retry_or_give_up(self, batch: PendingBatch, error: Exception) -> None:
+        may_pass = isinstance(error, KafkaError) and error.retriable and self.may_retry
+        if may_pass and batch.attempts <= self._retries and self._accumulator.retry(batch, self._retry_backoff_ms):
+            log.info("a batch for %s is sent again: %s", _name(batch), error)
+            self._last_error = error
+            self._refresh_soon(self._topics)
+            self._under_way.discard(batch)
+            self.wake()
+            return
+        if may_pass:
+            self._refresh_soon(self._topics)
+        self._give_up(batch, error)
+
+    def _give_up(self, batch: PendingBatch, error: Exception) -> None:
+        if self._accumulator.unnumber(batch, is_refused=False) and self._transactional_id is None:
+            self.become(-1, -1)
+        self._fail(batch, error)
+
+    def _fail(self, batch: PendingBatch, error: Exception) -> None:
+        self._under_way.discard(batch)
+        if self._transactional_id is not None:
+            self.failure = self.failure or error
+        self._accumulator.fail(batch, error)
+        self.settled.notify()
+        self.wake()
+
+    def _acknowledge(self, batch: PendingBatch, answer: PartitionProduceResponse) -> None:
+        self._under_way.discard(batch)
+        self._accumulator.acknowledge(batch, answer.base_offset, answer.log_append_time_ms)
+
+
+def _name(batch: PendingBatch) -> str:
+    return f"{batch.topic}-{batch.partition}"
+
+
+def _requests(batches: list[PendingBatch]) -> list[list[PendingBatch]]:
+    """What goes into one request each: batches for one leader, not too many bytes."""
+    requests: list[list[PendingBatch]] = []
+    filling: dict[int, tuple[list[PendingBatch], int]] = {}
+    for batch in batches:
+        request, size_bytes = filling.get(batch.leader_id, ([], 0))
+        if not request or size_bytes + batch.size_bytes > REQUEST_BYTES_MAX:
+            request, size_bytes = [], 0
+            requests.append(request)
+        request.append(batch)
+        filling[batch.leader_id] = (request, size_bytes + batch.size_bytes)
+    return requests

@@ -1,0 +1,296 @@
+"""SHELL. A producer's transactions (KIP-98): records in many partitions, and offsets of a consumer, count all or not.
+
+The producer names each partition to the transaction coordinator before it writes there. That is how all brokers since
+Kafka 0.11 know it; those that do it by themselves (KIP-890) take it, too.
+
+A task of its own ends a transaction, and asks until the coordinator answers. A caller that is cancelled or runs out of
+time does not stop that task, and the next transaction waits for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from ottla._common.topic_partition import TopicPartition
+from ottla._native import RecordAccumulator
+from ottla._protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest
+from ottla._protocol.messages.add_partitions_to_txn import (
+    AddPartitionsToTxnRequest,
+    AddPartitionsToTxnResponse,
+    AddPartitionsToTxnTopic,
+)
+from ottla._protocol.messages.end_txn import EndTxnRequest
+from ottla._protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+from ottla._protocol.messages.txn_offset_commit import (
+    TxnOffsetCommitRequest,
+    TxnOffsetCommitRequestPartition,
+    TxnOffsetCommitRequestTopic,
+    TxnOffsetCommitResponse,
+)
+from ottla._protocol.versions import ApiKey
+from ottla.client._network.connection import ConnectionLost
+from ottla.client._network.network import Network
+from ottla.client._network.signal import Event
+from ottla.client._network.thread import Tasks, on_client_thread
+from ottla.client._producer.sender import Sender
+from ottla.client._records import OffsetAndMetadata
+from ottla.errors import ErrorCode, KafkaError
+
+KEY_TYPE_TRANSACTION: Final = 1
+ADD_PARTITIONS_VERSION_MAX: Final = 3
+"""From 4 on brokers talk to each other."""
+EXPLICIT_VERSION_MAX: Final = 4
+"""Of EndTxn and TxnOffsetCommit: from 5 on the client leaves it to the brokers what a transaction covers."""
+
+_MOVED = frozenset({ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE})
+_FENCED = frozenset({ErrorCode.PRODUCER_FENCED, ErrorCode.INVALID_PRODUCER_EPOCH})
+
+
+class ProducerTransactions:
+    def __init__(
+        self,
+        network: Network,
+        tasks: Tasks,
+        sender: Sender,
+        accumulator: RecordAccumulator,
+        *,
+        transactional_id: str,
+        timeout_ms: int,
+    ) -> None:
+        self._network, self._sender, self._accumulator = network, sender, accumulator
+        self._transactional_id, self._timeout_ms = transactional_id, timeout_ms
+        self._partitions: set[TopicPartition] = set()
+        self._tasks = tasks
+        self._is_known = False
+        """Whether the coordinator may know of the open transaction."""
+        self._needs_new_epoch = False
+        """A request of an earlier transaction may still arrive."""
+        self._ended: Event | None = None
+        """Set by the task that ends the last transaction."""
+        self._refusal: KafkaError | None = None
+        """Why the coordinator did not end it as asked."""
+        self._adding = asyncio.Lock()
+        self.is_open: bool = False
+
+    @on_client_thread
+    async def initialize(self) -> None:
+        """Fence earlier producers with this transactional id, and have their transaction ended. Raises KafkaError."""
+        await self._wait_ended()
+        await self._new_epoch(-1, -1)
+
+    async def _new_epoch(self, producer_id: int, producer_epoch: int) -> None:
+        message = InitProducerIdRequest(
+            transactional_id=self._transactional_id,
+            transaction_timeout_ms=self._timeout_ms,
+            producer_id=producer_id,
+            producer_epoch=producer_epoch,
+        )
+        response: InitProducerIdResponse = await self._ask(ApiKey.INIT_PRODUCER_ID, message)
+        self._sender.become(response.producer_id, response.producer_epoch)
+        self._sender.failure, self._refusal, self._needs_new_epoch = None, None, False
+
+    @on_client_thread
+    async def prepare(self) -> None:
+        """Get ready for `begin`. Raises KafkaError: with PRODUCER_FENCED another producer has taken over."""
+        self._check_closed()
+        await self._wait_ended()
+        sender = self._sender
+        if sender.producer_id < 0 or sender.failure is not None or self._needs_new_epoch:
+            # With its own epoch (KIP-360): a fenced producer must not fence its successor.
+            await self._new_epoch(sender.producer_id, sender.producer_epoch)
+
+    def begin(self) -> None:
+        self._check_closed()
+        self._partitions.clear()
+        self._is_known, self._ended, self.is_open = False, None, True
+
+    def _check_closed(self) -> None:
+        if self.is_open:
+            raise KafkaError(ErrorCode.INVALID_TXN_STATE, "a transaction is open: there is one at a time a producer")
+
+    def _check_open(self) -> None:
+        if not self.is_open:
+            raise KafkaError(ErrorCode.INVALID_TXN_STATE, "no transaction is open: call begin_transaction first")
+
+    async def add(self, partitions: set[TopicPartition]) -> None:
+        """Name partitions that are about to be written to. Raises KafkaError."""
+        async with self._adding:
+            new = partitions - self._partitions
+            if not new:
+                return
+            self._is_known = True
+            topics: dict[str, list[int]] = {}
+            for topic, index in sorted(new):
+                topics.setdefault(topic, []).append(index)
+            message = AddPartitionsToTxnRequest(
+                v3_and_below_transactional_id=self._transactional_id,
+                v3_and_below_producer_id=self._sender.producer_id,
+                v3_and_below_producer_epoch=self._sender.producer_epoch,
+                v3_and_below_topics=tuple(
+                    AddPartitionsToTxnTopic(name=t, partitions=tuple(indexes)) for t, indexes in topics.items()
+                ),
+            )
+
+            def worst(response: AddPartitionsToTxnResponse) -> ErrorCode:
+                results = [r for t in response.results_by_topic_v3_and_below for r in t.results_by_partition]
+                codes = [r.partition_error_code for r in results if r.partition_error_code is not ErrorCode.NONE]
+                # Where one partition is refused, the others are "not attempted".
+                return min(codes, key=lambda code: code is ErrorCode.OPERATION_NOT_ATTEMPTED, default=ErrorCode.NONE)
+
+            await self._ask(
+                ApiKey.ADD_PARTITIONS_TO_TXN, message, code_of=worst, version_max=ADD_PARTITIONS_VERSION_MAX
+            )
+            self._partitions |= new
+
+    @on_client_thread
+    async def add_offsets(
+        self,
+        group_id: str,
+        offsets: Mapping[TopicPartition, OffsetAndMetadata],
+        identity: tuple[int, str, str | None],
+    ) -> None:
+        """Commit a group's offsets with the transaction. Raises KafkaError: the member may have lost its partitions."""
+        self._check_open()
+        if self._ended is not None:
+            return  # a commit that is tried again has them already
+        sender, self._is_known = self._sender, True
+        await self._ask(
+            ApiKey.ADD_OFFSETS_TO_TXN,
+            AddOffsetsToTxnRequest(
+                transactional_id=self._transactional_id,
+                producer_id=sender.producer_id,
+                producer_epoch=sender.producer_epoch,
+                group_id=group_id,
+            ),
+        )
+        topics: dict[str, list[TxnOffsetCommitRequestPartition]] = {}
+        for (topic, index), offset in offsets.items():
+            topics.setdefault(topic, []).append(
+                TxnOffsetCommitRequestPartition(
+                    partition_index=index,
+                    committed_offset=offset.offset,
+                    committed_leader_epoch=offset.leader_epoch,
+                    committed_metadata=offset.metadata,
+                )
+            )
+        generation_id, member_id, group_instance_id = identity
+        message = TxnOffsetCommitRequest(
+            transactional_id=self._transactional_id,
+            group_id=group_id,
+            producer_id=sender.producer_id,
+            producer_epoch=sender.producer_epoch,
+            topics=tuple(TxnOffsetCommitRequestTopic(name=t, partitions=tuple(ps)) for t, ps in topics.items()),
+            generation_id=generation_id,
+            member_id=member_id,
+            group_instance_id=group_instance_id,
+        )
+
+        def worst(response: TxnOffsetCommitResponse) -> ErrorCode:
+            codes = [p.error_code for t in response.topics for p in t.partitions]
+            return next((code for code in codes if code is not ErrorCode.NONE), ErrorCode.NONE)
+
+        await self._ask(
+            ApiKey.TXN_OFFSET_COMMIT, message, code_of=worst, group_id=group_id, version_max=EXPLICIT_VERSION_MAX
+        )
+
+    @on_client_thread
+    async def commit(self) -> None:
+        """Raises KafkaError: of a record that was not written, or of the coordinator. The transaction is open then."""
+        self._check_open()
+        if self._ended is None:
+            await self._sender.flush()
+            if self._sender.failure is not None:
+                raise self._sender.failure.with_traceback(None)
+            self._start_ending(committed=True)
+        await self._wait_ended()
+        if self._refusal is not None:
+            raise self._refusal.with_traceback(None)
+        self.is_open = False
+
+    async def abort(self, *, timeout_ms: int) -> None:
+        """Abort, unless the commit is under way already. Waits for the coordinator so long at most."""
+        if self.is_open and self._ended is None:
+            self._start_ending(committed=False)
+        self.is_open = False
+        if self._ended is not None:
+            await self._ended.wait(timeout_ms / 1000)
+
+    def _start_ending(self, *, committed: bool) -> None:
+        self._ended, self._refusal = Event(), None
+        self._tasks.start_soon(self._end, committed, self._ended)
+
+    async def _wait_ended(self) -> None:
+        if (ended := self._ended) is not None:
+            await ended.wait(self._network.request_timeout_ms / 1000)
+            if not ended.is_set:
+                text = f"the coordinator has not confirmed the end of the transaction of {self._transactional_id!r}"
+                raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{text}: {self._network.trouble or 'it is busy'}")
+
+    async def _end(self, committed: bool, ended: Event) -> None:
+        sender = self._sender
+        if committed:
+            self._refusal = await self._send_end(committed=True)
+        else:
+            sender.may_retry = False
+            sender.abandon_waiting(KafkaError(ErrorCode.OPERATION_NOT_ATTEMPTED, "the transaction was aborted"))
+            await sender.flush()
+            sender.may_retry = True
+            self._accumulator.take_unheard()  # the exception that aborts is the news
+        if not committed or self._refusal is not None:
+            await self._send_end(committed=False)
+        ended.set()
+
+    async def _send_end(self, *, committed: bool) -> KafkaError | None:
+        """Returns the coordinator's refusal."""
+        message = EndTxnRequest(
+            transactional_id=self._transactional_id,
+            producer_id=self._sender.producer_id,
+            producer_epoch=self._sender.producer_epoch,
+            committed=committed,
+        )
+        while self._is_known:
+            try:
+                await self._ask(ApiKey.END_TXN, message, version_max=EXPLICIT_VERSION_MAX)
+                break
+            except KafkaError as error:
+                if not error.retriable:
+                    return error
+        return None
+
+    async def _ask(
+        self,
+        api: ApiKey,
+        message: Any,
+        *,
+        code_of: Callable[[Any], ErrorCode] = lambda response: response.error_code,
+        group_id: str | None = None,
+        version_max: int | None = None,
+    ) -> Any:
+        """Ask the transaction's coordinator, or a group's, until it answers. Raises KafkaError."""
+        key, key_type = (self._transactional_id, KEY_TYPE_TRANSACTION) if group_id is None else (group_id, 0)
+
+        async def once() -> Any:
+            node_id = await self._network.coordinator(key, key_type=key_type)
+            try:
+                response = await self._network.send(node_id, api, message, version_max=version_max)
+            except ConnectionLost:
+                self._needs_new_epoch = True
+                raise
+            code = code_of(response)
+            if code in _MOVED:
+                self._network.forget_coordinator(key, key_type=key_type)
+            if code in _FENCED:
+                text = f"another producer uses transactional_id {self._transactional_id!r}: this one is shut out"
+                text += " (or its transaction timed out); init_transactions() takes the id back"
+                raise KafkaError(ErrorCode.PRODUCER_FENCED, text)
+            if code is not ErrorCode.NONE:
+                raise KafkaError(code, f"{api.name} of {self._transactional_id!r}: {code.name}")
+            return response
+
+        try:
+            return await self._network.retrying(once)
+        except BaseException:
+            self._needs_new_epoch = True
+            raise

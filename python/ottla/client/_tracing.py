@@ -1,0 +1,68 @@
+"""Spans of OpenTelemetry, where the program has set it up: a record carries its trace from the producer to the handler.
+
+Nothing is imported for it. A program that traces has imported OpenTelemetry itself.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from ottla._native import ConsumerRecord
+    from ottla.client._records import Headers
+
+
+def _tracer() -> Any:
+    """None: nobody traces."""
+    trace = sys.modules.get("opentelemetry.trace")
+    provider = trace.get_tracer_provider() if trace else None
+    return None if provider is None or type(provider).__name__ == "ProxyTracerProvider" else trace.get_tracer("ottla")  # type: ignore[union-attr]
+
+
+def is_tracing() -> bool:
+    return _tracer() is not None
+
+
+def _attributes(operation: str, topic: str) -> dict[str, str]:
+    """By OpenTelemetry's conventions for messaging."""
+    return {"messaging.system": "kafka", "messaging.operation.name": operation, "messaging.destination.name": topic}
+
+
+def traced(topic: str, headers: Headers) -> Headers:
+    """The headers of a record that is sent now, with its trace."""
+    if "opentelemetry.trace" not in sys.modules or (tracer := _tracer()) is None:
+        return headers
+    from opentelemetry import propagate, trace
+
+    with tracer.start_as_current_span(
+        f"send {topic}", kind=trace.SpanKind.PRODUCER, attributes=_attributes("send", topic)
+    ):
+        carrier: dict[str, str] = {}
+        propagate.inject(carrier)
+    pairs = headers.items() if hasattr(headers, "items") else headers
+    return [*pairs, *((name, text.encode()) for name, text in carrier.items())]
+
+
+@contextmanager
+def handling(record: ConsumerRecord) -> Iterator[None]:
+    """A span around what is done with a record, in the trace that it carries."""
+    if "opentelemetry.trace" not in sys.modules or (tracer := _tracer()) is None:
+        yield
+        return
+    from opentelemetry import propagate, trace
+
+    carrier = {name: value.decode(errors="replace") for name, value in record.headers if value is not None}
+    attributes = _attributes("process", record.topic) | {
+        "messaging.destination.partition.id": str(record.partition),
+        "messaging.kafka.offset": str(record.offset),
+    }
+    with tracer.start_as_current_span(
+        f"process {record.topic}",
+        context=propagate.extract(carrier),
+        kind=trace.SpanKind.CONSUMER,
+        attributes=attributes,
+    ):
+        yield

@@ -1,1 +1,0 @@
-"""The client's deciders: no sockets, clock, chance or tasks."""

@@ -1,1 +1,0 @@
-"""The group coordinator: classic consumer groups and the offsets that groups commit."""
