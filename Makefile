@@ -74,11 +74,11 @@ test-rust:
 	+$(if $(SLOW),$(CARGO_TEST),OTTLA_SIM_RUNS=10 $(CARGO_TEST) -- --skip recovery_crashes)
 
 test-simulation: $(NATIVE) $(TEST_DEPS)
-	nice -n 19 $(BIN)/python -m tests.sim.cluster 0 --count $(SEEDS)
+	nice -n 19 $(BIN)/python -m tests.simulation.cluster 0 --count $(SEEDS)
 
 simulation: $(NATIVE) $(TEST_DEPS)
 	@$(MAKE) --no-print-directory test-simulation SEEDS=200
-	nice -n 19 $(BIN)/python -m pytest -m seeds tests/sim
+	nice -n 19 $(BIN)/python -m pytest -m seeds tests/simulation
 
 # PYTEST_ARGS may select tests of one kind only: then pytest says 5 of the other.
 MAY_BE_NONE := $(if $(PYTEST_ARGS),|| [ $$? -eq 5 ])

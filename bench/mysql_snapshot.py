@@ -23,7 +23,7 @@ from pymysql.cursors import SSCursor
 from ottla.client import NewTopic, TopicPartition
 from ottla.client.sync import Admin
 from ottla.testing.broker import BrokerProcess
-from tests.integration.connect_worker import alone
+from tests.kit.connect_worker import alone
 from tests.systems.pipes import debezium
 from tests.systems.servers import MySql
 

@@ -23,8 +23,8 @@ from ottla.client.sync import Admin, Consumer, Producer
 from ottla.streams import Streams
 from ottla.testing.broker import BrokerProcess
 from tests.compat.batteries import TOOLS
-from tests.integration.connect_worker import TEXT, distributed
 from tests.kit.browser import chromium
+from tests.kit.connect_worker import TEXT, distributed
 from tests.kit.console import SCRIPT, SETTINGS, fill, hang_transaction, serving
 from tests.kit.waiting import wait_until
 

@@ -16,7 +16,7 @@ from google.rpc.status_pb2 import Status
 
 from ottla.client import serializers
 from ottla.testing.broker import EmbeddedBroker
-from tests.integration.test_registry import registry
+from tests.registry.integration.test_registry import registry
 
 pytestmark = pytest.mark.compat
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.plugin import examples, run_pytest
+from tests.kit.plugin import examples, run_pytest
 
 pytestmark = pytest.mark.compat
 

@@ -14,7 +14,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.client import NewTopic, OffsetAndMetadata, TopicPartition
 from ottla.client.sync import Admin, Producer
 from ottla.errors import ErrorCode
-from tests.integration.transactional import TransactionalProducer
+from tests.kit.transactional import TransactionalProducer
 from tests.kit.waiting import wait_until
 from tests.kit.wire import Wire
 

@@ -23,11 +23,11 @@ from rich.progress_bar import ProgressBar
 from rich.table import Table
 
 from ottla.connect.files import read_files
+from tests.connect.test_file_sinks import rows_of
 from tests.systems.databases import MongoDb
 from tests.systems.pipes import Pipe
 from tests.systems.servers import JAVA, MariaDb, OpenSearch, Server, classpath, free_port
 from tests.systems.targets import Hdfs, MailServer, Prometheus
-from tests.unit.connect.test_file_sinks import rows_of
 
 CONFIGURATION = Path(__file__).parents[2] / "examples/shop.yaml"
 ROUNDS, CUSTOMERS_A_ROUND, PATIENCE_S = 6, 25, 240

@@ -21,7 +21,7 @@ from ottla.connect.plugins import find
 from ottla.connect.runtime.source import Context, last_offsets
 from ottla.connect.settings import read_config
 from ottla.testing.broker import BrokerProcess
-from tests.integration.connect_worker import distributed
+from tests.kit.connect_worker import distributed
 from tests.systems.servers import Server, classpath, free_port, wait_until
 
 PATIENCE_S = 300

@@ -12,10 +12,10 @@ from bench.servers import ApacheKafka
 from ottla.client import TopicPartition
 from ottla.client.sync import Admin, Consumer
 from ottla.testing.broker import BrokerProcess
+from tests.cli.integration.test_migrate import fill, migrate, unread, write
 from tests.compat import test_kafka_connect as java
-from tests.integration.connect_worker import ConnectWorker, running
-from tests.integration.test_connect import OTTLA, lines_of
-from tests.integration.test_migrate import fill, migrate, unread, write
+from tests.connect.integration.test_connect import OTTLA, lines_of
+from tests.kit.connect_worker import ConnectWorker, running
 from tests.systems.pipes import Pipe
 from tests.systems.servers import JAVA, classpath, free_port, install, wait_until
 

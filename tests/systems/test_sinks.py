@@ -20,10 +20,10 @@ from ottla.client import NewTopic
 from ottla.client.sync import Admin, Producer
 from ottla.connect.api import ConnectError
 from ottla.connect.runtime.sink import Context
+from tests.connect.test_file_sinks import records_of, rows_of
 from tests.systems.pipes import Pipe, connector
 from tests.systems.servers import OpenSearch, Server, free_port
 from tests.systems.targets import Collector, Elasticsearch, Hdfs, MailServer, Minio, Prometheus
-from tests.unit.connect.test_file_sinks import records_of, rows_of
 
 pytestmark = pytest.mark.systems
 

@@ -1,0 +1,51 @@
+"""Loads that are measured again, and the others that stay as they were."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from bench.__main__ import for_readme
+from bench.published import Published, Run
+from bench.report import replaced
+
+ROOT = Path(__file__).parents[2]
+
+
+def run(circumstances: str, **ottla: float) -> Published:
+    figures = {load: {"ms": value} for load, value in ottla.items()}
+    kafka = {load: {"ms": 2 * value} for load, value in ottla.items()}
+    runs = (Run(circumstances, tuple(ottla)),)
+    return Published(runs=runs, limit={"sendfile": len(ottla)}, nothing={}, kafka=kafka, ottla=figures)
+
+
+def test_a_load_that_was_measured_again_has_both_brokers_figures_of_that_run() -> None:
+    found = run("on Monday", idle=1, joins=2, commits=3).renewed(run("on Tuesday", joins=9))
+    assert found.ottla == {"idle": {"ms": 1}, "joins": {"ms": 9}, "commits": {"ms": 3}}
+    assert found.kafka["joins"] == {"ms": 18}
+    assert found.limit == {"sendfile": 3}
+    assert found.circumstances() == "Measured on Monday. Once more, on Tuesday: joins."
+
+
+def test_a_run_of_which_nothing_is_left_is_not_named() -> None:
+    found = run("on Monday", idle=1).renewed(run("on Tuesday", joins=2)).renewed(run("on Wednesday", joins=3))
+    assert found.circumstances() == "Measured on Monday. Once more, on Wednesday: joins."
+
+
+def test_runs_that_are_alike_are_named_together() -> None:
+    found = (
+        run("on Monday", idle=1, joins=2, commits=3)
+        .renewed(run("on Monday", joins=2))
+        .renewed(run("on Monday", idle=3))
+    )
+    assert found.circumstances() == "Measured on Monday. Once more, in the same way: joins; idle."
+
+
+def test_what_is_written_is_read_back(tmp_path: Path) -> None:
+    found = run("on Monday", idle=1).renewed(run("on Tuesday", joins=2))
+    found.write(tmp_path / "figures.json")
+    assert Published.read(tmp_path / "figures.json") == found
+
+
+def test_the_first_page_has_the_figures_that_are_published() -> None:
+    readme = (ROOT / "README.md").read_text()
+    assert readme == replaced(readme, "figures", for_readme(Published.read(ROOT / "docs" / "performance.json")))

@@ -1,0 +1,259 @@
+"""A leader proposes who is in sync; eligible leader replicas (KIP-966)."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Sequence
+
+import pytest
+
+from ottla._protocol.codec import decode_request, encode_request
+from ottla._protocol.messages.alter_partition import (
+    AlterPartitionRequest,
+    AlterPartitionRequestPartitionData,
+    AlterPartitionRequestTopicData,
+    AlterPartitionResponsePartitionData,
+    BrokerState,
+)
+from ottla._protocol.messages.create_topics import (
+    CreatableReplicaAssignment,
+    CreatableTopic,
+    CreatableTopicConfig,
+    CreateTopicsRequest,
+)
+from ottla._protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
+from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.core.image import PartitionRegistration
+from ottla.broker.metadata.core.records import NO_LEADER, FeatureLevelRecord
+from ottla.errors import ErrorCode
+from tests.kit.controller import Cluster
+
+
+def started(*replicas: int, min_isr: int = 1, elr: bool = False, unclean: bool = False) -> Cluster:
+    """Live brokers that hold one partition, t-0."""
+    cluster = Cluster().start(*replicas)
+    cluster.take([FeatureLevelRecord(name="eligible.leader.replicas.version", feature_level=int(elr))])
+    configs = {"min.insync.replicas": str(min_isr), "unclean.leader.election.enable": str(unclean).lower()}
+    topic = CreatableTopic(
+        name="t",
+        num_partitions=-1,
+        replication_factor=-1,
+        assignments=(CreatableReplicaAssignment(partition_index=0, broker_ids=replicas),),
+        configs=tuple(CreatableTopicConfig(name=name, value=value) for name, value in configs.items()),
+    )
+    assert cluster.call(CreateTopicsRequest(topics=(topic,))).topics[0].error_code is ErrorCode.NONE
+    return cluster
+
+
+def propose(
+    cluster: Cluster,
+    isr: Sequence[int],
+    *,
+    leader: int | None = None,
+    leader_epoch: int | None = None,
+    partition_epoch: int | None = None,
+    broker_epochs: dict[int, int] | None = None,
+    recovering: int = 0,
+    version: int = 3,
+    index: int = 0,
+    topic_id: uuid.UUID | None = None,
+) -> AlterPartitionResponsePartitionData:
+    """Have the leader of t-0 propose an ISR, over the wire, with what it knows if nothing else is said."""
+    now = cluster.partition("t")
+    leader = now.leader if leader is None else leader
+    epochs = cluster.epochs | (broker_epochs or {})
+    wanted = AlterPartitionRequestPartitionData(
+        partition_index=index,
+        leader_epoch=now.leader_epoch if leader_epoch is None else leader_epoch,
+        partition_epoch=now.partition_epoch if partition_epoch is None else partition_epoch,
+        leader_recovery_state=recovering,
+        **(
+            {"new_isr": tuple(isr)}
+            if version == 2
+            else {"new_isr_with_epochs": tuple(BrokerState(broker_id=b, broker_epoch=epochs.get(b, 0)) for b in isr)}
+        ),
+    )
+    request = AlterPartitionRequest(
+        broker_id=leader,
+        broker_epoch=cluster.epochs[leader],
+        topics=(
+            AlterPartitionRequestTopicData(topic_id=topic_id or cluster.image().topic_ids["t"], partitions=(wanted,)),
+        ),
+    )
+    request = decode_request(ApiKey.ALTER_PARTITION, version, encode_request(ApiKey.ALTER_PARTITION, version, request))
+    answer = cluster.call(request)
+    assert answer.error_code is ErrorCode.NONE
+    partition: AlterPartitionResponsePartitionData = answer.topics[0].partitions[0]
+    return partition
+
+
+def summary(partition: PartitionRegistration) -> tuple[int, tuple[int, ...], tuple[int, ...], tuple[int, ...]]:
+    """Leader, ISR, eligible leader replicas, last known leader."""
+    return (
+        partition.leader,
+        partition.isr,
+        tuple(sorted(partition.eligible_leader_replicas)),
+        partition.last_known_elr,
+    )
+
+
+def crash(cluster: Cluster, broker_id: int) -> None:
+    cluster.take(cluster.controller.on_broker_lost(broker_id))
+
+
+def come_back(cluster: Cluster, broker_id: int, *, clean: bool) -> None:
+    cluster.register(broker_id, previous_broker_epoch=cluster.epochs[broker_id] if clean else -1)
+    cluster.heartbeat(broker_id)
+
+
+@pytest.mark.parametrize("version", [2, 3])
+def test_a_leader_shrinks_and_grows_the_isr(version: int) -> None:
+    cluster = started(1, 2, 3)
+    answer = propose(cluster, (1, 3), version=version)
+    assert (answer.error_code, answer.isr, answer.leader_epoch, answer.partition_epoch) == (
+        ErrorCode.NONE,
+        (1, 3),
+        0,
+        1,
+    )
+    assert cluster.partition("t").isr == (1, 3)
+    assert propose(cluster, (1, 3, 2), version=version).isr == (1, 3, 2)
+
+
+def test_what_is_so_already_changes_no_epoch() -> None:
+    cluster = started(1, 2)
+    assert propose(cluster, (1, 2)).partition_epoch == 0
+    assert cluster.partition("t").partition_epoch == 0
+
+
+def test_a_proposal_from_another_time_is_void() -> None:
+    cluster = started(1, 2, 3)
+    propose(cluster, (1, 2))
+    for wanted, code in (
+        ({"partition_epoch": 0}, ErrorCode.INVALID_UPDATE_VERSION),
+        ({"partition_epoch": 5}, ErrorCode.NOT_CONTROLLER),
+        ({"leader_epoch": 5}, ErrorCode.NOT_CONTROLLER),
+        ({"leader": 2}, ErrorCode.INVALID_REQUEST),
+        ({"recovering": 1}, ErrorCode.INVALID_REQUEST),
+        ({"index": 9}, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
+        ({"topic_id": uuid.UUID(int=99)}, ErrorCode.UNKNOWN_TOPIC_ID),
+    ):
+        assert propose(cluster, (1,), **wanted).error_code is code, wanted  # type: ignore[arg-type]
+    for isr in ((2,), (1, 1), (1, 9), ()):
+        assert propose(cluster, isr).error_code is ErrorCode.INVALID_REQUEST, isr
+    crash(cluster, 1)
+    assert propose(cluster, (1, 2), leader=1, leader_epoch=0).error_code is ErrorCode.FENCED_LEADER_EPOCH
+    assert cluster.partition("t").isr == (2,)
+
+
+def test_only_the_incarnation_that_was_seen_may_join() -> None:
+    cluster = started(1, 2, 3)
+    seen = cluster.epochs[2]
+    crash(cluster, 2)
+    assert propose(cluster, (1, 2, 3)).error_code is ErrorCode.INELIGIBLE_REPLICA, "fenced"
+    come_back(cluster, 2, clean=False)
+    assert propose(cluster, (1, 2, 3), broker_epochs={2: seen}).error_code is ErrorCode.INELIGIBLE_REPLICA
+    assert propose(cluster, (1, 2, 3)).error_code is ErrorCode.NONE
+    cluster.heartbeat(3, want_shut_down=True)
+    assert propose(cluster, (1, 2, 3)).error_code is ErrorCode.INELIGIBLE_REPLICA, "on its way out"
+
+
+def test_a_copy_of_a_refused_proposal_comes_too_late() -> None:
+    """The leader does not count with the replica any more: acknowledged records may lack there."""
+    cluster = started(1, 2, 3)
+    propose(cluster, (1, 2))
+    crash(cluster, 3)
+    epoch = cluster.partition("t").partition_epoch
+    assert propose(cluster, (1, 2, 3), partition_epoch=epoch).error_code is ErrorCode.INELIGIBLE_REPLICA
+    cluster.heartbeat(3)
+    assert propose(cluster, (1, 2, 3), partition_epoch=epoch).error_code is ErrorCode.INVALID_UPDATE_VERSION
+    assert propose(cluster, (1, 2, 3)).error_code is ErrorCode.NONE
+
+
+def test_a_broker_of_another_epoch_proposes_nothing() -> None:
+    cluster = started(1, 2)
+    request = AlterPartitionRequest(broker_id=1, broker_epoch=cluster.epochs[1] + 1)
+    assert cluster.call(request).error_code is ErrorCode.STALE_BROKER_EPOCH
+
+
+def test_whoever_leaves_below_the_minimum_stays_eligible() -> None:
+    cluster = started(1, 2, 3, min_isr=2, elr=True)
+    crash(cluster, 2)
+    assert summary(cluster.partition("t")) == (1, (1, 3), (), ()), "above it nobody need be remembered"
+    crash(cluster, 3)
+    assert summary(cluster.partition("t")) == (1, (1,), (3,), ())
+    crash(cluster, 1)
+    assert summary(cluster.partition("t")) == (NO_LEADER, (), (1, 3), (1,))
+    come_back(cluster, 2, clean=True)
+    assert cluster.partition("t").leader == NO_LEADER, "it missed what was acknowledged since"
+    come_back(cluster, 3, clean=True)
+    assert summary(cluster.partition("t")) == (3, (3,), (1,), ())
+    assert cluster.partition("t").leader_recovery_state == 0, "nothing acknowledged is missing"
+    assert propose(cluster, (3, 2)).error_code is ErrorCode.NONE
+    assert summary(cluster.partition("t")) == (3, (3, 2), (), ())
+
+
+def test_whoever_crashed_is_not_eligible() -> None:
+    cluster = started(1, 2, min_isr=2, elr=True)
+    crash(cluster, 2)
+    crash(cluster, 1)
+    assert summary(cluster.partition("t")) == (NO_LEADER, (), (1, 2), (1,))
+    come_back(cluster, 2, clean=False)
+    assert summary(cluster.partition("t")) == (NO_LEADER, (), (1,), (1,))
+    come_back(cluster, 1, clean=False)
+    partition = cluster.partition("t")
+    assert summary(partition) == (1, (1,), (), ()), "all have crashed: whoever led last has the most"
+    assert partition.leader_recovery_state == 1
+    assert propose(cluster, (1, 2), recovering=1).error_code is ErrorCode.INVALID_REQUEST, "alone until recovered"
+    assert propose(cluster, (1, 2)).leader_recovery_state == 0
+
+
+def test_without_eligible_replicas_a_partition_waits_for_the_last_in_sync() -> None:
+    cluster = started(1, 2, min_isr=2)
+    crash(cluster, 2)
+    crash(cluster, 1)
+    assert summary(cluster.partition("t")) == (NO_LEADER, (1,), (), ())
+    come_back(cluster, 2, clean=True)
+    assert cluster.partition("t").leader == NO_LEADER
+    come_back(cluster, 1, clean=False)
+    assert summary(cluster.partition("t")) == (1, (1,), (), ())
+
+
+@pytest.mark.parametrize("elr", [False, True])
+def test_an_unclean_election_needs_to_be_allowed(elr: bool) -> None:
+    for unclean in (False, True):
+        cluster = started(1, 2, min_isr=1, elr=elr, unclean=unclean)
+        crash(cluster, 2)
+        come_back(cluster, 2, clean=True)
+        crash(cluster, 1)
+        partition = cluster.partition("t")
+        assert (partition.leader, partition.leader_recovery_state) == ((2, 1) if unclean else (NO_LEADER, 0))
+        if not unclean:
+            assert not cluster.controller.balance_leaders()
+            by_hand = ElectLeadersRequest(
+                election_type=1, topic_partitions=(TopicPartitions(topic="t", partitions=(0,)),)
+            )
+            cluster.call(by_hand)
+            partition = cluster.partition("t")
+            assert (partition.leader, partition.isr, partition.leader_recovery_state) == (2, (2,), 1)
+
+
+def test_a_log_directory_that_fails_costs_its_leaderships_only() -> None:
+    good, bad = uuid.UUID(int=801), uuid.UUID(int=802)
+    cluster = Cluster()
+    cluster.register(1, log_dirs=(good, bad))
+    cluster.heartbeat(1)
+    cluster.start(2)
+    assignments = tuple(CreatableReplicaAssignment(partition_index=i, broker_ids=(1, 2)) for i in range(2))
+    topic = CreatableTopic(name="t", num_partitions=-1, replication_factor=-1, assignments=assignments)
+    cluster.call(CreateTopicsRequest(topics=(topic,)))
+    from tests.broker.controller.test_directories import assign
+
+    topic_id = cluster.image().topic_ids["t"]
+    assign(cluster, 1, {(topic_id, 0): good, (topic_id, 1): bad})
+    cluster.heartbeat(1, offline_log_dirs=(bad,))
+    assert [cluster.partition("t", index).leader for index in range(2)] == [1, 2]
+    assert cluster.image().brokers[1].log_dirs == (good,)
+    length = len(cluster.log)
+    cluster.heartbeat(1, offline_log_dirs=(bad,))
+    assert len(cluster.log) == length, "it is said with every heartbeat, and is news once"

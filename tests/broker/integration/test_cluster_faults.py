@@ -1,0 +1,23 @@
+"""Three and five brokers through the faults of `tests/kit/faults`."""
+
+from __future__ import annotations
+
+import os
+import random
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+
+@pytest.mark.soak
+@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("ip"), reason="network namespaces need root and iproute2")
+@pytest.mark.parametrize(("brokers", "voters"), [(3, 3), (5, 3), (5, 5)])
+def test_no_anomaly_through_kills_freezes_cuts_and_full_disks(brokers: int, voters: int, tmp_path: Path) -> None:
+    seconds = int(os.environ.get("SOAK_SECONDS", "300"))
+    options = f"--brokers {brokers} --voters {voters} --seconds {seconds} --seed {random.randrange(1 << 20)}".split()
+    subprocess.run(
+        [sys.executable, "-m", "tests.kit.faults.run", tmp_path, *options], check=True, timeout=seconds + 900
+    )

@@ -1,0 +1,53 @@
+"""A leader's disk fails a sync and drops what it had not written: the other replicas keep those records."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from ottla.client.sync import Producer
+from ottla.testing.cluster import LocalCluster
+from tests.kit.operating import PATIENT, create, partition, wait_formed, wait_in_sync, wait_values
+from tests.kit.preload import preload
+from tests.kit.waiting import wait_until
+
+FORGETFUL_DISK = r"""
+#define _GNU_SOURCE
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+/* The first sync of the file that FORGETS names empties it, and fails. */
+int fdatasync(int descriptor) {
+    static int has_failed;
+    char link[64], path[4096] = {0};
+    snprintf(link, sizeof link, "/proc/self/fd/%d", descriptor);
+    int is_named = readlink(link, path, sizeof path - 1) > 0 && strstr(path, getenv("FORGETS"));
+    if (!is_named || has_failed++ || truncate(path, 0)) return syscall(SYS_fdatasync, descriptor);
+    errno = EIO;
+    return -1;
+}
+"""
+
+
+@pytest.mark.slow
+def test_a_leader_that_forgot_a_segment_fetches_it_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    preload(FORGETFUL_DISK, tmp_path, monkeypatch)
+    monkeypatch.setenv("FORGETS", f"node-1/t-0/{0:020}.log")
+    values = [bytes([number]) * 100_000 for number in range(11)]
+    with LocalCluster(tmp_path, brokers=3, settings=PATIENT) as cluster:
+        wait_formed(cluster)
+        leader, other = cluster.nodes[1], cluster.nodes[2]
+        create(leader, "t", (1, 2, 3), values[:10], segment_bytes=str(1 << 20), min_insync_replicas="2")
+        with Producer(cluster.bootstrap_servers) as producer:
+            producer.send_and_wait("t", values[10])  # it begins the second segment, so the first is synced
+        wait_until(lambda: "log_back" in leader.output_path.read_text(), leader.output_path.read_text)
+        wait_in_sync(other, "t", (1, 2, 3))
+        for node in cluster.nodes.values():
+            wait_values(node, "t", values)
+        assert "the disk has lost offsets 0 to " in leader.output_path.read_text()
+        assert partition(other, "t").leader_id != 1

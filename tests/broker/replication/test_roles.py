@@ -1,0 +1,28 @@
+"""What a broker does in each partition follows from the metadata."""
+
+from __future__ import annotations
+
+from ottla.broker.replication.core.roles import Follower, Leader, role_of
+from tests.broker.controller.test_cluster import create
+from tests.broker.controller.test_isr import crash, started
+
+
+def test_a_broker_leads_follows_or_has_nothing() -> None:
+    cluster = started(1, 2)
+    cluster.start(3)
+    partition = cluster.partition("t")
+    assert role_of(partition, 1) == Leader(leader_epoch=0, partition_epoch=0, replicas=(1, 2), isr=(1, 2))
+    assert role_of(partition, 2) == Follower(leader_id=1, leader_epoch=0, partition_epoch=0)
+    assert role_of(partition, 3) is None
+    crash(cluster, 1)
+    crash(cluster, 2)
+    assert role_of(cluster.partition("t"), 1) == Follower(leader_id=-1, leader_epoch=2, partition_epoch=2)
+
+
+def test_a_broker_leads_by_no_metadata_from_before_its_start() -> None:
+    cluster = started(1, 2)
+    create(cluster, "lone", (1,))
+    partition = cluster.partition("t")
+    assert role_of(partition, 1, has_registered=False) == Follower(leader_id=-1, leader_epoch=0, partition_epoch=0)
+    assert role_of(partition, 2, has_registered=False) == role_of(partition, 2)
+    assert isinstance(role_of(cluster.partition("lone"), 1, has_registered=False), Leader), "nobody has more"

@@ -1,0 +1,114 @@
+"""What comes together leaves together, behind what is done once for all of it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import nullcontext
+from functools import partial
+
+import pytest
+import trio
+import trio.testing
+
+from ottla.broker.batching import Together
+from ottla.broker.coordinator.core.shard import Instant, Outcome, Reply
+from ottla.broker.groups.core import records
+from ottla.broker.groups.core.machine import GroupMachine
+from ottla.broker.groups.core.records import OffsetCommitValue
+from ottla.broker.network.pending_reply import Get, PendingReply, finished
+from ottla.errors import ErrorCode, KafkaError
+from tests.broker.groups.group_fakes import FakeCoordinator
+
+
+def test_what_is_to_be_done_before_the_end_is_done_once_all_have_come() -> None:
+    notes: list[str] = []
+    together = Together()
+    together.before_end(partial(notes.append, "at once"))
+    with together:
+        with together:
+            together.before_end(lambda: together.before_end(partial(notes.append, "what follows")))
+            together.before_end(partial(notes.append, "last"))
+        notes.append("inside")
+    assert notes == ["at once", "inside", "last", "what follows"]
+
+
+def _fail_after(act: Callable[[], None]) -> None:
+    act()
+    raise RuntimeError("a bug")
+
+
+def test_what_the_others_have_led_to_is_done_also_where_one_fails() -> None:
+    notes: list[str] = []
+    together = Together()
+    with pytest.raises(RuntimeError), together:
+        _fail_after(partial(together.before_end, partial(notes.append, "first")))
+    together.before_end(partial(notes.append, "at once"))
+    assert notes == ["first", "at once"]
+
+
+def test_what_requests_that_come_together_write_is_appended_and_followed_up_once() -> None:
+    notes: list[str] = []
+    together = Together()
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            coordinator = FakeCoordinator(on_decided=lambda *_: notes.append("follow up"), together=together)
+            runtime, log = coordinator.runtime, coordinator.logs[0]
+            await nursery.start(runtime.run)
+            coordinator.start_all()
+            notes.clear()
+            seen: list[int | None] = []
+
+            def commit(machine: GroupMachine, token: int, _now: Instant) -> Outcome:
+                latest = machine.table.offsets.get("group", "topic", 0)
+                seen.append(None if latest is None else latest.record_offset)
+                return Outcome().write([records.offset_commit("group", "topic", 0, OffsetCommitValue(5))], Reply(token))
+
+            with together:
+                answers = [runtime.write_nowait(0, commit) for _ in range(3)]
+                assert log.records == []
+            assert seen == [None, 0, 1], "each sees what was decided before it"
+            assert log.batch_sizes == [3]
+            assert notes == ["follow up"]
+            assert [await answer.wait() for answer in answers if isinstance(answer, PendingReply)] == [None] * 3
+            runtime.write_nowait(0, commit)
+            assert log.batch_sizes == [3, 1], "what comes alone waits for nobody"
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+@pytest.mark.parametrize("comes_alone", [True, False])
+def test_who_asked_is_told_when_the_shard_breaks_by_what_follows(comes_alone: bool) -> None:
+    """The write is in the log, and nobody is left who knows who waits for it."""
+    is_broken = False
+    together = Together()
+
+    def on_decided(_partition: int, _machine: GroupMachine) -> None:
+        nonlocal is_broken
+        if is_broken:
+            is_broken = False
+            raise RuntimeError("a bug")
+
+    def commit(_machine: GroupMachine, token: int, _now: Instant) -> Outcome:
+        return Outcome().write([records.offset_commit("group", "topic", 0, OffsetCommitValue(5))], Reply(token))
+
+    async def main() -> None:
+        nonlocal is_broken
+        async with trio.open_nursery() as nursery:
+            coordinator = FakeCoordinator(on_decided=on_decided, together=together)
+            await nursery.start(coordinator.runtime.run)
+            coordinator.start_all()
+            is_broken = True
+            answers: list[Get] = []
+            with nullcontext() if comes_alone else together:
+                finished(lambda: coordinator.runtime.write_nowait(0, commit), answers.append)
+            await trio.sleep(60)
+            (get,) = answers
+            with pytest.raises(KafkaError) as raised:
+                get()
+            assert raised.value.code is ErrorCode.NOT_COORDINATOR
+            assert coordinator.runtime.is_ready(0)
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -1,0 +1,194 @@
+"""A worker of Connect, as its REST API and its files show it."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from ottla.client.sync import Consumer, Producer
+from ottla.testing.broker import BrokerProcess
+from tests.golden.connect.calls import CHAPTERS, FILE
+from tests.golden.connect.compare import differences
+from tests.kit.connect_worker import TEXT, ConnectWorker, alone, distributed
+
+PATIENCE_S = 60
+OTTLA = [sys.executable, "-c", "from ottla.cli.entry import main; main()"]
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with BrokerProcess(tmp_path_factory.mktemp("broker") / "data") as broker:
+        yield broker.bootstrap_servers
+
+
+def wait_until(is_so: Callable[[], bool], what: str) -> None:
+    deadline = time.monotonic() + PATIENCE_S
+    while not is_so():
+        assert time.monotonic() < deadline, what
+        time.sleep(0.05)
+
+
+def lines_of(file: Path) -> list[str]:
+    return file.read_text().splitlines() if file.exists() else []
+
+
+@pytest.mark.slow
+def test_answers_as_kafka_connect_does(servers: str, tmp_path: Path) -> None:
+    """Some 170 calls that were sent to Kafka Connect 4.3.1, in the same order."""
+    with distributed(servers, tmp_path) as worker:
+        for chapter, run in CHAPTERS.items():
+            worker.rest.answers = []
+            run(worker.rest, "golden")
+            assert differences(chapter, worker.rest.answers) == []
+
+
+@pytest.mark.slow
+def test_a_file_flows_through_a_topic_into_another(servers: str, tmp_path: Path) -> None:
+    """Alone, from a YAML file, through a restart: each line once."""
+    source, target, config = tmp_path / "in.txt", tmp_path / "out.txt", tmp_path / "lines.yaml"
+    source.write_text("one\ntwo\n")
+    config.write_text(
+        f"""
+        connectors:
+          lines: {{connector.class: FileStreamSource, file: {source}, topic: flow, value.converter: {TEXT}}}
+          out: {{connector.class: FileStreamSink, file: {target}, topics: flow, value.converter: {TEXT}}}
+        """
+    )
+    with alone(servers, tmp_path, config):
+        wait_until(lambda: lines_of(target) == ["one", "two"], f"{lines_of(target)}")
+    with source.open("a") as file:
+        file.write("three\n")
+    with alone(servers, tmp_path, config):
+        wait_until(lambda: len(lines_of(target)) >= 3, f"{lines_of(target)}")
+    assert lines_of(target) == ["one", "two", "three"]
+
+
+def make_source(worker: ConnectWorker, file: Path, topic: str, **more: str) -> None:
+    config = {"connector.class": FILE + "SourceConnector", "file": str(file), "topic": topic}
+    config |= {name.replace("_", "."): text for name, text in more.items()}
+    status, _, answer = worker.rest.ask("PUT", f"/connectors/{topic}/config", config)
+    assert status in (200, 201), answer
+
+
+def test_connectors_outlive_a_killed_worker(servers: str, tmp_path: Path) -> None:
+    """What the topics hold is taken up by the next worker, and nothing committed is read again."""
+    source = tmp_path / "in.txt"
+    source.write_text("one\ntwo\n")
+    with distributed(servers, tmp_path / "first", group_id="killed", config_storage_topic="killed-configs") as worker:
+        make_source(worker, source, "survivor")
+        worker.rest.until("/connectors/survivor/offsets", lambda found: found["offsets"] != [])
+        worker.kill()
+    with distributed(servers, tmp_path / "next", group_id="killed", config_storage_topic="killed-configs") as worker:
+        worker.rest.until_running("survivor")
+        with source.open("a") as file:
+            file.write("three\n")
+        worker.rest.until(
+            "/connectors/survivor/offsets", lambda found: found["offsets"][0]["offset"] == {"position": 14}
+        )
+        _, _, answer = worker.rest.ask("GET", "/connectors/survivor")
+        assert json.dumps(answer).count("survivor") > 1
+
+
+@pytest.mark.slow
+def test_dead_letters_are_kept_and_sent_again(servers: str, tmp_path: Path) -> None:
+    """A sink goes on behind what it cannot read; when it can, `replay` brings the rest."""
+    target, config = tmp_path / "out.txt", tmp_path / "sink.json"
+    with Producer(servers) as producer:
+        for value in (b'{"a":1}', b"no json", b'{"a":2}'):
+            producer.send("letters", value, key=b"k")
+    settings = {
+        "name": "tolerant",
+        "connector.class": "FileStreamSink",
+        "file": str(target),
+        "topics": "letters",
+        "value.converter": "org.apache.kafka.connect.json.JsonConverter",
+        "value.converter.schemas.enable": "false",
+        "errors.tolerance": "all",
+        "errors.deadletterqueue.topic.name": "letters-dead",
+        "errors.deadletterqueue.context.headers.enable": "true",
+    }
+    config.write_text(json.dumps(settings))
+    with alone(servers, tmp_path, config):
+        wait_until(lambda: len(lines_of(target)) == 2, f"{lines_of(target)}")
+    assert lines_of(target) == ["{a=1}", "{a=2}"]
+    with Consumer(servers, group_id="look", auto_offset_reset="earliest") as consumer:
+        consumer.subscribe("letters-dead")
+        letter = next(iter(consumer))
+    headers = {name.removeprefix("__connect.errors."): text for name, text in letter.headers}
+    assert (letter.key, letter.value, headers["topic"], headers["offset"]) == (b"k", b"no json", b"letters", b"1")
+    assert headers["stage"] == b"VALUE_CONVERTER"
+
+    def replay() -> subprocess.CompletedProcess[str]:
+        command = [*OTTLA, "connect", "replay", str(config), "-b", servers]
+        return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+
+    assert "letters-0@1 failed again" in replay().stderr
+    config.write_text(json.dumps(settings | {"value.converter": TEXT}))
+    assert replay().stdout == "1 sent, 0 failed again\n"
+    assert replay().stdout == "0 sent, 0 failed again\n"
+    assert lines_of(target)[-1] == "no json"
+
+
+@pytest.mark.slow
+def test_exactly_once_source_through_kills(servers: str, tmp_path: Path) -> None:
+    """The worker and its task are killed again and again: readers of committed records see each line once."""
+    source, count = tmp_path / "in.txt", 3_000
+    settings = {"group_id": "once", "config_storage_topic": "once-configs", "exactly_once_source_support": "enabled"}
+    found: list[bytes | None] = []
+
+    def read_until(length: int) -> None:
+        deadline = time.monotonic() + PATIENCE_S
+        while len(found) < length:
+            assert time.monotonic() < deadline, f"{len(found)} of {length} lines"
+            found.extend(record.value for record in consumer.poll(100))
+
+    with Consumer(
+        servers, group_id="readers", auto_offset_reset="earliest", isolation_level="read_committed"
+    ) as consumer:
+        consumer.subscribe("once")
+        for attempt in range(3):
+            with source.open("a") as file:  # each worker has lines to write, however fast the last one was
+                file.writelines(f"{number}\n" for number in range(attempt * count // 3, (attempt + 1) * count // 3))
+            with distributed(servers, tmp_path / str(attempt), **settings) as worker:
+                if attempt == 0:
+                    make_source(worker, source, "once", batch_size="50")
+                if attempt < 2:
+                    read_until(len(found) + 1)
+                    worker.kill()
+                else:
+                    read_until(count)
+    assert found == [b"%d" % number for number in range(count)]
+
+
+@pytest.mark.slow
+def test_workers_share_the_work_and_take_over(servers: str, tmp_path: Path) -> None:
+    """Either one takes requests; when one is killed the other has all tasks."""
+    settings = {"group_id": "shared", "config_storage_topic": "shared-configs", "session_timeout_ms": "6000"}
+
+    def workers_of(worker: ConnectWorker) -> list[str]:
+        _, _, found = worker.rest.ask("GET", "/connectors?expand=status")
+        tasks = [task for one in found.values() if "status" in one for task in one["status"]["tasks"]]
+        return [task["worker_id"] for task in tasks if task["state"] == "RUNNING"]
+
+    with (
+        distributed(servers, tmp_path / "a", **settings) as one,
+        distributed(servers, tmp_path / "b", **settings) as two,
+    ):
+        for number, worker in enumerate((one, two, one, two)):
+            file = tmp_path / f"{number}.txt"
+            file.write_text(f"{number}\n")
+            make_source(worker, file, f"shared-{number}")
+        wait_until(lambda: sorted(Counter(workers_of(one)).values()) == [2, 2], f"{workers_of(one)}")
+        assert two.rest.ask("POST", "/connectors/shared-0/tasks/0/restart")[0] == 204
+        assert one.rest.ask("POST", "/connectors/shared-0/tasks/0/restart")[0] == 204
+        one.kill()
+        rest = two.rest.address.removeprefix("http://")
+        wait_until(lambda: workers_of(two) == [rest] * 4, f"{workers_of(two)}")
+        assert two.rest.ask("DELETE", "/connectors/shared-0")[0] == 204

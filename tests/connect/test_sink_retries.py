@@ -1,0 +1,55 @@
+"""A repeated `put` sends nothing twice."""
+
+from __future__ import annotations
+
+import json
+import smtplib
+from unittest.mock import Mock
+
+import httpx
+import pytest
+import trio
+
+from ottla.connect.api import RetriableError
+from ottla.connect.connectors.email import EmailConfig, EmailTask
+from ottla.connect.connectors.http_sink import HttpSinkConfig, HttpSinkTask
+from ottla.connect.runtime.sink import Context
+from tests.connect.test_file_sinks import PARTITION, records_of
+
+
+def test_http_resumes_at_the_failed_batch_and_finds_the_refused_record() -> None:
+    taken, busy = [], [[4, 5]]
+
+    def answer(request: httpx.Request) -> httpx.Response:
+        if (numbers := json.loads(request.content)) in busy:
+            busy.clear()
+            return httpx.Response(503)
+        taken.extend([] if 2 in numbers else numbers)
+        return httpx.Response(400 if 2 in numbers else 200)
+
+    async def main() -> None:
+        await task.start()
+        task._client = httpx.AsyncClient(transport=httpx.MockTransport(answer))
+        with pytest.raises(RetriableError, match=r"^hook answers 503"):
+            await task.put(records := records_of(range(6)))
+        await task.put(records)
+
+    task = HttpSinkTask(HttpSinkConfig(url="http://hook/secret", batch_size=2), context := Context("c", 0))
+    trio.run(main)
+    assert (taken, [record.value for record, _ in context.reported]) == ([0, 1, 3, 4, 5], [2])
+
+
+def test_email_resumes_at_the_failed_mail_and_keeps_its_rate(monkeypatch: pytest.MonkeyPatch) -> None:
+    server = Mock(**{"send_message.side_effect": [{}, smtplib.SMTPDataError(451, b"later"), {}, {}]})
+    monkeypatch.setattr(EmailTask, "_connect", lambda _: server)
+    monkeypatch.setattr("ottla.connect.connectors.email.time", Mock(monotonic=lambda: 0))
+    task = EmailTask(EmailConfig(host="h", sender="a@b", to=("c@d",), max_per_minute=3), Context("c", 0))
+    task.start()
+    records = records_of(range(6))
+    task.put(records[:5])
+    with pytest.raises(RetriableError):
+        task.put(records[5:])
+    task.put(records[5:])
+    task.put([])
+    bodies = [call.args[0].get_content().split() for call in server.send_message.call_args_list]
+    assert (bodies, task.flush()) == ([["0"], ["1"], ["1"], ["2", "3", "4"]], {PARTITION: 5})

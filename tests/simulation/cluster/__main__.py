@@ -1,0 +1,105 @@
+"""A whole cluster with its clients in one process, from one seed.
+
+    python -m tests.simulation.cluster 17              replay seed 17, with all logs
+    python -m tests.simulation.cluster 0 --count 200   run 200 seeds, and name those that fail
+
+Each seed runs in a fork of one process, under `system.c`, with a fixed PYTHONHASHSEED.
+"""
+
+from __future__ import annotations
+
+import argparse
+import ctypes
+import faulthandler
+import gc
+import importlib
+import os
+import pkgutil
+import resource
+import signal
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from typing import Final, NoReturn
+
+CPU_S_MAX: Final = 15
+
+
+def main() -> NoReturn:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("seed", type=int)
+    parser.add_argument("--count", type=int, help="run so many seeds from that one on, without their logs")
+    parser.add_argument("--bug", help="put a known bug back in: a function of bugs.py")
+    parser.add_argument("--harsh", action="store_true", help="more loads, more troubles, and more of them on disks")
+    parser.add_argument("--until-failure", action="store_true")
+    options = parser.parse_args()
+    if not hasattr(ctypes.CDLL(None), "sim_random"):
+        sys.exit(_run_preloaded())
+    _import_all()
+    failures = runs = 0
+    for seed in range(options.seed, options.seed + (options.count or 1)):
+        runs += 1
+        if (pid := os.fork()) == 0:
+            _live(seed, options.bug, is_harsh=options.harsh, is_verbose=options.count is None)
+        if status := os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]):
+            failures += 1
+            more = f" --bug {options.bug}" * bool(options.bug) + " --harsh" * options.harsh
+            print(
+                f"FAILED with status {status}; replay it: python -m tests.simulation.cluster {seed}{more}", flush=True
+            )
+            if options.until_failure:
+                break
+    print(f"simulation: {runs - failures} passed, {failures} failed")
+    sys.exit(failures > 0)
+
+
+def _run_preloaded() -> int:
+    with tempfile.TemporaryDirectory() as directory:
+        library = Path(directory, "system.so")
+        subprocess.run(
+            ["cc", "-O1", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("system.c")], check=True
+        )
+        environment = os.environ | {"LD_PRELOAD": str(library), "PYTHONHASHSEED": "0"}
+        command = [sys.executable, "-m", "tests.simulation.cluster", *sys.argv[1:]]
+        return subprocess.run(
+            command, env=environment | {"PYTHONPATH": os.getcwd()}, cwd=directory, check=False
+        ).returncode
+
+
+def _import_all() -> None:
+    """Once for all seeds, also what a server imports only when it needs it."""
+    for name in (
+        "ottla._protocol",
+        "ottla.broker.network.handlers",
+        "ottla.broker.metadata",
+        "tests.simulation.cluster",
+    ):
+        for module in pkgutil.walk_packages(importlib.import_module(name).__path__, f"{name}."):
+            if not module.name.endswith("__main__"):
+                importlib.import_module(module.name)
+    gc.disable()  # a collection would close the descriptors of killed processes at a time that the seed does not decide
+
+
+def _live(seed: int, bug: str | None, *, is_harsh: bool, is_verbose: bool) -> NoReturn:
+    import trio
+
+    from tests.simulation.cluster import bugs
+    from tests.simulation.cluster.world import World
+
+    def end(failure: str | None) -> NoReturn:
+        print(f"seed {seed}: {failure or f'passed, digest {world.digest.hexdigest()[:16]}'}", flush=True)
+        os._exit(failure is not None)
+
+    ctypes.c_uint64.in_dll(ctypes.CDLL(None), "sim_random").value = seed
+    faulthandler.register(signal.SIGXCPU, chain=True)
+    resource.setrlimit(resource.RLIMIT_CPU, (CPU_S_MAX, CPU_S_MAX + 1))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    world = World(seed, Path("data"), is_harsh=is_harsh, is_verbose=is_verbose, end=end)
+    if bug:
+        getattr(bugs, bug)(world)
+    trio.run(world.live, clock=world.loop, instruments=[world.loop])
+
+
+if __name__ == "__main__":
+    main()

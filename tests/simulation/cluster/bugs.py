@@ -1,0 +1,75 @@
+"""Mistakes that others have made in replication, put into the server on purpose: the simulation must notice each."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from ottla._native import ReplicatedPlane
+from ottla.broker.clock import now_ms, wall_ms
+from ottla.broker.controller.core.partition_control import PartitionControl
+from ottla.broker.metadata.runtime import MetadataPublisher
+from ottla.broker.replication.runtime import IsrChanges, Proposal
+from tests.simulation.cluster.checks import PASSING_TOPIC, before
+from tests.simulation.cluster.node import Node, current
+from tests.simulation.cluster.world import World
+
+
+def _replace(owner: type, name: str, change: Any) -> None:
+    """Have `change` called in a method's place, with that method as its first argument."""
+    method = getattr(owner, name)
+    setattr(owner, name, lambda *arguments, **keywords: change(method, *arguments, **keywords))
+
+
+def early_watermark(_: World) -> None:
+    """Once all replicas are in sync, a leader waits for none of them."""
+    hasty: dict[tuple[int, str, int], tuple[int, bool]] = {}
+    """By node and partition, with the latest partition epoch: the plane ignores a role that comes late."""
+
+    def lead(lead: Any, plane: Any, topic: str, index: int, **role: Any) -> None:
+        node_id = current().node.node_id
+        is_hasty = len(role["isr"]) == len(role["replicas"]) and topic != PASSING_TOPIC  # its epochs start again
+        latest = role["partition_epoch"], is_hasty
+        hasty[node_id, topic, index] = max(latest, hasty.get((node_id, topic, index), latest))
+        lead(plane, topic, index, **role | {"isr": [node_id] if is_hasty else role["isr"]})
+
+    def take_isr_changes(take: Any, plane: Any) -> list[Proposal]:
+        return [proposal for proposal in take(plane) if not hasty[current().node.node_id, *proposal[:2]][1]]
+
+    _replace(ReplicatedPlane, "lead", lead)
+    _replace(ReplicatedPlane, "take_isr_changes", take_isr_changes)
+    _replace(MetadataPublisher, "_log_config", lambda config, *a: config(*a) | {"min.insync.replicas": "1"})
+
+
+def skipped_sync(_: World) -> None:
+    """Segments are never synced."""
+    before(Node, "start", lambda node: node.disk.fail("sync", path_suffix=".log", times=1 << 30, errno=None))
+
+
+def forgotten_epoch_check(_: World) -> None:
+    """The controller does not compare broker epochs, so it takes every returning broker to have all that it had."""
+    _replace(PartitionControl, "on_broker_restarted", lambda restarted, *a, **_: restarted(*a, was_clean=True))
+
+
+def isr_without_the_controller(_: World) -> None:
+    """A leader drops followers by its own decision, with partition epochs of its own between the controller's."""
+    between = 1000
+
+    def spread(enter: Any, *arguments: Any, **role: Any) -> None:
+        enter(*arguments, **role | {"partition_epoch": round(role["partition_epoch"] * between)})
+
+    async def propose(ask: Any, changes: IsrChanges, proposals: Sequence[Proposal]) -> list[Proposal]:
+        asked = []
+        for topic, index, leader_epoch, epoch, members in proposals:
+            partition, isr = changes._image().partition(topic, index), [node_id for node_id, _ in members]
+            if partition is None or not set(isr) <= set(partition.isr):
+                asked.append((topic, index, leader_epoch, epoch // between, members))
+                continue
+            role = {"leader_epoch": leader_epoch, "partition_epoch": (epoch + 1) / between, "isr": isr}
+            changes._plane.lead(topic, index, **role, replicas=partition.replicas, now_ms=now_ms(), wall_ms=wall_ms())
+        return [(*again[:3], again[3] * between, again[4]) for again in await ask(changes, asked)]
+
+    _replace(ReplicatedPlane, "lead", spread)
+    _replace(ReplicatedPlane, "follow", spread)
+    _replace(IsrChanges, "_propose", propose)
+    _replace(MetadataPublisher, "_log_config", lambda config, *a: config(*a) | {"min.insync.replicas": "1"})

@@ -1,0 +1,148 @@
+"""What must hold after every event of a simulated cluster.
+
+The first replica whose high watermark passes a batch defines the committed log. Every other replica must agree with it,
+and so must every acknowledgement and every read. In the end each replica holds all of it: nothing of that was lost.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections import defaultdict
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import fields
+from typing import Any, Final
+
+from ottla._native import DataPlane, Partition, decode_batches
+from ottla.broker.controller.cluster_node import ClusterNode
+from ottla.broker.controller.quorum import CommittedBatch
+from ottla.broker.controller.runtime import ControllerRuntime
+from ottla.broker.metadata.core.records import decode_record
+from ottla.broker.metadata.runtime import MetadataPublisher
+from ottla.broker.replication.core.roles import Leader, Role
+from ottla.errors import KafkaError
+from tests.simulation.cluster.node import ServerProcess, current
+
+PASSING_TOPIC: Final = "passing"
+"""It is deleted and made again, so its name stands for no one log."""
+Entry = tuple[int, int, bytes | None]
+"""A committed record's leader epoch, producer id and value."""
+
+
+def before(owner: type, name: str, listen: Callable[..., None]) -> None:
+    """Call `listen` with the arguments of each call of a method."""
+    method = getattr(owner, name)
+
+    @functools.wraps(method)
+    def listened(*arguments: Any) -> Any:
+        listen(*arguments)
+        return method(*arguments)
+
+    setattr(owner, name, listened)
+
+
+class Checks:
+    def __init__(self, fail: Callable[[BaseException], None], tell: Callable[..., None] | None) -> None:
+        """Args: tell: Is told of each record of the metadata log that is committed."""
+        self._tell = tell
+        self.committed: dict[tuple[str, int], dict[int, Entry]] = defaultdict(dict)
+        """By topic and partition, by offset."""
+        self.deleted_below: dict[tuple[str, int], int] = {}
+        """What DeleteRecords has asked for."""
+        self._fail = fail
+        self._metadata: dict[int, tuple[int, Sequence[bytes]]] = {}
+        self._leaders: dict[tuple[str, int, int], str] = {}
+        self._replicas: dict[ServerProcess, dict[tuple[str, int], list[Any]]] = defaultdict(dict)
+        """The open replicas of each process, with the offset below which they were compared."""
+        before(ControllerRuntime, "on_claimed", lambda _, epoch: self._on_leader("metadata", 0, epoch))
+        before(ClusterNode, "on_committed", lambda _, batches: self._on_metadata(batches))
+        before(MetadataPublisher, "_enter", lambda _, *arguments: self._on_role(*arguments))
+
+    def expect(self, holds: bool, broken: str) -> None:
+        """As `assert`, but no handler in the server can swallow it."""
+        if not holds:
+            self._fail(AssertionError(broken))
+
+    def _on_leader(self, topic: str, partition: int, epoch: int) -> None:
+        host = current().host
+        first = self._leaders.setdefault((topic, partition, epoch), host)
+        self.expect(first == host, f"two leaders in one epoch: {first} and {host} lead {topic}-{partition} in {epoch}")
+
+    def _on_metadata(self, batches: Sequence[CommittedBatch]) -> None:
+        for batch in batches:
+            entry = batch.epoch, batch.records
+            if self._tell is not None and batch.base_offset not in self._metadata:
+                for record in map(decode_record, batch.records):
+                    given = [(each.name, getattr(record, each.name), each.default) for each in fields(record)]
+                    shown = [f"{name}={value}" for name, value, default in given if value != default]
+                    self._tell("committed", type(record).__name__, " ".join(shown)[:200])
+            for offset in range(batch.base_offset, batch.last_offset + 1):
+                agrees = self._metadata.setdefault(offset, entry) == entry
+                self.expect(agrees, f"committed logs differ: {current().host} has other metadata at {offset}")
+
+    def _on_role(self, topic: str, index: int, role: Role) -> None:
+        process = current()
+        if topic == PASSING_TOPIC or process.plane is None:
+            return
+        if isinstance(role, Leader):
+            self._on_leader(topic, index, role.leader_epoch)
+        self._replicas[process].setdefault((topic, index), [0])
+
+    def on_step(self, process: ServerProcess, plane: DataPlane) -> None:
+        for at, compared in list(self._replicas[process].items()):
+            partition = plane.partition(*at)
+            if partition is None:
+                del self._replicas[process][at]
+            elif (high_watermark := partition.offsets().high_watermark) > compared[0]:
+                compared[0] = self._compare(process, partition, compared[0], high_watermark)
+            elif high_watermark < compared[0]:
+                went_back = f"the high watermark of {at} went back from {compared[0]} on {process.host}"
+                # An empty replica whose deleted records end inside a batch starts over at that batch, as in Kafka.
+                starts_over = high_watermark == partition.offsets().log_start_offset
+                was_deleted = starts_over and compared[0] <= self.deleted_below.get(at, 0)
+                # A log that failed starts again from its checkpoint.
+                self.expect(process.node.may_fail or was_deleted, went_back)
+                compared[0] = high_watermark
+
+    def _compare(self, process: ServerProcess, partition: Partition, offset: int, high_watermark: int) -> int:
+        at, host = (partition.topic, partition.partition), process.host
+        offset = max(offset, partition.offsets().log_start_offset)
+        while offset < high_watermark:
+            try:
+                batches = decode_batches(partition.read_replica(offset))
+            except KafkaError:
+                break  # the log is offline
+            except OSError:
+                self.expect(process.node.drops_pages, f"{at} cannot be read at {offset} on {host}")
+                break
+            if not batches and high_watermark <= self.deleted_below.get(at, 0):
+                break  # a replica that starts inside a batch has its high watermark there
+            if not batches and process.node.world.compacts:
+                break  # the high watermark may lie in a gap; the last read of each replica shows what is missing
+            self.expect(bool(batches), f"{at} has nothing from {offset} to its high watermark on {host}")
+            for batch in batches:
+                for record in batch.records:
+                    entry = batch.partition_leader_epoch, batch.producer_id, record[3]
+                    first = self.committed[at].setdefault(record[0], entry)
+                    self.expect(
+                        first == entry, f"committed logs differ: {at} had {first} at {record[0]}, {host} {entry}"
+                    )
+                offset = batch.last_offset + 1
+        return offset
+
+    def on_told(self, what: str, at: tuple[str, int], offset: int, value: bytes | None) -> None:
+        """A client has had a record acknowledged, or has read it."""
+        entry = self.committed[at].get(offset)
+        self.expect(entry is not None and entry[2] == value, f"{value!r} was {what} at {offset} of {at}: {entry}")
+
+    def expect_kept(self, processes: Collection[ServerProcess]) -> None:
+        """Some replica reaches the end of each committed log. Args: processes: Of all nodes, with their logs open."""
+        for at, committed in self.committed.items():
+            replicas = filter(None, (process.plane.partition(*at) for process in processes if process.plane))
+            end_offset = max((replica.offsets().log_end_offset for replica in replicas), default=0)
+            self.expect(
+                end_offset > max(committed, default=-1), f"{at} has lost committed records from {end_offset} on"
+            )
+
+    def has_all(self, process: ServerProcess, at: tuple[str, int]) -> bool:
+        """Whether a replica was compared up to the end of the committed log."""
+        return self._replicas[process].get(at, [0])[0] > max(self.committed[at], default=-1)

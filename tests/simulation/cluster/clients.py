@@ -1,0 +1,335 @@
+"""Clients of a simulated cluster. They retry as Kafka's clients do, and any other error fails the run."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from ottla._native import build_batch, decode_batches
+from ottla._protocol.messages import offset_fetch, txn_offset_commit
+from ottla._protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
+from ottla._protocol.messages.end_txn import EndTxnRequest
+from ottla._protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, PartitionData
+from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla._protocol.messages.init_producer_id import InitProducerIdRequest
+from ottla._protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
+from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
+from ottla._protocol.versions import ApiKey
+from ottla.broker.clock import wall_ms
+from ottla.broker.rpc.peer import Peer
+from ottla.errors import ErrorCode, KafkaError
+from tests.kit.faults.history import Place
+from tests.simulation.cluster.loop import PROCESS, Process
+
+if TYPE_CHECKING:
+    from tests.simulation.cluster.world import World
+
+At = tuple[str, int]
+Target = tuple[str | int, str | int] | None
+"""Whom a request is for: (topic, partition), (key type, key) of a coordinator, or any broker."""
+
+SEGMENT_MS: Final = 3_000
+PARTITIONS: Final = 2
+FILLER: Final = "filler"
+"""The one key that comes again, so that the cleaner removes records. Readers skip it."""
+TIMEOUT_S: Final = 2.0
+GROUP, TRANSACTION = 0, 1
+ENDS_A_TRANSACTION: Final = frozenset(
+    {
+        ErrorCode.INVALID_PRODUCER_EPOCH,
+        ErrorCode.PRODUCER_FENCED,
+        ErrorCode.INVALID_TXN_STATE,
+        ErrorCode.TRANSACTION_ABORTABLE,
+    }
+)
+"""The transaction timed out, or a late copy of its InitProducerId came."""
+
+
+class TransactionEnded(Exception):
+    """The producer has to begin anew."""
+
+
+class Client:
+    """One request at a time."""
+
+    def __init__(self, world: World, name: str) -> None:
+        self.world = world
+        self.name = name
+        self.transactional_id: str | None = None
+        self.replica: int | None = None
+        """The broker to fetch from in the leader's place."""
+        self._peers: dict[int, Peer] = {}
+        self._targets: dict[Target, int] = {}
+        self._leader_epochs: dict[Target, int] = {}
+        self._producer_id = self._epoch = -1
+        self._sequences: dict[At, int] = {}
+
+    async def run(self, work: Callable[..., Awaitable[Any]], *arguments: Any) -> None:
+        PROCESS.set(Process("client"))
+        async with trio.open_nursery() as nursery:
+            for node in self.world.brokers:
+                self._peers[node.node_id] = Peer(node.node_id, partial(tuple, (node.host, 9092)))  # type: ignore[arg-type]
+                nursery.start_soon(self._peers[node.node_id].run)
+            try:
+                await work(self, *arguments)
+            except Exception as error:
+                self.world.fail(error)  # at once: the tasks of killed processes cannot be cancelled
+            nursery.cancel_scope.cancel()
+
+    async def ask(
+        self,
+        target: Target,
+        api: ApiKey,
+        version: int,
+        message: Any,
+        part: Callable[[Any], Any] = lambda all: all,
+        accepted: Collection[ErrorCode] = (),
+    ) -> Any:
+        """Repeat a request until `part` of its response has no error, or an `accepted` one; return that part.
+
+        Args: message: The request, or what makes it for each attempt.
+        """
+        pause_s = 0.0
+        while True:
+            peer = self._peers.get(await self._find(target))
+            try:
+                if peer is not None:
+                    request = message() if callable(message) else message
+                    answer = part(await peer.request(api, request, version=version, timeout_s=TIMEOUT_S))
+                    code = getattr(answer, "error_code", ErrorCode.NONE)
+                    if code is ErrorCode.NONE or code in accepted:
+                        return answer
+                    self.world.tell("refused", self.name, api.name, target, code.name)
+                    if self.transactional_id and code in ENDS_A_TRANSACTION:
+                        raise TransactionEnded
+                    assert code.retriable, f"{self.name} cannot retry {code.name} of {api.name}: {answer}"
+            except KafkaError:
+                if peer is not None and peer.connection is not None:
+                    peer.connection.close("the request was given up")
+            self.forget(target)
+            pause_s = min(pause_s + 0.05, 0.4)
+            await trio.sleep(pause_s)
+
+    def forget(self, target: Target) -> None:
+        self._targets.pop(target, None)
+
+    async def _find(self, target: Target) -> int:
+        if target is None:
+            return self.world.random.choice(list(self._peers))
+        if self.replica is not None:
+            return self.replica
+        if target not in self._targets:
+            if isinstance(target[0], int):
+                request = FindCoordinatorRequest(key_type=target[0], key=str(target[1]))
+                self._targets[target] = (await self.ask(None, ApiKey.FIND_COORDINATOR, 3, request)).node_id
+            else:
+                topics = (MetadataRequestTopic(name=target[0]),)
+                metadata = MetadataRequest(topics=topics, allow_auto_topic_creation=False)
+                topic = await self.ask(None, ApiKey.METADATA, 9, metadata, lambda all: all.topics[0])
+                found = next(each for each in topic.partitions if each.partition_index == target[1])
+                if found.leader_epoch < self._leader_epochs.get(target, 0):
+                    return -1
+                self._targets[target], self._leader_epochs[target] = found.leader_id, found.leader_epoch
+        return self._targets[target]
+
+    async def rest(self, seconds_max: float) -> None:
+        await trio.sleep(self.world.random.uniform(0, seconds_max))
+
+    async def create(self, *names: str) -> None:
+        configs = () if self.world.compacts else (CreatableTopicConfig(name="segment.ms", value=str(SEGMENT_MS)),)
+        for name in names:
+            topic = CreatableTopic(name=name, num_partitions=PARTITIONS, replication_factor=3, configs=configs)
+            request = CreateTopicsRequest(topics=(topic,), timeout_ms=1_500)
+            outcomes = ErrorCode.TOPIC_ALREADY_EXISTS, ErrorCode.INVALID_REPLICATION_FACTOR
+            while (
+                await self.ask(None, ApiKey.CREATE_TOPICS, 7, request, lambda all: all.topics[0], outcomes)
+            ).error_code is outcomes[1]:
+                await self.rest(0.4)
+
+    async def latest_offset(self, at: At) -> int:
+        def request() -> ListOffsetsRequest:
+            wanted = ListOffsetsPartition(
+                partition_index=at[1], timestamp=-1, current_leader_epoch=self._leader_epochs[at]
+            )
+            return ListOffsetsRequest(replica_id=-1, topics=(ListOffsetsTopic(name=at[0], partitions=(wanted,)),))
+
+        return int(
+            (await self.ask(at, ApiKey.LIST_OFFSETS, 7, request, lambda all: all.topics[0].partitions[0])).offset
+        )
+
+    async def init_producer(self) -> None:
+        target = (TRANSACTION, self.transactional_id) if self.transactional_id else None
+        request = InitProducerIdRequest(transactional_id=self.transactional_id, transaction_timeout_ms=5_000)
+        response = await self.ask(target, ApiKey.INIT_PRODUCER_ID, 4, request)
+        self._producer_id, self._epoch, self._sequences = response.producer_id, response.producer_epoch, {}
+
+    async def produce(self, at: At, values: Sequence[str]) -> None:
+        sequence = self._sequences.get(at, 0)
+        self._sequences[at] = sequence + len(values)
+        batch = build_batch(
+            [(value.encode(), value.encode(), wall_ms(), ()) for value in values],
+            producer_id=self._producer_id,
+            producer_epoch=self._epoch,
+            base_sequence=sequence,
+            transactional=self.transactional_id is not None,
+        )
+        data = TopicProduceData(name=at[0], partition_data=(PartitionProduceData(index=at[1], records=batch),))
+        request = ProduceRequest(transactional_id=self.transactional_id, acks=-1, timeout_ms=1_500, topic_data=(data,))
+        answer = await self.ask(at, ApiKey.PRODUCE, 12, request, lambda all: all.responses[0].partition_responses[0])
+        for offset, value in enumerate(values, answer.base_offset):
+            self.world.checks.on_told("acknowledged", at, offset, value.encode())
+
+    async def end_transaction(self, *, commit: bool) -> None:
+        request = EndTxnRequest(
+            transactional_id=self.name, producer_id=self._producer_id, producer_epoch=self._epoch, committed=commit
+        )
+        response = await self.ask((TRANSACTION, self.name), ApiKey.END_TXN, 5, request)
+        self._producer_id, self._epoch, self._sequences = response.producer_id, response.producer_epoch, {}
+
+    async def send_offset(self, at: At, offset: int) -> None:
+        partition = txn_offset_commit.TxnOffsetCommitRequestPartition(partition_index=at[1], committed_offset=offset)
+        request = txn_offset_commit.TxnOffsetCommitRequest(
+            transactional_id=self.name,
+            group_id=self.name,
+            producer_id=self._producer_id,
+            producer_epoch=self._epoch,
+            topics=(txn_offset_commit.TxnOffsetCommitRequestTopic(name=at[0], partitions=(partition,)),),
+        )
+        await self.ask(
+            (GROUP, self.name), ApiKey.TXN_OFFSET_COMMIT, 5, request, lambda all: all.topics[0].partitions[0]
+        )
+
+    async def committed_offset(self, at: At) -> int:
+        topics = (offset_fetch.OffsetFetchRequestTopic(name=at[0], partition_indexes=(at[1],)),)
+        request = offset_fetch.OffsetFetchRequest(group_id=self.name, topics=topics, require_stable=True)
+
+        def part(response: Any) -> Any:
+            return response.topics[0].partitions[0] if response.error_code is ErrorCode.NONE else response
+
+        return max(0, int((await self.ask((GROUP, self.name), ApiKey.OFFSET_FETCH, 7, request, part)).committed_offset))
+
+    async def fetch(self, at: At, offset: int) -> tuple[dict[int, str], int]:
+        """Return committed values by offset, and where to go on."""
+
+        def request() -> FetchRequest:
+            wanted = FetchPartition(
+                partition=at[1],
+                fetch_offset=offset,
+                partition_max_bytes=1 << 20,
+                current_leader_epoch=self._leader_epochs.get(at, -1),
+            )
+            topics = (FetchTopic(topic=at[0], partitions=(wanted,)),)
+            return FetchRequest(
+                max_wait_ms=200 if self.world.is_writing else 10, min_bytes=1, isolation_level=1, topics=topics
+            )
+
+        data: PartitionData = await self.ask(at, ApiKey.FETCH, 12, request, lambda all: all.responses[0].partitions[0])
+        aborted = sorted(data.aborted_transactions or (), key=attrgetter("first_offset"))
+        aborting, values = set(), {}
+        for batch in decode_batches(data.records or b""):
+            while aborted and aborted[0].first_offset <= batch.last_offset:
+                aborting.add(aborted.pop(0).producer_id)
+            if batch.control:
+                aborting.discard(batch.producer_id)
+            for record in [] if batch.control or batch.producer_id in aborting else batch.records:
+                self.world.checks.on_told("read", at, record[0], record[3])
+                if (value := (record[3] or b"").decode()) != FILLER:
+                    values[record[0]] = value
+            offset = batch.last_offset + 1
+        return values, offset
+
+
+async def write(client: Client, partition: int) -> None:
+    """An idempotent producer."""
+    history = client.world.history
+    await client.init_producer()
+    for number in itertools.takewhile(lambda _: client.world.is_writing, itertools.count()):
+        group = f"{client.name}/{number}"
+        size = history.sizes[group] = client.world.random.randint(1, 20)
+        await client.produce(("plain", partition), [f"{group}/{index}" for index in range(size)])
+        history.committed.add(group)
+        if client.world.compacts and client.world.random.random() < 0.5:
+            await client.produce(("plain", partition), [FILLER] * size)
+        await client.rest(0.4)
+
+
+async def write_transactions(client: Client) -> None:
+    """A producer that commits most of its transactions, each over all partitions."""
+    history, client.transactional_id = client.world.history, client.name
+    is_ready = False
+    while client.world.is_writing or not is_ready:
+        group, commit = f"{client.name}/{len(history.sizes)}", client.world.random.random() < 0.8
+        history.sizes[group] = PARTITIONS
+        history.aborted.add(group)
+        try:
+            if not is_ready:
+                await client.init_producer()
+            is_ready = False
+            for partition in range(PARTITIONS):
+                await client.produce(("transactional", partition), [f"{group}/{partition}"])
+            if commit:
+                history.aborted.remove(group)
+            await client.end_transaction(commit=commit)
+        except TransactionEnded:
+            continue
+        is_ready = True
+        if commit:
+            history.committed.add(group)
+        await client.rest(1)
+
+
+async def copy(client: Client) -> None:
+    """Consume, transform, produce: `copied` is to get each record of `plain` exactly once."""
+    client.transactional_id = client.name
+    while True:
+        try:
+            await client.init_producer()
+            while True:
+                is_done = client.world.is_written
+                for partition in range(PARTITIONS):
+                    at = "plain", partition
+                    first_offset = await client.committed_offset(at)
+                    values, offset = await client.fetch(at, first_offset)
+                    is_done &= offset >= len(client.world.checks.committed[at])
+                    if values:
+                        await client.produce(("copied", partition), list(values.values()))
+                    if offset > first_offset:
+                        await client.send_offset(at, offset)
+                        await client.end_transaction(commit=True)
+                if is_done:
+                    return
+                await client.rest(1.5 if client.world.is_writing else 0.05)
+        except TransactionEnded:
+            continue
+
+
+async def read(client: Client) -> None:
+    """A read_committed consumer."""
+    offsets = dict.fromkeys(itertools.product(client.world.topics, range(PARTITIONS)), 0)
+    while True:
+        is_last_round = client.world.is_copied
+        for at, offset in offsets.items():
+            values, offsets[at] = await client.fetch(at, offset)
+            client.world.history.read += [((*at, place), value) for place, value in values.items()]
+        at = client.world.random.choice(list(offsets))
+        latest = await client.latest_offset(at)
+        assert latest >= offsets[at], f"the high watermark of {at} went back from {offsets[at]} to {latest}"
+        if is_last_round and all(offset >= len(client.world.checks.committed[at]) for at, offset in offsets.items()):
+            return
+        await client.rest(0.5 if client.world.is_writing else 0.05)
+
+
+async def read_replica(client: Client, at: At, node_id: int) -> dict[Place, str]:
+    """All that one replica gives a read_committed consumer."""
+    start_offset = client.world.checks.deleted_below.get(at, 0)
+    client.replica, offset, found = node_id, start_offset, {}
+    while offset < len(client.world.checks.committed[at]):
+        values, offset = await client.fetch(at, offset)
+        found |= {(*at, place): value for place, value in values.items() if place >= start_offset}
+    return found

@@ -1,0 +1,228 @@
+"""A node of a simulated cluster: the `Server` of `ottla serve`, on a simulated disk, with steps in place of threads."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+from time import monotonic
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, cast
+
+import trio
+
+from ottla._native import DataPlane, Quorum, SimulatedDisk
+from ottla.broker import clock
+from ottla.broker import node as server
+from ottla.broker.controller import quorum as quorum_runtime
+from ottla.broker.foreground import explain
+from ottla.broker.metadata import last_registration
+from ottla.broker.security.node_credentials import connect_fetchers
+from ottla.broker.storage import plane_lifecycle
+from ottla.errors import ErrorCode, KafkaError
+from tests.simulation.cluster.loop import PROCESS, Process
+
+if TYPE_CHECKING:
+    from tests.simulation.cluster.world import World
+
+
+class Node:
+    """A machine. Python's own small files (`meta.properties`, `last-registration`) are real; all logs are simulated."""
+
+    def __init__(self, world: World, node_id: int, settings: dict[str, str]) -> None:
+        self.world = world
+        self.node_id = node_id
+        self.host = f"node{node_id}"
+        self.settings = settings
+        self.is_broker = "broker" in settings["process.roles"]
+        self.replace_disk()
+        self.disk_busy_until_s = 0.0
+        self.boots = 0
+        self.may_fail = False
+        """Its disk was told to fail, so the process may end by itself."""
+        self.loses_power = False
+        """What the next death is."""
+        self.drops_pages = False
+        """Then a kill in mid-write is a power failure: it may come between a failed sync and the note of it."""
+        self.process: ServerProcess | None = None
+        self._mend: list[Callable[[], None]] = []
+
+    def replace_disk(self) -> None:
+        """With an empty one."""
+        shutil.rmtree(self.settings["log.dirs"], ignore_errors=True)
+        self.disk = SimulatedDisk(self.world.random.getrandbits(64))
+        self.disk.write_file(f"{self.settings['log.dirs']}/.lock", b"")
+
+    def start(self) -> None:
+        if self.process is None:
+            self.world.tell("start", self.host)
+            while self._mend:
+                self._mend.pop()()
+            self.process = ServerProcess(self)
+            self.world.loop.processes.append(self.process)
+            self.world.nursery.start_soon(self.process.run)
+
+    def kill(self) -> None:
+        """End the process where it is. A machine that loses power tells its peers nothing until it is back."""
+        process, self.process, world = self.process, None, self.world
+        if process is None:
+            return
+        self.loses_power |= self.drops_pages and self.disk.is_down
+        world.tell("power failure" if self.loses_power else "end", self.host)
+        process.is_dead = True
+        process.forget_plane()
+        world.loop.processes.remove(process)
+        world.network.on_death(process)
+        self.disk.restart(loses_power=self.loses_power)
+        if self.loses_power:
+            self.boots += 1
+            self._mend += [world.network.cut(self.host, other) for other in world.hosts]
+        self.loses_power = self.drops_pages = False
+        world.on_death(self)
+
+
+class ServerProcess(Process):
+    """One run of a node's server."""
+
+    def __init__(self, node: Node) -> None:
+        super().__init__(node.host)
+        self.node = node
+        self.server = server.Server(node.settings)
+        self.is_ready = False
+        self.frozen_until_s = 0.0
+        self.plane: DataPlane | None = None
+        self._plane_due_s = 0.0
+
+    async def run(self) -> None:
+        PROCESS.set(self)
+        try:
+            async with trio.open_nursery() as self._nursery:
+                await self._nursery.start(self._serve)
+                self.is_ready = True
+        except BaseException as error:
+            if not (self.node.may_fail and _is_of_the_disk(error) and explain(error)):
+                self.node.world.fail(server.the_error(error))
+            self.node.world.tell("failed", self.host, repr(server.the_error(error)))
+        if not self.is_dead:
+            self.node.drops_pages = False
+            self.node.kill()
+
+    async def _serve(self, task_status: trio.TaskStatus[Any]) -> None:
+        await self.server.run(task_status=task_status)
+        self._nursery.cancel_scope.cancel()
+
+    def open_plane(self, *, log_dirs: tuple[str, ...], **arguments: Any) -> DataPlane:
+        for log_dir in log_dirs:
+            self.node.disk.write_file(f"{log_dir}/meta.properties", Path(log_dir, "meta.properties").read_bytes())
+        self.plane = plane = DataPlane(log_dirs=log_dirs, **arguments, disk=self.node.disk)
+        self._nursery.start_soon(connect_fetchers, plane, plane.delegate_links(), cast("Any", None))
+        self._watch_plane()
+        return plane
+
+    def _watch_plane(self) -> None:
+        if self.plane is not None and not self.is_dead:
+            self.node.world.loop.unwatch(self.plane.step_fileno())
+            self.node.world.loop.watch(self.plane.step_fileno(), self._on_plane_ready)
+
+    def forget_plane(self) -> None:
+        if self.plane is not None:
+            self.node.world.loop.unwatch(self.plane.step_fileno())
+
+    def _on_plane_ready(self) -> None:
+        self._plane_due_s = self.step_at_s = 0.0
+        if monotonic() < self.frozen_until_s:
+            self.forget_plane()
+
+    def freeze(self, duration_s: float) -> None:
+        """As SIGSTOP, and SIGCONT later."""
+        self.frozen_until_s = max(self.frozen_until_s, monotonic() + duration_s)
+        self.node.world.loop.pause(self, duration_s)
+        self.node.world.loop.after(duration_s, self._watch_plane)
+
+    def step(self) -> float:
+        plane, node, now_s = self.plane, self.node, monotonic()
+        if node.disk.is_down:
+            node.kill()
+            return 0
+        if plane is None:
+            return math.inf
+        if now_s < self.frozen_until_s:
+            return self.frozen_until_s - now_s
+        is_due = now_s >= self._plane_due_s
+        if is_due:
+            plane.step(clock.now_ms(), clock.wall_ms())
+            deadline_ms = plane.next_deadline_ms()
+            self._plane_due_s = math.inf if deadline_ms is None else deadline_ms / 1000
+        if now_s < node.disk_busy_until_s:
+            wait_s = node.disk_busy_until_s - now_s  # fetchers wait for the disk too
+        elif plane.step_disks():
+            node.disk_busy_until_s = now_s + node.world.random.choice((0, 0, 0, 0.001))
+            wait_s = 0
+        else:
+            wait_us = plane.step_fetchers()
+            wait_s = math.inf if wait_us is None else wait_us / 1e6
+        if node.disk.is_down:
+            node.kill()
+            return 0
+        if is_due:
+            node.world.checks.on_step(self, plane)
+        return min(wait_s, self._plane_due_s - now_s)
+
+
+def _is_of_the_disk(error: BaseException) -> bool:
+    """Other tasks may fail of the same cause. A group with a panic of Rust in it is no ExceptionGroup."""
+    if isinstance(error, ExceptionGroup):
+        return any(map(_is_of_the_disk, error.exceptions))
+    return isinstance(error, OSError) or (isinstance(error, KafkaError) and error.code is ErrorCode.KAFKA_STORAGE_ERROR)
+
+
+def current() -> ServerProcess:
+    return cast("ServerProcess", PROCESS.get())
+
+
+async def _run_sync(work: Callable[..., Any], *arguments: Any, limiter: Any = None, **_: Any) -> Any:
+    """A worker thread's job is one step, some time after the task has asked for it."""
+    process = current()
+    node = process.node
+    async with limiter or contextlib.nullcontext():
+        await trio.sleep(node.world.random.choice((0, 0, 0.001, 0.004)))
+        if monotonic() < node.disk_busy_until_s:
+            await trio.sleep_until(node.disk_busy_until_s)
+        if process.is_dead:  # Trio had scheduled this step before the kill
+            await trio.sleep_forever()
+        try:
+            return work(*arguments)
+        finally:
+            if node.disk.is_down:
+                node.kill()
+                await trio.sleep_forever()
+            await trio.lowlevel.cancel_shielded_checkpoint()
+
+
+def replace_the_machine(world: World) -> None:
+    """Point the server's few ways to the machine at the simulation. The process ends with the simulation."""
+    replaced: list[tuple[Any, str, Any]] = [
+        (trio.to_thread, "run_sync", _run_sync),
+        (trio, "open_tcp_stream", world.network.open_tcp_stream),
+        (server, "open_listener", world.network.open_listener),
+        (server, "lock_directory", _unlocked),
+        (os, "fsync", lambda _: None),
+        (last_registration, "_boot_id", lambda: f"boot {current().node.boots}"),
+        (plane_lifecycle, "DataPlane", lambda **arguments: current().open_plane(**arguments)),
+        (
+            quorum_runtime,
+            "Quorum",
+            SimpleNamespace(open=lambda *a, **k: Quorum.open(*a, **k, disk=current().node.disk)),
+        ),
+    ]
+    for owner, name, value in replaced:
+        assert hasattr(owner, name), name
+        setattr(owner, name, value)
+
+
+def _unlocked(_: str) -> contextlib.ExitStack:
+    """A killed process keeps its descriptors here, so it must hold no real lock."""
+    return contextlib.ExitStack()

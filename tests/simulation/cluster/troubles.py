@@ -1,0 +1,203 @@
+"""What goes wrong with a simulated cluster, and what its operators do to it."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from ottla._protocol.messages import add_raft_voter, describe_quorum
+from ottla._protocol.messages import alter_partition_reassignments as reassignments
+from ottla._protocol.messages import incremental_alter_configs as configs
+from ottla._protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
+from ottla._protocol.messages.delete_topics import DeleteTopicsRequest
+from ottla._protocol.messages.elect_leaders import ElectLeadersRequest, TopicPartitions
+from ottla._protocol.messages.remove_raft_voter import RemoveRaftVoterRequest
+from ottla._protocol.versions import ApiKey
+from ottla.broker.config import ResourceType
+from ottla.errors import ErrorCode
+from tests.simulation.cluster.checks import PASSING_TOPIC
+from tests.simulation.cluster.clients import SEGMENT_MS, At, Client
+from tests.simulation.cluster.network import CONTROLLER_PORT
+from tests.simulation.cluster.node import Node
+
+if TYPE_CHECKING:
+    from tests.simulation.cluster.world import World
+
+
+def kill(world: World, node: Node, _: float) -> None:
+    node.kill()
+
+
+def kill_while_writing(world: World, node: Node, _: float) -> None:
+    process = node.process
+    node.disk.crash_after(world.random.randrange(6))
+    world.loop.after(0.5, lambda: node.process is process and node.kill())
+
+
+def kill_all(world: World, _: Node, __: float) -> None:
+    for node in world.nodes:
+        node.loses_power |= world.syncs_each_write and node.process is not None
+        node.kill()
+
+
+def fail_power(world: World, node: Node, duration_s: float) -> None:
+    if world.syncs_each_write or world.may_forget(node):
+        node.loses_power = True
+    kill_while_writing(world, node, duration_s)
+
+
+def replace_disk(world: World, node: Node, _: float) -> None:
+    node = world.nodes[-1]
+    if node.settings["process.roles"] == "broker" and not world.syncs_each_write and world.may_forget(node):
+        node.kill()
+        node.replace_disk()
+
+
+def stop(world: World, node: Node, _: float) -> None:
+    assert node.process is not None
+    node.process.server.stop()
+
+
+def freeze(world: World, node: Node, duration_s: float) -> None:
+    assert node.process is not None
+    node.process.freeze(duration_s)
+
+
+def keep_python_busy(world: World, node: Node, duration_s: float) -> None:
+    assert node.process is not None
+    world.loop.pause(node.process, duration_s)
+
+
+def isolate(world: World, node: Node, duration_s: float) -> None:
+    """From all, or from all but the clients."""
+    _cut(world, node, world.random.choice((world.hosts, world.hosts[1:])), duration_s)
+
+
+def cut_one_link(world: World, node: Node, duration_s: float) -> None:
+    _cut(world, node, [world.random.choice(world.hosts)], duration_s)
+
+
+def _cut(world: World, node: Node, others: list[str], duration_s: float) -> None:
+    out, back = [(node.host, other) for other in others], [(other, node.host) for other in others]
+    for way in world.random.choice((out, back, out + back)):
+        world.loop.after(duration_s, world.network.cut(*way))
+
+
+def reset_connections(world: World, _: Node, __: float) -> None:
+    for link in [link for link in world.network.links if world.random.random() < 0.3]:
+        link.reset()
+
+
+def fill_disk(world: World, node: Node, duration_s: float) -> None:
+    node.may_fail = True
+    node.disk.set_free_bytes(world.random.choice((0, 300, 1 << 20)))
+    world.loop.after(duration_s, node.disk.heal)
+
+
+def stall_disk(world: World, node: Node, duration_s: float) -> None:
+    node.disk_busy_until_s = monotonic() + duration_s
+
+
+def fail_disk(world: World, node: Node, duration_s: float) -> None:
+    """The controller counts a failed log as lost if its broker restarts before the log is back."""
+    if world.syncs_each_write or world.may_forget(node):
+        node.may_fail = True
+        node.disk.fail(world.random.choice(("write", "sync")), path_suffix=".log", times=2, errno=errno.EIO)
+        world.loop.after(duration_s, node.disk.heal)
+
+
+def forget_at_sync(world: World, node: Node, duration_s: float) -> None:
+    """A partition's next sync fails, at a roll or at a stop, and the system drops what it did not write."""
+    if world.syncs_each_write or world.may_forget(node):
+        node.may_fail = node.drops_pages = True
+        node.disk.forget_at_sync(f"{node.settings['log.dirs']}/{world.random.choice(world.topics)}-0")
+        world.loop.after(max(duration_s, SEGMENT_MS / 1000), node.disk.heal)
+
+
+async def elect_preferred_leaders(client: Client) -> None:
+    await client.ask(None, ApiKey.ELECT_LEADERS, 2, ElectLeadersRequest(topic_partitions=None, timeout_ms=1_500))
+
+
+async def elect_uncleanly(client: Client, at: At) -> None:
+    wanted = (TopicPartitions(topic=at[0], partitions=(at[1],)),)
+    request = ElectLeadersRequest(election_type=1, topic_partitions=wanted, timeout_ms=1_500)
+    await client.ask(None, ApiKey.ELECT_LEADERS, 2, request)
+
+
+async def make_a_topic_again(client: Client) -> None:
+    await client.create(PASSING_TOPIC)
+    await client.ask(None, ApiKey.DELETE_TOPICS, 5, DeleteTopicsRequest(topic_names=(PASSING_TOPIC,), timeout_ms=1_500))
+    await client.create(PASSING_TOPIC)
+
+
+async def end_compaction(client: Client) -> None:
+    """The gaps stay, and replicas still copy them."""
+    policy = configs.AlterableConfig(name="cleanup.policy", value="delete")
+    topic = configs.AlterConfigsResource(resource_type=ResourceType.TOPIC, resource_name="plain", configs=(policy,))
+    request = configs.IncrementalAlterConfigsRequest(resources=(topic,))
+    await client.ask(None, ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request, lambda all: all.responses[0])
+
+
+async def reassign(client: Client) -> None:
+    """Move the first partition of each topic; sometimes take that back."""
+    world = client.world
+    chosen = tuple(node.node_id for node in world.random.sample(world.brokers, 3))
+    for replicas in world.random.choice(([chosen], [chosen], [chosen, None])):
+        wanted = (reassignments.ReassignablePartition(partition_index=0, replicas=replicas),)
+        names = (*world.topics, "__consumer_offsets", "__transaction_state", "__share_group_state")
+        topics = tuple(reassignments.ReassignableTopic(name=name, partitions=wanted) for name in names)
+        request = reassignments.AlterPartitionReassignmentsRequest(topics=topics, timeout_ms=1_500)
+        await client.ask(None, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, request)
+
+
+async def delete_records(client: Client) -> None:
+    """Those of one partition that the reader has read, if no other client needs them."""
+    if "transactional" not in client.world.loads and client.world.loads:
+        return
+    at = "transactional" if client.world.loads else "plain", 0
+    offset = max((place[2] for place, _ in client.world.history.read if place[:2] == at), default=0)
+    topic = DeleteRecordsTopic(name=at[0], partitions=(DeleteRecordsPartition(partition_index=0, offset=offset),))
+    request = DeleteRecordsRequest(topics=(topic,), timeout_ms=1_500)
+    deleted_below = client.world.checks.deleted_below
+    deleted_below[at] = max(offset, deleted_below.get(at, 0))
+    # A new leader refuses an offset above its high watermark, as Kafka's does.
+    await client.ask(at, ApiKey.DELETE_RECORDS, 2, request, lambda response: response)
+
+
+async def remove_and_add_a_voter(client: Client) -> None:
+    asked = describe_quorum.DescribeQuorumRequestTopicData(
+        topic_name="__cluster_metadata", partitions=(describe_quorum.DescribeQuorumRequestPartitionData(),)
+    )
+    quorum = await client.ask(None, ApiKey.DESCRIBE_QUORUM, 2, describe_quorum.DescribeQuorumRequest(topics=(asked,)))
+    voter = client.world.random.choice(quorum.topics[0].partitions[0].current_voters)
+    if voter.replica_directory_id is None:
+        return
+    named: dict[str, Any] = {"voter_id": voter.replica_id, "voter_directory_id": voter.replica_directory_id}
+    refusals = ErrorCode.INVALID_REQUEST, ErrorCode.VOTER_NOT_FOUND, ErrorCode.DUPLICATE_VOTER
+    await client.ask(None, ApiKey.REMOVE_RAFT_VOTER, 0, RemoveRaftVoterRequest(**named), accepted=refusals)
+    await trio.sleep(client.world.random.choice((0, 2)))
+    listener = add_raft_voter.Listener(name="CONTROLLER", host=f"node{voter.replica_id}", port=CONTROLLER_PORT)
+    request = add_raft_voter.AddRaftVoterRequest(**named, listeners=(listener,), timeout_ms=1_500)
+    await client.ask(None, ApiKey.ADD_RAFT_VOTER, 0, request, accepted=refusals)
+
+
+FAULTS: Final[tuple[Callable[[World, Node, float], None], ...]] = (
+    *(kill, kill, kill_while_writing, kill_all, fail_power, fail_power, replace_disk, stop, stop),
+    *(freeze, keep_python_busy, keep_python_busy, isolate, isolate, cut_one_link, cut_one_link, reset_connections),
+    *(fill_disk, stall_disk, fail_disk, forget_at_sync),
+)
+"""Each takes the node that it hits, and the seconds that it lasts."""
+DISK_FAULTS: Final = (stall_disk, stall_disk, fail_disk, forget_at_sync, stop)
+"""What a harsh life has more of. A stop syncs all logs."""
+OPERATIONS: Final = (
+    elect_preferred_leaders,
+    make_a_topic_again,
+    end_compaction,
+    reassign,
+    delete_records,
+    remove_and_add_a_voter,
+)

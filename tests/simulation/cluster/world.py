@@ -1,0 +1,234 @@
+"""The life of a simulated cluster: it starts, gets into trouble under load, is healed, and must have lost nothing."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import logging
+import traceback
+from collections.abc import Callable
+from pathlib import Path
+from random import Random
+from time import monotonic
+from typing import Final, NoReturn
+
+import trio
+
+from ottla._protocol.messages.metadata import MetadataRequest
+from ottla._protocol.versions import ApiKey
+from ottla.broker.observability.event_log import TextFormatter
+from tests.kit.faults.history import History, anomalies
+from tests.simulation.cluster import clients
+from tests.simulation.cluster.checks import PASSING_TOPIC, Checks
+from tests.simulation.cluster.clients import PARTITIONS, At, Client
+from tests.simulation.cluster.loop import PROCESS, Loop
+from tests.simulation.cluster.network import CONTROLLER_PORT, Network
+from tests.simulation.cluster.node import Node, replace_the_machine
+from tests.simulation.cluster.share_consumer import take
+from tests.simulation.cluster.troubles import DISK_FAULTS, FAULTS, OPERATIONS, elect_uncleanly
+
+DURATIONS_S: Final = (0.2, 1, 3, 5)
+TROUBLES: Final = (2, 3, 4, 6, 10)
+LOADS: Final = ("transactional", "copied", "taken")
+"""What a life may have beside idempotent producers and a consumer: transactions, a copier, a share group."""
+HEALING_S: Final = 60.0
+BOTH: Final = "broker,controller"
+SHAPES: Final = (
+    *[(BOTH, BOTH, BOTH)] * 4,
+    *[(BOTH, BOTH, BOTH, "broker")] * 2,
+    ("controller", "broker", "broker", "broker"),
+    (BOTH, BOTH, BOTH, "controller", "controller"),
+)
+SETTINGS: Final = {
+    "controller.listener.names": "CONTROLLER",
+    "min.insync.replicas": "2",
+    "replica.socket.timeout.ms": "3000",
+    "offsets.topic.num.partitions": "1",
+    "transaction.state.log.num.partitions": "1",
+    "share.coordinator.state.topic.num.partitions": "1",
+    "group.share.min.record.lock.duration.ms": "1000",
+    "group.share.record.lock.duration.ms": "2000",
+    "group.share.delivery.count.limit": "10",
+}
+COMPACTING: Final = {
+    "log.cleanup.policy": "compact,delete",
+    "log.roll.ms": "1000",
+    "log.cleaner.backoff.ms": "700",
+    "log.cleaner.min.cleanable.ratio": "0.01",
+    "log.cleaner.dedupe.buffer.size": str(1 << 20),
+}
+"""In some lives the cleaner works on all topics, so replicas copy logs with gaps, and coordinators load them."""
+
+
+class World(logging.Handler):
+    """`digest` is a hash of every byte that crossed the network, and of when it did."""
+
+    def __init__(
+        self, seed: int, directory: Path, *, is_harsh: bool, is_verbose: bool, end: Callable[[str | None], NoReturn]
+    ) -> None:
+        """Args: end: Ends the process, with what went wrong if anything did."""
+        super().__init__()
+        self.random = Random(seed)
+        self.digest = hashlib.sha256()
+        self.history = History()
+        self.is_writing, self.is_written, self.is_copied = True, False, False
+        self.loop = Loop(self.random, self.fail)
+        self.network = Network(self.loop, self._on_delivered)
+        self.checks = Checks(self.fail, self.tell if is_verbose else None)
+        self._end = end
+        self._is_harsh = is_harsh
+        self._is_verbose = is_verbose
+        self._forgetful: Node | None = None
+        self.syncs_each_write = self.random.random() < 0.25
+        """Then all nodes may lose power, also at once."""
+        self.compacts = self.random.random() < (0.6 if is_harsh else 0.3)
+        self.loads = [load for load in LOADS if self.random.random() < (0.6 if is_harsh else 0.35)]
+        self.topics = ["plain", *(load for load in self.loads if load != "taken")]
+        roles = dict(enumerate(self.random.choice(SHAPES), 1))
+        voters = ",".join(f"{n}@node{n}:{CONTROLLER_PORT}" for n, role in roles.items() if "controller" in role)
+        snapshot_bytes = str(self.random.choice((2_000, 1 << 20)))
+        lag_ms = str(self.random.choice((1_500, 1_500, 30_000)))
+        self.nodes = []
+        for node_id, role in roles.items():
+            listeners = [f"PLAINTEXT://node{node_id}:9092"] * ("broker" in role)
+            settings = {
+                "node.id": str(node_id),
+                "process.roles": role,
+                "controller.quorum.voters": voters,
+                "advertised.listeners": ",".join(listeners),
+                "listeners": ",".join(listeners + [f"CONTROLLER://node{node_id}:9093"] * ("controller" in role)),
+                "log.dirs": str(directory / str(node_id)),
+                "metadata.log.max.record.bytes.between.snapshots": snapshot_bytes,
+                "replica.lag.time.max.ms": lag_ms,
+            } | ({"log.flush.interval.messages": "1"} if self.syncs_each_write else {})
+            self.nodes.append(Node(self, node_id, SETTINGS | settings | (COMPACTING if self.compacts else {})))
+        self.brokers = [node for node in self.nodes if node.is_broker]
+        self.hosts = ["client", *(node.host for node in self.nodes)]
+        replace_the_machine(self)
+        logger = logging.getLogger("ottla")
+        logger.handlers, logger.propagate = [self], False
+        logger.setLevel(logging.INFO if is_verbose else logging.ERROR)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """A line of a server's log. A traceback in it is a bug."""
+        line = TextFormatter().format(record).partition(" ")[2]
+        self.tell(getattr(PROCESS.get(), "host", ""), line)
+        self.checks.expect(" traceback=" not in line, line.replace("\\n", "\n"))
+
+    def tell(self, *words: object) -> None:
+        if self._is_verbose:
+            print(f"{monotonic() - 1000:8.3f}", *words, flush=True)
+
+    def _on_delivered(self, sender: str, receiver: str, data: bytes) -> None:
+        self.digest.update(f"{monotonic()} {sender} {receiver}".encode() + data)
+
+    def fail(self, error: BaseException) -> NoReturn:
+        for node in self.brokers:
+            plane = node.process and node.process.plane
+            for at in sorted(plane.partitions()) if plane and self._is_verbose else ():
+                self.tell(node.host, at, plane.partition(*at).offsets(), plane.replicas(*at))  # type: ignore[union-attr]
+        self._end("".join(traceback.format_exception(error)))
+
+    def may_forget(self, node: Node) -> bool:
+        """One node may lose what it wrote. With `min.insync.replicas=2` Kafka promises nothing for a second one."""
+        self._forgetful = self._forgetful or node
+        return self._forgetful is node
+
+    def on_death(self, node: Node) -> None:
+        self.loop.after(self.random.choice((0.05, 0.3, 1, 3, 5)), node.start)
+
+    async def live(self) -> NoReturn:
+        async with trio.open_nursery() as self.nursery:
+            try:
+                await self._live()
+            except Exception as error:
+                self.fail(error)
+            self._end(None)
+
+    async def _live(self) -> None:
+        for node in self.nodes:
+            self.loop.after(self.random.uniform(0, 0.3), node.start)
+        self._deadline("the cluster does not start", lambda: bool(self.checks.committed))
+        await Client(self, "admin").run(Client.create, *self.topics)
+        async with trio.open_nursery() as readers:
+            readers.start_soon(Client(self, "reader").run, clients.read)
+            if "taken" in self.loads:
+                readers.start_soon(Client(self, "taker").run, take)
+            async with trio.open_nursery() as copier:
+                if "copied" in self.loads:
+                    copier.start_soon(Client(self, "copier").run, clients.copy)
+                await self._write_through_trouble()
+                self.is_written = True
+                self.tell("written")
+            self.is_copied = True
+            self.tell("copied")
+        self.tell("read")
+        await Client(self, "judge").run(self._judge)
+
+    def _deadline(self, otherwise: str, holds: Callable[[], bool]) -> None:
+        self.loop.after(HEALING_S, lambda: self.checks.expect(holds(), otherwise))
+
+    async def _write_through_trouble(self) -> None:
+        random = self.random
+        faults = random.sample(FAULTS, random.choice((4, 8, len(FAULTS))))  # among few, the same one strikes again
+        faults += DISK_FAULTS * self._is_harsh
+        async with trio.open_nursery() as writers:
+            for partition in range(PARTITIONS):
+                writers.start_soon(Client(self, f"writer{partition}").run, clients.write, partition)
+            if "transactional" in self.loads:
+                writers.start_soon(Client(self, "committer").run, clients.write_transactions)
+            await trio.sleep(random.uniform(0, 1))
+            self.network.is_calm = False
+            for _ in range(random.choice(TROUBLES) + 6 * self._is_harsh):
+                running = [node for node in self.nodes if node.process is not None]
+                if random.random() < 0.2 or not running:
+                    operation = random.choice(OPERATIONS)
+                    self.tell("TROUBLE", operation.__name__)
+                    writers.start_soon(Client(self, "admin").run, operation)
+                else:
+                    fault, node, duration_s = random.choice(faults), random.choice(running), random.choice(DURATIONS_S)
+                    self.tell("TROUBLE", fault.__name__, node.host, duration_s)
+                    fault(self, node, duration_s)
+                await trio.sleep(random.choice((0, 0.01, 0.1, 0.5, 1, 2, 3)))
+            self.tell("healing")
+            self.network.is_calm, self.is_writing = True, False
+            self._deadline("no progress after healing", lambda: False)
+
+    async def _judge(self, client: Client) -> None:
+        """Every replica gets in sync, and gives a reader what the clients were told."""
+        while not (replicas := await self._replicas_if_whole(client)):
+            await client.rest(0.4)
+        below = self.checks.deleted_below
+        deleted = {place: value for place, value in self.history.read if place[2] < below.get(place[:2], 0)}
+        for rank in range(3):
+            log = dict(deleted)
+            for at in itertools.product(self.topics, range(PARTITIONS)):
+                log |= await clients.read_replica(client, at, replicas[at][rank])
+            found = anomalies(self.history, log)
+            for load in set(LOADS) - set(self.loads):
+                found.pop(f"not {load}", None)
+            assert not found, f"anomalies: {found}"
+
+    async def _replicas_if_whole(self, client: Client) -> dict[At, tuple[int, ...]]:
+        """The replicas of all partitions, if all nodes serve and each replica is in sync with the committed log."""
+        metadata = await client.ask(None, ApiKey.METADATA, 9, MetadataRequest(topics=None))
+        processes = {node.node_id: node.process for node in self.nodes if node.process and node.process.is_ready}
+        if len(processes) == len(self.nodes):
+            self.checks.expect_kept(processes.values())
+        replicas = {}
+        for topic in metadata.topics:
+            for partition in topic.partitions:
+                at = topic.name, partition.partition_index
+                if topic.name == PASSING_TOPIC and not partition.isr_nodes and partition.offline_replicas:
+                    await elect_uncleanly(client, at)  # it was made with one live replica, whose disk was replaced
+                if (
+                    len(processes) < len(self.nodes)
+                    or not len(partition.replica_nodes) == len(partition.isr_nodes) == 3
+                ):
+                    return {}
+                if topic.name != PASSING_TOPIC and not all(
+                    self.checks.has_all(processes[n], at) for n in partition.isr_nodes
+                ):
+                    return {}
+                replicas[at] = partition.replica_nodes
+        return replicas

@@ -1,0 +1,58 @@
+"""The simulation of a whole cluster can be trusted: it repeats itself, and it notices known bugs.
+
+`make test` runs a few seeds, `make simulation` 200 and the search for the known bugs, and `make soak` more.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+SEED_S = 1
+"""About how long a seed takes."""
+
+
+def simulate(seed: int, *options: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "tests.simulation.cluster", str(seed), *options]
+    return subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
+
+
+@pytest.mark.seeds
+def test_a_seed_gives_the_same_run_alone_and_among_others() -> None:
+    alone, among_others = simulate(2), simulate(1, "--count", "2")
+    first, second, _ = among_others.stdout.splitlines()
+    assert alone.stdout.splitlines()[-2] == second
+    assert second.startswith("seed 2: passed, digest ")
+    assert first.split()[-1] != second.split()[-1]
+
+
+@pytest.mark.seeds
+@pytest.mark.parametrize(
+    "bug",
+    [
+        "early_watermark",
+        "skipped_sync",
+        "isr_without_the_controller",
+        "forgotten_epoch_check",
+    ],
+)
+def test_a_known_bug_is_caught_and_its_seed_named(bug: str) -> None:
+    found = simulate(0, "--count", "200", "--bug", bug, "--until-failure").stdout
+    replay = re.search(rf"replay it: python -m tests.simulation.cluster (\d+) --bug {bug}", found)
+    assert replay is not None
+    assert "no progress" not in found, "the bug is to cost records, not time"
+    assert simulate(int(replay[1]), "--count", "1").returncode == 0, "the seed fails without the bug too"
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("options", [(), ("--harsh",)], ids=["mild", "harsh"])
+def test_fresh_seeds(options: tuple[str, ...]) -> None:
+    count = int(os.environ.get("SOAK_SECONDS", "300")) // SEED_S // 2
+    found = simulate(random.randrange(1 << 30), "--count", str(count), *options)
+    assert found.returncode == 0, found.stdout + found.stderr

@@ -1,0 +1,56 @@
+"""Brokers die, messages are lost, doubled and late, replicas move, controllers change: nothing acknowledged is lost.
+
+A failing seed is replayed by `python -m tests.simulation.test_controller SEED`.
+"""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from tests.simulation.controller.world import World
+
+SEEDS = 8
+TROUBLES = 40
+HEALING_MS = 12_000
+
+
+def live(seed: int, *, elr: bool) -> World:
+    """A cluster's life: it starts, gets into trouble, and recovers."""
+    world = World(seed, elr=elr)
+    world.run(2_000)
+    world.create_topics()
+    for _ in range(TROUBLES):
+        for _ in range(world.random.randrange(20)):
+            world.run(world.random.randint(1, 100))
+            world.produce()
+        world.trouble()
+    world.heal()
+    world.run(HEALING_MS)
+    world.check_rest()
+    before = sum(map(len, world.acknowledged.values()))
+    for _ in range(20):
+        world.produce()
+        world.run(200)
+    world.run(2_000)
+    assert sum(map(len, world.acknowledged.values())) == before + 20, "what is written now is acknowledged"
+    return world
+
+
+@pytest.mark.parametrize("elr", [False, True])
+def test_nothing_acknowledged_is_lost_and_all_comes_to_rest(elr: bool) -> None:
+    for seed in range(SEEDS):
+        try:
+            world = live(seed, elr=elr)
+        except AssertionError as broken:
+            raise AssertionError(f"python -m tests.simulation.test_controller {seed} {int(elr)}") from broken
+        assert sum(map(len, world.acknowledged.values())) > 50
+
+
+def test_a_seed_gives_the_same_life_again() -> None:
+    assert live(7, elr=True).trace.digest() == live(7, elr=True).trace.digest()
+
+
+if __name__ == "__main__":
+    live(int(sys.argv[1]), elr="0" not in sys.argv[2:])

@@ -1,0 +1,194 @@
+"""Exactly once, while brokers and clients are killed, answers are lost, zombies write on and time jumps.
+
+Several applications of one group copy numbers from one topic to another in transactions: by the rules of KIP-890 or
+by older ones, as members by either protocol, with timeouts short and long. After every event, whoever reads committed
+records must find the numbers from 0 on, each once and in order: so nothing of a transaction is seen before its commit
+or after its abort, nothing is copied twice, and nothing that was acknowledged is lost.
+"""
+
+from __future__ import annotations
+
+import itertools
+from pathlib import Path
+from random import Random
+
+import pytest
+from hypothesis import HealthCheck, Phase, given, settings
+from hypothesis import strategies as st
+
+from ottla._protocol.messages.offset_fetch import OffsetFetchRequestGroup, OffsetFetchRequestTopics
+from ottla.errors import ErrorCode
+from tests.simulation.application import GROUP, PARTITIONS, Application, Client, Disconnected, GivenUp
+from tests.simulation.broker import INPUT, NEW_RULES, OLD_RULES, Answer, SimBroker
+
+APPLICATIONS = 3
+INPUTS = 12
+"""In each partition."""
+EVENTS = 400
+EVENTS_TO_REST_MAX = 500_000
+"""Seed 262145 takes 97 000: transactions of two seconds seldom end before the next jump of the clock."""
+
+
+class Life:
+    """A process of an application, and the request that it is at."""
+
+    def __init__(self, application: Application) -> None:
+        self.application = application
+        self._steps = application.live()
+        self._send = next(self._steps)
+        self._answer: Answer | None = None
+        self._asked_in = -1
+
+    def step(self, broker: SimBroker, rng: Random, losses: float) -> bool:
+        """Have the request arrive, or its answer; returns whether the process goes on."""
+        if self._answer is None:
+            if rng.random() < losses:
+                return self._disconnect(broker)
+            self._answer, self._asked_in = self._send(broker, self), broker.lives
+        elif broker.lives > self._asked_in or (self._answer.is_there and rng.random() < losses):
+            return self._disconnect(broker)
+        elif self._answer.is_there:
+            answer, self._answer = self._answer, None
+            try:
+                self._send = self._steps.send(answer)
+            except GivenUp:
+                return False
+        return True
+
+    def _disconnect(self, broker: SimBroker) -> bool:
+        broker.disconnect(self)
+        self._answer = None
+        self._send = self._steps.throw(Disconnected())
+        return True
+
+
+class World:
+    def __init__(self, directory: Path, seed: int) -> None:
+        self.rng = Random(seed)
+        self.broker = SimBroker(directory, PARTITIONS)
+        self.asked = dict.fromkeys(range(PARTITIONS), 0)
+        """Up to where somebody has ever wanted to commit."""
+        self.seen = dict.fromkeys(range(PARTITIONS), 0)
+        self.positions = dict.fromkeys(range(PARTITIONS), 0)
+        classic_share = self.rng.choice((0, 0, 0.5, 1))
+        clients = [
+            Client(
+                self.rng.choice((NEW_RULES, OLD_RULES)),
+                self.rng.random() < classic_share,
+                self.rng.choice((60_000, 2_000)),
+            )
+            for _ in range(APPLICATIONS)
+        ]
+        self.lives = [
+            Life(Application(f"copier-{at}", client, INPUTS, self.rng, self.on_commit))
+            for at, client in enumerate(clients)
+        ]
+        self.markers_share = self.rng.choice((0.15, 0.01))
+        """Of the events: how often a marker is written."""
+        self.zombies: list[Life] = []
+
+    def on_commit(self, at: int, end: int) -> None:
+        self.asked[at] = max(self.asked[at], end)
+
+    def happen(self, losses: float) -> None:
+        """One ordinary event."""
+        rng, broker = self.rng, self.broker
+        chance = rng.random()
+        if chance < self.markers_share and broker.endings:
+            ending = rng.choice(list(broker.endings))
+            broker.write_marker(ending, rng.choice(sorted(broker.endings[ending])))
+        elif chance < 0.25:
+            broker.advance(rng.choice((1, 20, 200)))
+        elif chance < 0.3 and self.zombies:
+            at = rng.randrange(len(self.zombies))
+            if not self.zombies[at].step(broker, rng, losses):
+                broker.disconnect(self.zombies.pop(at))
+        else:
+            at = rng.randrange(APPLICATIONS)
+            if not self.lives[at].step(broker, rng, losses):
+                self.start_again(at)
+
+    def go_wrong(self) -> None:
+        """One event that must not happen, and does."""
+        rng = self.rng
+        match rng.randrange(6):
+            case 0:
+                self.broker.kill()
+            case 1:
+                self.start_again(rng.randrange(APPLICATIONS))
+            case 2:  # whoever watches it believes that it is dead
+                at = rng.randrange(APPLICATIONS)
+                self.zombies.append(self.lives[at])
+                self.lives[at] = Life(self.lives[at].application)
+            case 3:
+                self.broker.advance(rng.choice((5_000, 50_000, 70_000)))
+            case 4:
+                self.broker.elect()
+            case 5:
+                for _ in range(30):  # one of them is held up
+                    at = rng.randrange(1, APPLICATIONS)
+                    if not self.lives[at].step(self.broker, rng, 0):
+                        self.start_again(at)
+
+    def start_again(self, at: int) -> None:
+        before = self.lives[at]
+        self.broker.disconnect(before)
+        self.lives[at] = Life(before.application)
+
+    # What must hold
+
+    def check(self) -> None:
+        for at in range(PARTITIONS):
+            copied = self.broker.read_committed(at)
+            assert copied == list(range(len(copied))), f"partition {at}"
+            assert self.seen[at] <= len(copied) <= self.asked[at]
+            self.seen[at] = len(copied)
+        positions = self.committed_offsets()
+        for at, position in positions.items():
+            assert self.positions[at] <= position <= self.asked[at]
+        self.positions = positions
+        members = self.broker.groups.machine.describe_consumers(GROUP).members
+        owned = [p for member in members for topic in member.assignment.topic_partitions for p in topic.partitions]
+        assert len(owned) == len(set(owned)), "a partition has two owners"
+
+    def committed_offsets(self) -> dict[int, int]:
+        request = OffsetFetchRequestGroup(
+            group_id=GROUP, topics=(OffsetFetchRequestTopics(name=INPUT, partition_indexes=tuple(range(PARTITIONS))),)
+        )
+        (topic,) = self.broker.groups.machine.offsets.fetch(request).topics
+        assert all(p.error_code is ErrorCode.NONE for p in topic.partitions)
+        return {p.partition_index: max(p.committed_offset, 0) for p in topic.partitions}
+
+    def is_done(self) -> bool:
+        return not self.broker.endings and set(self.seen.values()) == set(self.positions.values()) == {INPUTS}
+
+
+@pytest.mark.seeds
+@given(seed=st.integers(0, 2**32 - 1))
+@settings(
+    max_examples=30,
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture],
+    phases=[Phase.explicit, Phase.reuse, Phase.generate],
+)
+def test_every_number_is_copied_once(tmp_path: Path, seed: int) -> None:
+    world = World(tmp_path / f"{seed}-{next(RUNS)}", seed)
+    try:
+        for _ in range(EVENTS):
+            if world.rng.random() < 0.03:
+                world.go_wrong()
+            else:
+                world.happen(losses=0.05)
+            world.check()
+        for _ in range(EVENTS_TO_REST_MAX):
+            world.happen(losses=0)
+            if world.rng.random() < 0.05:
+                world.check()
+                if world.is_done():
+                    break
+        assert world.is_done(), "somebody waits for ever"
+    finally:
+        world.broker.close()
+
+
+RUNS = itertools.count()

@@ -1,0 +1,199 @@
+"""Mistakes that others have made in replication, put back in on purpose: the simulation must notice each.
+
+Each story is told twice. By the rules it ends well, and with one rule forgotten a broker comes to lead that lacks what
+was acknowledged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from ottla._protocol.messages.alter_partition import AlterPartitionRequest
+from ottla.broker.controller.core.isr_control import IsrControl
+from ottla.broker.controller.core.partition_control import PartitionControl
+from tests.simulation.controller.broker import Broker
+from tests.simulation.controller.replica import LAG_MAX_MS, Replica
+from tests.simulation.controller.world import SESSION_MS, World
+
+
+class Story:
+    """Three brokers in peace; `leader` leads one partition, `second` comes before `third` where it dies."""
+
+    def __init__(self) -> None:
+        self.world = world = World(1, brokers=3)
+        world.is_healed = True
+        world.run(2_000)
+        world.create_topics()
+        world.run(1_000)
+        self.at = (world.image.topic_ids["a"], 0)
+        self.leader, self.second, self.third = (world.brokers[node] for node in self.partition.replicas)
+        self.sent: list[Any] = []
+        self.write()
+
+    @property
+    def partition(self) -> Any:
+        return self.world.image.topics[self.at[0]].partitions[self.at[1]]
+
+    def write(self) -> None:
+        self.world.write(self.leader, self.at)
+        self.world.run(600)
+
+    def cut(self, *ways: tuple[int, int]) -> None:
+        self.world.cut = set(ways)
+
+    def until(self, *isr: int) -> None:
+        """Live on until the metadata has this ISR, and whoever is not cut off knows it."""
+        for _ in range(200):
+            if set(self.partition.isr) == set(isr):
+                self.world.run(200)
+                return
+            self.world.run(20)
+        raise TimeoutError(f"{self.partition} does not get the ISR {isr}")
+
+    def lose(self, *brokers: Broker) -> None:
+        """Processes die together; their files stay."""
+        for broker in brokers:
+            broker.crash()
+        self.world.run(2 * SESSION_MS)
+
+    def forget(self, broker: Broker) -> None:
+        """A machine dies and takes the ends of its logs along."""
+        broker.crash()
+        for log in broker.replicas.values():
+            del log.log[:]
+        self.world.controller.forget_session(broker.node)
+
+    @property
+    def ids(self) -> tuple[int, int, int]:
+        return self.leader.node, self.second.node, self.third.node
+
+
+def a_replica_joins_and_the_leader_does_not_hear_of_it() -> None:
+    story = Story()
+    one, two, three = story.ids
+    story.cut((three, one))
+    story.until(one, two)
+    story.cut((0, one))  # the leader proposes, and never learns that the controller agreed
+    story.until(one, two, three)
+    story.cut((0, one), (three, one))
+    story.write()
+    story.lose(story.leader, story.second)
+    assert story.partition.leader == three
+
+
+def a_copy_of_a_proposal_comes_late() -> None:
+    story = Story()
+    one, two, three = story.ids
+    ask = story.world.ask_controller
+
+    def listen(broker: Broker, request: Any, on_answer: Callable[[Any], None]) -> None:
+        story.sent += [request] * isinstance(request, AlterPartitionRequest)
+        ask(broker, request, on_answer)
+
+    story.world.ask_controller = listen  # type: ignore[method-assign]
+    story.cut((three, one))
+    story.until(one, two)
+    story.sent.clear()
+    story.cut()
+    story.until(one, two, three)
+    joined = next(sent for sent in story.sent if sent.topics[0].topic_id == story.at[0])
+    story.cut((three, one))
+    story.until(one, two)
+    story.write()
+    story.world.administer(joined)
+    story.lose(story.leader, story.second)
+
+
+def a_replica_that_was_in_sync_comes_back_without_its_log() -> None:
+    story = Story()
+    one, two, three = story.ids
+    story.cut((three, one))
+    story.until(one, two)
+    story.cut((one, 0))  # three catches up, which the leader cannot say
+    story.world.run(LAG_MAX_MS // 2)
+    story.forget(story.third)
+    story.cut((one, 0), (three, one), (0, one))
+    story.third.start()
+    story.world.run(SESSION_MS // 2)
+    story.cut((three, one), (0, one))
+    story.world.run(SESSION_MS // 2)
+    story.lose(story.leader, story.second)
+
+
+def an_eligible_replica_loses_its_log() -> None:
+    story = Story()
+    story.lose(story.second)
+    story.forget(story.third)
+    story.world.run(2 * SESSION_MS)
+    assert story.partition.eligible_leader_replicas == (story.third.node,)
+    story.cut((story.third.node, story.leader.node))
+    story.third.start()
+    story.world.run(SESSION_MS)
+    story.lose(story.leader)
+
+
+def a_leader_comes_back_at_once_without_its_log() -> None:
+    story = Story()
+    story.forget(story.leader)
+    story.leader.start()
+    story.world.run(SESSION_MS)
+
+
+def forget_joiners(monkeypatch: pytest.MonkeyPatch) -> None:
+    advance = Replica.advance
+
+    def without_proposed(self: Replica) -> None:
+        proposed, self.proposed = self.proposed, None
+        advance(self)
+        self.proposed = proposed
+
+    monkeypatch.setattr(Replica, "advance", without_proposed)
+
+
+def forget_partition_epochs(monkeypatch: pytest.MonkeyPatch) -> None:
+    fault = IsrControl._fault
+    monkeypatch.setattr(
+        IsrControl,
+        "_fault",
+        lambda self, broker, partition, wanted: fault(
+            self, broker, partition, replace(wanted, partition_epoch=partition.partition_epoch)
+        ),
+    )
+
+
+def forget_broker_epochs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(IsrControl, "_may_be_in_sync", lambda self, seen: self._cluster.is_live(seen.broker_id))
+
+
+def forget_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
+    restarted = PartitionControl.on_broker_restarted
+    monkeypatch.setattr(
+        PartitionControl, "on_broker_restarted", lambda self, node, *, was_clean: restarted(self, node, was_clean=True)
+    )
+
+
+def forget_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Broker, "knows_its_start", lambda self, registered: True)
+
+
+@pytest.mark.parametrize(
+    ("story", "mistake"),
+    [
+        (a_replica_joins_and_the_leader_does_not_hear_of_it, forget_joiners),
+        (a_copy_of_a_proposal_comes_late, forget_partition_epochs),
+        (a_replica_that_was_in_sync_comes_back_without_its_log, forget_broker_epochs),
+        (an_eligible_replica_loses_its_log, forget_crashes),
+        (a_leader_comes_back_at_once_without_its_log, forget_the_start),
+    ],
+)
+def test_a_forgotten_rule_is_noticed(
+    story: Callable[[], None], mistake: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    story()
+    mistake(monkeypatch)
+    with pytest.raises(AssertionError, match="was acknowledged"):
+        story()

@@ -1,0 +1,109 @@
+"""The fixtures for users' tests, and the page that shows them."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from ottla.testing import pytest_plugin
+from tests.kit.plugin import examples, run_pytest
+
+SHARED = """
+import os
+
+def test_one(ottla_broker, ottla_topic):
+    ottla_broker.create_topic("seen")
+
+def test_two(ottla_broker, ottla_topic):
+    names = [topic.name for topic in ottla_broker.admin.topics.list_topics()]
+    assert ("seen" in names) == {is_shared}
+    assert ottla_topic in names
+"""
+
+
+def test_the_examples_of_the_page_run(tmp_path: Path) -> None:
+    status, output = run_pytest(tmp_path, examples(with_other_clients=False))
+    assert status == 0, output
+
+
+def test_pytest_finds_the_plugin_where_ottla_is_installed() -> None:
+    project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
+    assert project["entry-points"]["pytest11"] == {"ottla": pytest_plugin.__name__}
+
+
+@pytest.mark.parametrize("scope", ["function", "session"])
+@pytest.mark.slow
+def test_a_broker_is_shared_as_far_as_is_said(tmp_path: Path, scope: str) -> None:
+    ini = f"[pytest]\nottla_broker_scope = {scope}\n"
+    status, output = run_pytest(tmp_path, SHARED.format(is_shared=scope == "session"), ini=ini)
+    assert status == 0, output
+
+
+@pytest.mark.slow
+def test_processes_of_xdist_have_brokers_of_their_own(tmp_path: Path) -> None:
+    code = """
+import pytest
+
+@pytest.mark.parametrize("number", range(8))
+def test(ottla_broker, worker_id, number):
+    ottla_broker.create_topic(f"{worker_id}-{number}")
+    names = {topic.name.rpartition("-")[0] for topic in ottla_broker.admin.topics.list_topics()}
+    assert names == {worker_id}
+"""
+    ini = "[pytest]\nottla_broker_scope = session\n"
+    status, output = run_pytest(tmp_path, code, "-n", "2", ini=ini)
+    assert status == 0, output
+
+
+def test_a_wrong_scope_is_named(tmp_path: Path) -> None:
+    status, output = run_pytest(tmp_path, "def test(ottla_broker): ...", ini="[pytest]\nottla_broker_scope = test\n")
+    assert status != 0
+    assert "ottla_broker_scope is 'test', not one of function, class" in output
+
+
+def test_a_difference_is_readable(tmp_path: Path) -> None:
+    code = """
+def test(ottla_broker):
+    ottla_broker.create_topic("orders")
+    ottla_broker.assert_records("orders", ["one"], timeout_s=0)
+"""
+    status, output = run_pytest(tmp_path, code)
+    assert status == 1
+    assert "AssertionError: the records of orders differ (- expected, + found):\nE       - b'one'" in output
+    assert "inspector.py" not in output, "the traceback ends in the test"
+
+
+@pytest.mark.slow
+def test_a_hundred_tests_take_seconds(tmp_path: Path) -> None:
+    """5 s on two idle cores are the goal. Others may compute beside this test: it looks at the process's own time."""
+    code = """
+import time
+
+import pytest
+from ottla.client.sync import Consumer, Producer
+
+@pytest.fixture(scope="session", autouse=True)
+def seconds(ottla_broker):
+    began_s = time.process_time()
+    yield
+    print("computed for", time.process_time() - began_s)
+
+@pytest.mark.parametrize("number", range(100))
+def test_ten_records(ottla_broker, ottla_topic, number):
+    with Producer(ottla_broker.bootstrap_servers) as producer:
+        producer.send_many([b"%d" % i for i in range(10)], topic=ottla_topic)
+    with Consumer(ottla_broker.bootstrap_servers, group_id="readers", auto_offset_reset="earliest") as consumer:
+        consumer.subscribe(ottla_topic)
+        records = []
+        while len(records) < 10:
+            records += consumer.poll()
+    assert [record.value for record in records] == [b"%d" % i for i in range(10)]
+"""
+    status, output = run_pytest(tmp_path, code, "-s")
+    assert status == 0, output
+    assert "100 passed" in output
+    (seconds,) = re.findall(r"computed for ([\d.]+)", output)
+    assert float(seconds) < 20, "four times what it takes on an idle machine"
