@@ -59,7 +59,9 @@ quick: $(NATIVE) $(TEST_DEPS) $(CHECK_DEPS)
 	$(BIN)/ruff check .
 	$(BIN)/python -m pytest -m "$(ORDINARY)" --numprocesses 2 $(PYTEST_ARGS) $(QUICK_TESTS)
 
-QUICK_TESTS := tests/unit
+# Tests that need a running server are in folders named `integration`.
+QUICK_TESTS := --ignore-glob '*/integration' --ignore-glob '*_properties.py' \
+  $(addprefix tests/,auth bench broker cli client common config connect console offline protocol registry)
 # With the whole workspace Cargo picks the same features as for the extension, and reuses that build.
 CARGO_TEST := cargo test --quiet --profile quick --workspace
 
@@ -114,8 +116,8 @@ check-wheel: wheel $(TEST_DEPS) $(PYTHONS:%=.tools/python-%/bin/python)
 	$(BIN)/python -m pytest --numprocesses 2 $(SLOWEST) $(PYTEST_ARGS) tests/wheel \
 	  --wheel $(WHEEL) $(PYTHONS:%=--python .tools/python-%/bin/python)
 
-# `make test-wheel-3.12 WHEEL_TESTS=tests/unit` chooses another Python and other tests.
-WHEEL_TESTS ?= tests/unit/cli tests/unit/client tests/streams $(wildcard tests/integration/test_cli*.py)
+# `make test-wheel-3.12 WHEEL_TESTS=tests/broker` chooses another Python and other tests.
+WHEEL_TESTS ?= tests/cli tests/client tests/streams
 test-wheel: test-wheel-$(lastword $(PYTHONS))
 
 test-wheel-%: wheel .tools/python-%/bin/python

@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import os
 import signal
-from typing import Final
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
 
 import pytest
 from hypothesis import HealthCheck, settings
 from xdist.remote import Producer
 from xdist.scheduler import LoadScopeScheduling
 
+if TYPE_CHECKING:  # tests/wheel runs without Ottla in its own environment
+    from ottla.testing.broker import EmbeddedBroker
+    from tests.kit.wire import Wire
+
 # Both would measure what else the machine is doing.
 settings.register_profile("beside others", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("beside others")
 
-ORDER: Final = ("systems", "compat", "wheel", "integration", "sim", "property", "golden", "streams", "arch", "unit")
-"""What takes long begins early; what is short fills the gaps at the end."""
+ORDER: Final = ("systems", "compat", "wheel", "integration", "simulation", "properties", "golden", "streams", "arch")
+"""Kinds of tests, longest first. Unit tests come last and fill the gaps."""
 
 TERMINAL_VARIABLES: Final = ("COLUMNS", "LINES", "FORCE_COLOR", "NO_COLOR", "PY_COLORS", "GITHUB_ACTIONS")
 """They change what Rich and Typer print."""
@@ -37,12 +43,41 @@ def pytest_configure() -> None:
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
 
 
-def directory(nodeid: str) -> str:
-    return nodeid.split("/")[1]
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EmbeddedBroker]:
+    """A broker with default settings, shared by the tests of a module."""
+    from ottla.testing.broker import EmbeddedBroker
+
+    with EmbeddedBroker(tmp_path_factory.mktemp("data") / "d") as running:
+        yield running
+
+
+@pytest.fixture
+def wire(broker: EmbeddedBroker) -> Iterator[Wire]:
+    """A connection to `broker`."""
+    from tests.kit.wire import Wire
+
+    with Wire(broker.port) as connected:
+        yield connected
+
+
+@pytest.fixture
+def data_dir(tmp_path: Path) -> Path:
+    return tmp_path / "data"
+
+
+def kind(nodeid: str) -> str:
+    """The entry of `ORDER` that a test belongs to, or "unit"."""
+    _, top, *rest = nodeid.partition("::")[0].split("/")
+    if "integration" in rest:
+        return "integration"
+    if rest[-1].endswith("_properties.py"):
+        return "properties"
+    return top if top in ORDER else "unit"
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    items.sort(key=lambda item: ORDER.index(directory(item.nodeid)))
+    items.sort(key=lambda item: (*ORDER, "unit").index(kind(item.nodeid)))
 
 
 class ByModule(LoadScopeScheduling):
@@ -52,9 +87,9 @@ class ByModule(LoadScopeScheduling):
     """
 
     def _split_scope(self, nodeid: str) -> str:
-        if directory(nodeid) == "wheel":  # by environment, which is the first parameter
+        if kind(nodeid) == "wheel":  # by environment, which is the first parameter
             return nodeid.partition("[")[2].rstrip("]").partition("-")[0]
-        return nodeid if directory(nodeid) == APART else nodeid.partition("::")[0]
+        return nodeid if kind(nodeid) == APART else nodeid.partition("::")[0]
 
 
 @pytest.hookimpl(tryfirst=True, optionalhook=True)

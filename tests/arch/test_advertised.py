@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import importlib
-import pkgutil
+from pathlib import Path
 
 from ottla._protocol.versions import API_VERSIONS, ApiKey
 
-handlers = importlib.import_module("ottla.broker.network.handlers")
+BROKER = Path(__file__).parents[2] / "python" / "ottla" / "broker"
 dispatch = importlib.import_module("ottla.broker.network.dispatch")
 NATIVE = {ApiKey.PRODUCE, ApiKey.FETCH}
 """Served inside the native module, without a Python handler."""
@@ -15,10 +15,11 @@ NATIVE = {ApiKey.PRODUCE, ApiKey.FETCH}
 
 def handled() -> dict[ApiKey, str]:
     keys: dict[ApiKey, str] = {}
-    for module in pkgutil.iter_modules(handlers.__path__, "ottla.broker.network.handlers."):
-        for key in getattr(importlib.import_module(module.name), "HANDLERS", {}):
-            assert key not in keys, f"{key.name} is handled in {keys[key]} and {module.name}"
-            keys[key] = module.name
+    for path in BROKER.rglob("*api.py"):
+        name = ".".join(("ottla.broker", *path.relative_to(BROKER).with_suffix("").parts))
+        for key in getattr(importlib.import_module(name), "HANDLERS", {}):
+            assert key not in keys, f"{key.name} is handled in {keys[key]} and {name}"
+            keys[key] = name
     return keys
 
 

@@ -8,14 +8,17 @@ from typing import Final
 from ottla.broker.config import BROKER_KEYS, TOPIC_KEYS
 
 ROOT: Final = Path(__file__).parents[2]
-TABLES: Final = ROOT / "python" / "ottla" / "common" / "config"
+TABLES: Final = tuple(
+    ROOT / "python" / "ottla" / "broker" / "config" / name
+    for name in ("__init__.py", "keys", "effective.py", "group.py", "topic.py")
+)
 OTHERS: Final = tuple(ROOT / "python" / "ottla" / name for name in ("client", "streams", "registry", "cli"))
 """They have keys of their own, some of the same name."""
 SOURCES: Final = "\n".join(
     path.read_text()
     for folder, pattern in (("python/ottla", "*.py"), ("rust", "*.rs"))
     for path in (ROOT / folder).rglob(pattern)
-    if not any(path.is_relative_to(folder) for folder in (TABLES, *OTHERS)) and "target" not in path.parts
+    if not any(path.is_relative_to(folder) for folder in (*TABLES, *OTHERS)) and "target" not in path.parts
 )
 STAND_INS: Final = {name for key in TOPIC_KEYS.values() if key.honoured for name, _ in key.synonyms}
 """Broker keys that are read through the topic key that they stand in for."""

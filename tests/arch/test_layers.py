@@ -13,7 +13,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "python" / "ottla"
-NATIVE_USERS = {"broker", "client", "common", "offline", "protocol", "streams", "testing", "transport"}
+NATIVE_USERS = {"_common", "_protocol", "broker", "client", "offline", "streams", "testing"}
 """Subpackages that may import `ottla._native`."""
 
 
@@ -40,8 +40,8 @@ def test_planted_violations_are_noticed(copied_tree: Path) -> None:
     """What `make check` says of the package as it is means something."""
     planted = {
         "errors.py": "from ottla._protocol import codec",
-        "common/planted.py": "import ottla._protocol.versions",
-        "protocol/planted.py": "import time\nimport trio",
+        "_common/planted.py": "import ottla._protocol.versions",
+        "_protocol/planted.py": "import time\nimport trio",
     }
     for module, source in planted.items():
         with (copied_tree / "ottla" / module).open("a") as file:

@@ -51,7 +51,7 @@ def test_a_plain_command_imports_no_more_than_it_needs() -> None:
         *("_distutils_hack", "sitecustomize", "usercustomize", "__main__"),
     }
     parts = {name.split(".")[1] for name in modules if name.startswith("ottla.")}
-    assert parts == {"_native", "cli", "client", "common", "errors", "protocol"}
+    assert parts == {"_common", "_config", "_native", "_protocol", "cli", "client", "errors"}
     messages = {name.rpartition(".")[2] for name in modules if name.startswith("ottla._protocol.messages.")}
     assert messages == {
         *("api_versions", "metadata", "find_coordinator", "describe_cluster", "describe_log_dirs"),

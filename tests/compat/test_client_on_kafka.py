@@ -37,7 +37,7 @@ def test_the_same_tests_pass(tmp_path: Path) -> None:
                 "pytest",
                 "-k",
                 "not trio and not avro",
-                *(f"tests/integration/{name}" for name in MODULES),
+                *(f"tests/client/integration/{name}" for name in MODULES),
             ],
             cwd=ROOT,
             env=os.environ | {"OTTLA_TEST_SERVERS": kafka.bootstrap},

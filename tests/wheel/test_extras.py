@@ -37,13 +37,13 @@ def connector(name: str, modules: str, settings: str = "") -> Extra:
 
 
 EXTRAS = {
-    "arrow": Extra("client.arrow", python("import ottla; ottla.scan('t', servers='{servers}').to_arrow()")),
+    "arrow": Extra("client._consumer.arrow", python("import ottla; ottla.scan('t', servers='{servers}').to_arrow()")),
     "avro": Extra(
-        "client.avro", python("from ottla.client import serializers; serializers.avro('http://r', '\"int\"')")
+        "client._avro", python("from ottla.client import serializers; serializers.avro('http://r', '\"int\"')")
     ),
     "cassandra": connector("CassandraSource", "cassandra"),
     "connect": Extra(
-        "common.asgi connect.runtime connect.convert connect.schema_converters connect.connectors.http_push "
+        "_http.asgi connect.runtime connect.convert connect.schema_converters connect.connectors.http_push "
         "connect.connectors.http_sink connect.connectors.monitoring.otlp",
         "ottla connect run lines.yaml --port 0 -b {servers}",
         "/connector-plugins",
@@ -51,7 +51,7 @@ EXTRAS = {
     "console": Extra("console", "ottla console --port 0 -b {servers}", "/"),
     "hdfs": connector("HdfsSink", "files.hdfs"),
     "kerberos": Extra(
-        "transport.kerberos",
+        "_auth.kerberos",
         python(
             "from ottla.client import Admin\nAdmin('k:1', security_protocol='SASL_PLAINTEXT', sasl_mechanism='GSSAPI')"
         ),
@@ -59,7 +59,7 @@ EXTRAS = {
     "mongodb": connector("MongoDbConnector", "mongodb"),
     "mysql": connector("MySqlConnector", "mysql"),
     "oauth": Extra(
-        "security.oauth",
+        "broker.security.core.oauth",
         python("import json, ottla\nwith ottla.embedded(settings=json.load(open('oauth.json'))): pass"),
     ),
     "opensearch": connector("OpenSearchSink", "opensearch"),
@@ -125,7 +125,7 @@ def test_every_extra_is_covered(installed: Environment) -> None:
     assert declared.keys() == {*EXTRAS, "dev"}
     installed.write("imports.py", IMPORT)
     served = " ".join(extra.modules for extra in EXTRAS.values())
-    for_developers = "testing.pytest_plugin protocol.generate protocol.later_schemas"
+    for_developers = "testing.pytest_plugin _protocol.generate _protocol.later_schemas"
     assert "ottla.offline.index_files" in installed.run(f"python imports.py except {served} {for_developers}").split()
 
 

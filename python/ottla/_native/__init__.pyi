@@ -8,14 +8,14 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import final
 
-from ottla._native._messages import *  # so is all of this
-from ottla._native._producing import *  # and this
-from ottla._native._quorum import *  # and this
-from ottla._native._records import *  # and of this
-from ottla._native._replication import *  # and this
-from ottla._native._simulation import *  # and this
-from ottla._native._tls import *  # and this
-from ottla._native._types import *  # every shape is part of this module, too
+from ottla._native._messages import *
+from ottla._native._producing import *
+from ottla._native._quorum import *
+from ottla._native._records import *
+from ottla._native._replication import *
+from ottla._native._simulation import *
+from ottla._native._tls import *
+from ottla._native._types import *
 
 def build_info() -> dict[str, str]:
     """What was built: version and profile. QUICK."""

@@ -28,7 +28,7 @@ OURS: Final[Mapping[str, Mapping[str, ConfigKey]]] = {
 }
 DEVIATING: Final = {deviation.name: deviation for deviation in DEVIATIONS}
 UNCHECKED: Final = {"controller.quorum.bootstrap.servers", "controller.quorum.voters", "authorizer.class.name"}
-"""Keys that Kafka checks in a way of its own; the voters are checked by `ottla.broker.config.roles`, the others do nothing."""
+"""Keys with a custom validator in Kafka. `config/roles.py` checks the voters; the others have no effect."""
 
 
 @pytest.mark.parametrize("kind", OURS)

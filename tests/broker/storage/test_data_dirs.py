@@ -17,7 +17,7 @@ from ottla.broker.storage.data_dirs import (
     open_data_dirs,
     same_directory,
 )
-from tests.broken_disk import break_disk, mend_disk
+from tests.kit.broken_disk import break_disk, mend_disk
 from tests.kit.native_lab import now_ms, wall_ms
 
 

@@ -1,6 +1,7 @@
 """What both brokers are asked, in this order, beginning with an empty cluster of one broker, number 1.
 
-`ask_kafka.py` puts it to a real Apache Kafka and keeps the answers; `tests/broker/controller/test_as_kafka.py` puts it to
+`ask_kafka.py` puts it to a real Apache Kafka and keeps the answers;
+`tests/broker/controller/test_as_kafka.py` puts it to
 our controller.
 """
 

@@ -69,12 +69,7 @@ def _run_preloaded() -> int:
 
 def _import_all() -> None:
     """Once for all seeds, also what a server imports only when it needs it."""
-    for name in (
-        "ottla._protocol",
-        "ottla.broker.network.handlers",
-        "ottla.broker.metadata",
-        "tests.simulation.cluster",
-    ):
+    for name in ("ottla._protocol", "ottla.broker", "tests.simulation.cluster"):
         for module in pkgutil.walk_packages(importlib.import_module(name).__path__, f"{name}."):
             if not module.name.endswith("__main__"):
                 importlib.import_module(module.name)

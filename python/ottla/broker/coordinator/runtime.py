@@ -1,6 +1,6 @@
 """Runs the shards of one internal topic: appends what they decide, parks their replies, wakes them in time.
 
-A shard (`ottla.broker.coordinator.core.shard`) decides everything; this module gives it a partition to write to, the high
+A shard (`core/shard.py`) decides everything; this module gives it a partition to write to, the high
 watermark, and a clock. `CoordinatorRuntime.ask` is the whole life of a request: the machine decides, its records are
 appended together with those of the requests that came with it, and the caller is called back when the reply's token
 comes up, which may be in the same call, when the high watermark has moved, when another member has spoken or when a

@@ -21,25 +21,25 @@ from ottla.broker.network.pending_reply import PendingReply
 Handler = Callable[[Any, Any], Any]
 
 FAMILIES: Final[Mapping[str, tuple[ApiKey, ...]]] = {
-    "acls": (ApiKey.DESCRIBE_ACLS, ApiKey.CREATE_ACLS, ApiKey.DELETE_ACLS),
-    "api_versions": (ApiKey.API_VERSIONS,),
-    "configs": (
+    "security.api": (ApiKey.DESCRIBE_ACLS, ApiKey.CREATE_ACLS, ApiKey.DELETE_ACLS),
+    "network.api": (ApiKey.API_VERSIONS,),
+    "controller.configs_api": (
         ApiKey.DESCRIBE_CONFIGS,
         ApiKey.ALTER_CONFIGS,
         ApiKey.INCREMENTAL_ALTER_CONFIGS,
         ApiKey.LIST_CONFIG_RESOURCES,
     ),
-    "topics": (ApiKey.CREATE_TOPICS, ApiKey.DELETE_TOPICS, ApiKey.CREATE_PARTITIONS),
-    "cluster": (ApiKey.METADATA, ApiKey.DESCRIBE_CLUSTER),
-    "consumer_group": (ApiKey.CONSUMER_GROUP_HEARTBEAT, ApiKey.CONSUMER_GROUP_DESCRIBE),
-    "elections": (
+    "controller.api": (ApiKey.CREATE_TOPICS, ApiKey.DELETE_TOPICS, ApiKey.CREATE_PARTITIONS),
+    "metadata.api": (ApiKey.METADATA, ApiKey.DESCRIBE_CLUSTER),
+    "groups.consumer.api": (ApiKey.CONSUMER_GROUP_HEARTBEAT, ApiKey.CONSUMER_GROUP_DESCRIBE),
+    "controller.elections_api": (
         ApiKey.ELECT_LEADERS,
         ApiKey.ALTER_PARTITION_REASSIGNMENTS,
         ApiKey.LIST_PARTITION_REASSIGNMENTS,
     ),
-    "features": (ApiKey.UPDATE_FEATURES, ApiKey.UNREGISTER_BROKER),
-    "find_coordinator": (ApiKey.FIND_COORDINATOR,),
-    "group": (
+    "controller.features_api": (ApiKey.UPDATE_FEATURES, ApiKey.UNREGISTER_BROKER),
+    "coordinator.api": (ApiKey.FIND_COORDINATOR,),
+    "groups.api": (
         ApiKey.JOIN_GROUP,
         ApiKey.SYNC_GROUP,
         ApiKey.HEARTBEAT,
@@ -51,44 +51,49 @@ FAMILIES: Final[Mapping[str, tuple[ApiKey, ...]]] = {
         ApiKey.LIST_GROUPS,
         ApiKey.DELETE_GROUPS,
     ),
-    "logs": (ApiKey.DELETE_RECORDS, ApiKey.DESCRIBE_LOG_DIRS, ApiKey.ALTER_REPLICA_LOG_DIRS),
-    "offsets": (ApiKey.LIST_OFFSETS, ApiKey.OFFSET_FOR_LEADER_EPOCH),
-    "producer_ids": (ApiKey.INIT_PRODUCER_ID,),
-    "quorum": (ApiKey.DESCRIBE_QUORUM, ApiKey.ADD_RAFT_VOTER, ApiKey.REMOVE_RAFT_VOTER, ApiKey.UNREGISTER_CONTROLLER),
-    "share_fetch": (ApiKey.SHARE_FETCH, ApiKey.SHARE_ACKNOWLEDGE),
-    "share_group": (
+    "storage.api": (ApiKey.DELETE_RECORDS, ApiKey.DESCRIBE_LOG_DIRS, ApiKey.ALTER_REPLICA_LOG_DIRS),
+    "replication.api": (ApiKey.LIST_OFFSETS, ApiKey.OFFSET_FOR_LEADER_EPOCH),
+    "transactions.producer_ids_api": (ApiKey.INIT_PRODUCER_ID,),
+    "controller.quorum_api": (
+        ApiKey.DESCRIBE_QUORUM,
+        ApiKey.ADD_RAFT_VOTER,
+        ApiKey.REMOVE_RAFT_VOTER,
+        ApiKey.UNREGISTER_CONTROLLER,
+    ),
+    "share.api": (ApiKey.SHARE_FETCH, ApiKey.SHARE_ACKNOWLEDGE),
+    "groups.share.api": (
         ApiKey.SHARE_GROUP_HEARTBEAT,
         ApiKey.SHARE_GROUP_DESCRIBE,
         ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS,
         ApiKey.ALTER_SHARE_GROUP_OFFSETS,
         ApiKey.DELETE_SHARE_GROUP_OFFSETS,
     ),
-    "share_group_state": (
+    "share.state_api": (
         ApiKey.INITIALIZE_SHARE_GROUP_STATE,
         ApiKey.READ_SHARE_GROUP_STATE,
         ApiKey.WRITE_SHARE_GROUP_STATE,
         ApiKey.DELETE_SHARE_GROUP_STATE,
         ApiKey.READ_SHARE_GROUP_STATE_SUMMARY,
     ),
-    "streams_group": (ApiKey.STREAMS_GROUP_HEARTBEAT, ApiKey.STREAMS_GROUP_DESCRIBE),
-    "transactions": (
+    "groups.streams.api": (ApiKey.STREAMS_GROUP_HEARTBEAT, ApiKey.STREAMS_GROUP_DESCRIBE),
+    "transactions.api": (
         ApiKey.ADD_PARTITIONS_TO_TXN,
         ApiKey.ADD_OFFSETS_TO_TXN,
         ApiKey.END_TXN,
         ApiKey.DESCRIBE_TRANSACTIONS,
         ApiKey.LIST_TRANSACTIONS,
     ),
-    "txn_offset_commit": (ApiKey.TXN_OFFSET_COMMIT,),
-    "transaction_markers": (ApiKey.WRITE_TXN_MARKERS, ApiKey.DESCRIBE_PRODUCERS),
-    "topic_partitions": (ApiKey.DESCRIBE_TOPIC_PARTITIONS,),
-    "quotas": (ApiKey.DESCRIBE_CLIENT_QUOTAS, ApiKey.ALTER_CLIENT_QUOTAS),
-    "tokens": (
+    "groups.txn_offset_commit_api": (ApiKey.TXN_OFFSET_COMMIT,),
+    "transactions.markers_api": (ApiKey.WRITE_TXN_MARKERS, ApiKey.DESCRIBE_PRODUCERS),
+    "metadata.topic_partitions_api": (ApiKey.DESCRIBE_TOPIC_PARTITIONS,),
+    "security.quotas_api": (ApiKey.DESCRIBE_CLIENT_QUOTAS, ApiKey.ALTER_CLIENT_QUOTAS),
+    "security.tokens_api": (
         ApiKey.CREATE_DELEGATION_TOKEN,
         ApiKey.RENEW_DELEGATION_TOKEN,
         ApiKey.EXPIRE_DELEGATION_TOKEN,
         ApiKey.DESCRIBE_DELEGATION_TOKEN,
     ),
-    "users": (
+    "security.users_api": (
         ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS,
         ApiKey.ALTER_USER_SCRAM_CREDENTIALS,
         ApiKey.SASL_HANDSHAKE,
@@ -102,7 +107,7 @@ FAMILY_OF: Final[Mapping[ApiKey, str]] = {api: family for family, apis in FAMILI
 @functools.cache
 def handler_of(api: ApiKey) -> Handler:
     """Import the family of `api` and return its handler."""
-    handlers: Mapping[ApiKey, Handler] = import_module(f"ottla.broker.network.handlers.{FAMILY_OF[api]}").HANDLERS
+    handlers: Mapping[ApiKey, Handler] = import_module(f"ottla.broker.{FAMILY_OF[api]}").HANDLERS
     return handlers[api]
 
 

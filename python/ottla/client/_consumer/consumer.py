@@ -387,7 +387,7 @@ class Consumer(Client, Generic[K, V]):
         retry: Retry | int = 0,
         dead_letter_topic: str | None = None,
     ) -> None:
-        """Await `handler(record)` for each record, so many at a time, until cancelled: see `ottla.client._consumer.running`.
+        """Await `handler(record)` for each record, with bounded concurrency, until cancelled.
 
         A record is committed when it and all before it are done with, whatever `enable_auto_commit` says.
 

@@ -17,7 +17,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.broker.storage.data_dirs import InvalidDataDirectory
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerFailed, BrokerProcess, EmbeddedBroker
-from tests.broken_disk import break_disk
+from tests.kit.broken_disk import break_disk
 from tests.kit.wire import ClosedByBroker, Wire
 
 NAMED = ApiVersionsRequest(client_software_name="wire", client_software_version="1.0")

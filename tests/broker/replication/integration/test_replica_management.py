@@ -23,7 +23,7 @@ from ottla.client._admin.configs import ResourceType
 from ottla.client.sync import Admin, Producer
 from ottla.errors import ErrorCode
 from ottla.testing.cluster import LocalCluster
-from tests.broken_disk import break_disk, mend_disk
+from tests.kit.broken_disk import break_disk, mend_disk
 from tests.kit.operating import (
     PATIENT,
     controller_port,

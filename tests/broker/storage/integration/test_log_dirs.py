@@ -16,7 +16,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.broker.coordinator.core.partitioning import partition_of
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerFailed, BrokerProcess
-from tests.broken_disk import break_disk, give_back, mend_disk, take_away
+from tests.kit.broken_disk import break_disk, give_back, mend_disk, take_away
 from tests.kit.wire import Wire
 
 TOPICS = [f"topic-{n}" for n in range(6)]

@@ -1,4 +1,4 @@
-"""The group coordinator's machine: one partition of `__consumer_offsets`, for `ottla.broker.coordinator.core.shard.Shard`."""
+"""The group coordinator's machine: one partition of `__consumer_offsets`, for a `Shard`."""
 
 from __future__ import annotations
 

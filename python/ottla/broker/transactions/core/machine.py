@@ -1,4 +1,4 @@
-"""The transaction coordinator's machine: one partition of `__transaction_state`, for `ottla.broker.coordinator.core.shard.Shard`.
+"""The transaction coordinator's machine: one partition of `__transaction_state`, for a `Shard`.
 
 Each request takes a transactional id one step further (`transaction`), on top of whatever was decided before, committed
 or not: the shard sends the reply when the step is committed. A decision to end a transaction is carried out once it is

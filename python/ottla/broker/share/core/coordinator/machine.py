@@ -1,4 +1,4 @@
-"""The share coordinator's machine: one partition of `__share_group_state`, for `ottla.broker.coordinator.core.shard.Shard`.
+"""The share coordinator's machine: one partition of `__share_group_state`, for a `Shard`.
 
 The group coordinator initialises and deletes the states of share partitions, their leaders read and write them. A write
 is an update on top of the last snapshot; after so many of them a snapshot is written instead, and what lies before the
