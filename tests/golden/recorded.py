@@ -28,7 +28,26 @@ def keep(path: Path, answers: Any) -> None:
     if difference is None:
         later.unlink(missing_ok=True)
     else:
-        later.write_text(json.dumps(difference, sort_keys=True) + "\n")
+        write_cases(later, difference, depth=2)
+
+
+def write_cases(path: Path, cases: Any, *, depth: int = 1) -> None:
+    """Write JSON with one case per line, so that a diff names the cases that changed.
+
+    Args:
+        depth: How many levels of objects and lists contain the cases. A case with many variants is split further.
+    """
+
+    def lines(value: Any, depth: int) -> str:
+        text = json.dumps(value)
+        is_split = bool(value) and (depth > 0 or len(text) > 4000)
+        if is_split and isinstance(value, dict):
+            return "{\n" + ",\n".join(f"{json.dumps(k)}: {lines(v, depth - 1)}" for k, v in value.items()) + "\n}"
+        if is_split and isinstance(value, list):
+            return "[\n" + ",\n".join(lines(item, depth - 1) for item in value) + "\n]"
+        return text
+
+    path.write_text(lines(cases, depth) + "\n")
 
 
 def difference_of(old: Any, new: Any) -> Any:

@@ -7,7 +7,6 @@ ACLs of its kind for them. With the further argument `refusals` it records those
 
 from __future__ import annotations
 
-import json
 import sys
 import time
 from pathlib import Path
@@ -22,6 +21,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.errors import ErrorCode
 from tests.golden.authorization.filled import VERSIONS, filled, refusals
 from tests.golden.authorization.requests import commit_of, requests
+from tests.golden.recorded import write_cases
 from tests.golden.wire import CLOSED, plain
 from tests.kit.wire import ClosedByBroker, Connection
 
@@ -166,9 +166,7 @@ def main(bootstrap: str, part: str = "answers") -> None:
     world = World((host, int(port)))
     time.sleep(1)
     answers = {kind: getattr(world, part)(kind) for kind in KINDS}
-    {"answers": ANSWERS, "refusals": REFUSALS}[part].write_text(
-        json.dumps(answers, sort_keys=True, separators=(",", ":")) + "\n"
-    )
+    write_cases({"answers": ANSWERS, "refusals": REFUSALS}[part], answers, depth=2)
     print(f"{sum(map(len, answers.values()))} answers")
 
 

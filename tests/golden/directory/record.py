@@ -7,7 +7,6 @@ from them is kept beside them.
 
 from __future__ import annotations
 
-import json
 import shutil
 import sys
 import time
@@ -16,6 +15,8 @@ from typing import Any
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+
+from tests.golden.recorded import write_cases
 
 HERE = Path(__file__).parent
 T0_MS = 1_700_000_000_000
@@ -88,7 +89,7 @@ def main(bootstrap: str, log_dir: str, copy: str = "") -> None:
         else:
             (fill_plain if topic == "plain" else fill_compact)(bootstrap)
             records = read(bootstrap, topic)
-            (HERE / f"{topic}.json").write_text("[\n" + ",\n".join(map(json.dumps, records)) + "\n]\n")
+            write_cases(HERE / f"{topic}.json", records)
 
 
 if __name__ == "__main__":

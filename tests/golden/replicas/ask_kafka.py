@@ -5,7 +5,6 @@ Written down: Apache Kafka 4.3.1. It takes some two minutes.
 
 from __future__ import annotations
 
-import json
 import subprocess
 import sys
 import tempfile
@@ -29,6 +28,7 @@ from ottla._protocol.messages.describe_cluster import DescribeClusterRequest
 from ottla._protocol.messages.describe_topic_partitions import DescribeTopicPartitionsRequest, TopicRequest
 from ottla._protocol.messages.list_partition_reassignments import ListPartitionReassignmentsRequest
 from ottla._protocol.versions import ApiKey
+from tests.golden.recorded import write_cases
 from tests.golden.replicas.scenario import ANSWERS, MIN_ISR, STEPS, TOPICS
 from tests.golden.wire import newest
 from tests.kit.wire import Connection
@@ -186,8 +186,7 @@ def main(lib: str) -> None:
             for node in kafka.nodes.values():
                 node.process.kill()
                 node.process.wait()
-    rows = ",\n".join(json.dumps(answer, sort_keys=True) for answer in answers)
-    ANSWERS.write_text(f"[\n{rows}\n]\n")
+    write_cases(ANSWERS, answers)
 
 
 if __name__ == "__main__":
