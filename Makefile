@@ -5,7 +5,8 @@
 #   make test         the Rust and Python tests, and SEEDS simulated clusters
 #   make test SLOW=1  also the longest tests and those that measure latency, as in CI
 #   make simulation   200 simulated clusters, and the planted bugs that they must find
-#   make check        formatters, types, lints and dependencies
+#   make check        formatters, types, lints, spelling and dependencies
+#   make coverage     line coverage of the Python package; `make hooks` installs the pre-commit hooks
 #   make check-wheel  the installed wheel, on each of PYTHONS
 #   make test-wheel   the CLI, client and Streams tests against that wheel, on the newest Python
 #   make compat       other projects' clients; `make connect` real databases and other servers
@@ -49,7 +50,7 @@ unexport VIRTUAL_ENV CONDA_PREFIX
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 
 .PHONY: run quick test announce-test test-rust test-simulation simulation test-python check wheel check-wheel test-wheel compat compat-tools \
-  connect connect-light connect-tools connect-demo bench profile soak fuzz fmt clean
+  connect connect-light connect-tools connect-demo bench profile soak fuzz coverage hooks fmt clean
 
 run: $(NATIVE)
 	@$(BIN)/ottla demo --logs-dir examples
@@ -138,6 +139,7 @@ $(DENY_ROOT)/bin/cargo-deny:
 check: $(NATIVE) $(TEST_DEPS) $(CHECK_DEPS) $(DENY_ROOT)/bin/cargo-deny
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+	$(BIN)/codespell *.md bench docs examples findings python rust scripts tests
 	$(BIN)/mypy
 	$(BIN)/python -m mypy.stubtest --ignore-unused-allowlist --allowlist tests/arch/stubtest-allowlist.txt ottla._native
 	$(BIN)/lint-imports
@@ -202,6 +204,15 @@ fuzz: $(NATIVE) $(TEST_DEPS) .venv/.group-fuzz
 	  mkdir -p corpus/$$name artifacts/$$name && \
 	  target/$(FUZZ_TARGET)/release/$$name corpus/$$name -artifact_prefix=artifacts/$$name/ \
 	    -max_total_time=$(FUZZ_SECONDS) -max_len=4096 -rss_limit_mb=1024 || exit 1; done
+
+# A reported figure, not a gate: tracing slows the servers down, so a test with a deadline may fail here.
+coverage: $(NATIVE) $(TEST_DEPS) .venv/.group-coverage
+	-$(BIN)/python -m pytest -m "$(ORDINARY) and not alone" $(OURS) --numprocesses $(TEST_WORKERS) --cov --cov-report= $(PYTEST_ARGS)
+	$(BIN)/coverage html --quiet --directory target/coverage
+	@echo "Line coverage: $$($(BIN)/coverage report --format total) %. Details: target/coverage/index.html"
+
+hooks: $(CHECK_DEPS) .venv/.group-hooks
+	$(BIN)/pre-commit install
 
 fmt: $(CHECK_DEPS)
 	$(BIN)/ruff format .

@@ -34,3 +34,16 @@ jobs:
       - run: make ${{ matrix.target }}
         env:
           SLOW: "1"
+
+  coverage:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14"
+      - uses: Swatinem/rust-cache@v2
+      - run: make coverage
+      - run: |
+          echo "Line coverage: $(.venv/bin/coverage report --format total) %" >> "$GITHUB_STEP_SUMMARY"
