@@ -41,7 +41,7 @@ NATIVE := .venv/.native-$(PROFILE)
 TEST_DEPS := .venv/.group-test
 CHECK_DEPS := .venv/.group-check
 COMPAT_DEPS := .venv/.group-compat
-RUST_SOURCES := Cargo.toml Cargo.lock $(shell find rust/ottla-core/src rust/ottla-io/src rust/ottla-python -name '*.rs' -o -name Cargo.toml)
+RUST_SOURCES := Cargo.toml Cargo.lock $(shell find rust/ottla-*/src -name '*.rs') $(wildcard rust/ottla-*/Cargo.toml rust/ottla-*/build.rs)
 
 # Tests start some two hundred interpreters, which compile everything again where they may not keep it.
 unexport PYTHONDONTWRITEBYTECODE

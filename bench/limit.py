@@ -1,4 +1,4 @@
-"""The machine's own limit, by `rust/ottla-core/examples/limit.rs`: what no broker can do for less."""
+"""The machine's own limit, by `rust/ottla-io/examples/limit.rs`: what no broker can do for less."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 
 RUNS = 3
-COMMAND = ["cargo", "run", "--quiet", "--release", "--package", "ottla-core", "--example", "limit", "--"]
+COMMAND = ["cargo", "run", "--quiet", "--release", "--package", "ottla-io", "--example", "limit", "--"]
 
 
 def measure(directory: Path) -> dict[str, float]:

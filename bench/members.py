@@ -1,6 +1,6 @@
 """Members of groups as a load: they join, notice rebalances by their heartbeats, take their assignment, and leave.
 
-All join at once in `rust/ottla-core/examples/members`, a compiled program, so that the brokers are measured and not
+All join at once in `rust/ottla-io/examples/members`, a compiled program, so that the brokers are measured and not
 their clients; what they leave behind, their ids and epochs, is what heartbeats are made of here.
 """
 

@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ottla_core::compression::{Codec, Compression, Decoder, compress, decompress};
+use ottla_record::compression::{Codec, Compression, Decoder, compress, decompress};
 
 const LIMIT_BYTES: usize = 1 << 20;
 /// What one piece may hold beyond the limit.

@@ -4,19 +4,18 @@
 //! The input is a list of steps: a byte that names one, a byte for it, and what that step takes of the rest.
 #![no_main]
 
-#[path = "../../ottla-core/tests/data_plane/support.rs"]
+#[path = "../../ottla-plane/tests/data_plane/support.rs"]
 #[allow(dead_code, reason = "its tests use the rest")]
 mod support;
 
 use libfuzzer_sys::fuzz_target;
-use ottla_core::data_plane::rules::ProduceRules;
-use ottla_core::data_plane::{Options, SessionId};
-use ottla_core::record::batch::{BATCH_OVERHEAD, Batches, stamp_crc};
-use ottla_core::storage::config::LogConfig;
-use ottla_core::storage::log_dir::PartitionId;
-use ottla_core::storage::sim_fs::{Effect, Operation};
-use ottla_core::types::Isolation;
-
+use ottla_log::config::LogConfig;
+use ottla_log::log_dir::PartitionId;
+use ottla_log::sim_fs::{Effect, Operation};
+use ottla_plane::data_plane::rules::ProduceRules;
+use ottla_plane::data_plane::{Options, SessionId};
+use ottla_record::batch::{BATCH_OVERHEAD, Batches, stamp_crc};
+use ottla_record::types::Isolation;
 use support::{Fetch, World, produce_to};
 
 const TOPICS: [&str; 3] = ["a", "b", "absent"];
@@ -28,7 +27,9 @@ struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
     fn byte(&mut self) -> u8 {
-        let Some((first, rest)) = self.0.split_first() else { return 0 };
+        let Some((first, rest)) = self.0.split_first() else {
+            return 0;
+        };
         self.0 = rest;
         *first
     }
@@ -53,7 +54,14 @@ fn sealed(content: &[u8]) -> Vec<u8> {
 }
 
 fn framed(key: i16, version: i16, body: &[u8]) -> Vec<u8> {
-    let head = [&key.to_be_bytes()[..], &version.to_be_bytes(), &[0; 4], &[0, 1, b'c'], body].concat();
+    let head = [
+        &key.to_be_bytes()[..],
+        &version.to_be_bytes(),
+        &[0; 4],
+        &[0, 1, b'c'],
+        body,
+    ]
+    .concat();
     [&(head.len() as u32).to_be_bytes()[..], &head].concat()
 }
 
@@ -141,10 +149,20 @@ fn step(world: &mut World, clients: &mut [SessionId], input: &mut Input<'_>) {
             clients[at] = world.connect();
         }
         9 => {
-            let operation = [Operation::Write, Operation::Sync, Operation::Truncate, Operation::Create];
+            let operation = [
+                Operation::Write,
+                Operation::Sync,
+                Operation::Truncate,
+                Operation::Create,
+            ];
             let suffix = [".log", "index", "", ".snapshot"][usize::from(detail >> 2) % 4];
             let errno = if detail & 0x80 == 0 { EIO } else { ENOSPC };
-            world.inject(suffix, operation[usize::from(detail) % 4], Effect::Fails(errno), u32::from(detail >> 4 & 3));
+            world.inject(
+                suffix,
+                operation[usize::from(detail) % 4],
+                Effect::Fails(errno),
+                u32::from(detail >> 4 & 3),
+            );
         }
         10 => {
             answer(world, client);
@@ -190,7 +208,10 @@ fuzz_target!(|data: &[u8]| {
         let mut expected = 0;
         for slice in read.slices {
             let mut bytes = vec![0; slice.len];
-            slice.file.read_exact_at(&mut bytes, slice.position).expect("a range that exists");
+            slice
+                .file
+                .read_exact_at(&mut bytes, slice.position)
+                .expect("a range that exists");
             for batch in Batches::new(&bytes) {
                 let batch = batch.expect("what was appended is a batch");
                 batch.verify_crc().expect("with its checksum");
@@ -203,6 +224,10 @@ fuzz_target!(|data: &[u8]| {
     for client in clients {
         world.plane.close_session(client);
     }
-    assert_eq!(world.plane.next_deadline_ms(), None, "something is kept for connections that are gone");
+    assert_eq!(
+        world.plane.next_deadline_ms(),
+        None,
+        "something is kept for connections that are gone"
+    );
     assert_eq!(world.plane.session_count(), 0);
 });

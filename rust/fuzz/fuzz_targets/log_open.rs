@@ -6,13 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
-use ottla_core::partition::{Partition, PartitionOptions};
-use ottla_core::record::batch::{BATCH_OVERHEAD, stamp_crc};
-use ottla_core::storage::config::LogConfig;
-use ottla_core::storage::fs::LogFs;
-use ottla_core::storage::log_dir::{LogDir, LogDirMeta, LogDirOptions, PartitionId};
-use ottla_core::storage::sim_fs::SimFs;
-use ottla_core::types::{TopicId, TopicPartition};
+use ottla_log::config::LogConfig;
+use ottla_log::fs::LogFs;
+use ottla_log::log_dir::{LogDir, LogDirMeta, LogDirOptions, PartitionId};
+use ottla_log::sim_fs::SimFs;
+use ottla_plane::partition::{Partition, PartitionOptions};
+use ottla_record::batch::{BATCH_OVERHEAD, stamp_crc};
+use ottla_record::types::{TopicId, TopicPartition};
 
 const NAMES: [&str; 14] = [
     "t-0/00000000000000000000.log",

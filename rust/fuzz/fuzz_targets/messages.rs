@@ -4,8 +4,8 @@
 use std::cell::Cell;
 
 use libfuzzer_sys::fuzz_target;
-use ottla_core::message::{Atom, Build, Field, Kind, MessageError, Shape, read};
-use ottla_core::wire::Reader;
+use ottla_record::message::{Atom, Build, Field, Kind, MessageError, Shape, read};
+use ottla_record::wire::Reader;
 
 const FIELDS_MAX: u8 = 6;
 const DEPTH_MAX: usize = 3;
@@ -81,5 +81,8 @@ fuzz_target!(|data: &[u8]| {
         assert!(reader.position() <= body.len());
     }
     // Whatever has no parts takes a byte, and each struct has a first field that may be a struct again.
-    assert!(made.0.get() <= (body.len() + 1) * (DEPTH_MAX + 2), "more was made than the bytes can say");
+    assert!(
+        made.0.get() <= (body.len() + 1) * (DEPTH_MAX + 2),
+        "more was made than the bytes can say"
+    );
 });

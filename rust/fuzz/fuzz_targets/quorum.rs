@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use ottla_core::quorum::snapshot::SnapshotId;
-use ottla_core::quorum::{entry, message, snapshot};
-use ottla_core::record::batch::{BATCH_OVERHEAD, BatchView, stamp_crc};
+use ottla_quorum::snapshot::SnapshotId;
+use ottla_quorum::{entry, message, snapshot};
+use ottla_record::batch::{BATCH_OVERHEAD, BatchView, stamp_crc};
 
 fuzz_target!(|data: &[u8]| {
     let bytes = Bytes::copy_from_slice(data);

@@ -4,11 +4,11 @@
 
 use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
-use ottla_core::compression::{Codec, Compression};
-use ottla_core::record::batch::{BATCH_OVERHEAD, Batches, TimestampType, stamp_crc};
-use ottla_core::record::control::TransactionMarker;
-use ottla_core::record::records::Records;
-use ottla_core::record::validate::{Origin, TopicCompression, ValidateContext, validate_produce};
+use ottla_record::batch::{BATCH_OVERHEAD, Batches, TimestampType, stamp_crc};
+use ottla_record::compression::{Codec, Compression};
+use ottla_record::control::TransactionMarker;
+use ottla_record::records::Records;
+use ottla_record::validate::{Origin, TopicCompression, ValidateContext, validate_produce};
 
 const EXPANSION_LIMIT_BYTES: usize = 1 << 20;
 

@@ -3,11 +3,11 @@
 
 use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
-use ottla_core::session::fetch::FetchRequest;
-use ottla_core::session::header::{FETCH, PRODUCE, RequestHeader};
-use ottla_core::session::pipeline::{Session, Step};
-use ottla_core::session::produce::ProduceRequest;
-use ottla_core::wire::Reader;
+use ottla_plane::session::fetch::FetchRequest;
+use ottla_plane::session::header::{FETCH, PRODUCE, RequestHeader};
+use ottla_plane::session::pipeline::{Session, Step};
+use ottla_plane::session::produce::ProduceRequest;
+use ottla_record::wire::Reader;
 
 const FRAME_MAX_BYTES: usize = 1 << 20;
 

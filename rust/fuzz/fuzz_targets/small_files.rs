@@ -2,13 +2,13 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ottla_core::storage::checkpoint::{decode_offsets, encode_offsets};
-use ottla_core::storage::index::IndexEntries;
-use ottla_core::storage::meta::{decode_uuid, encode_uuid};
-use ottla_core::storage::offset_index::OffsetEntry;
-use ottla_core::storage::producer_state::ProducerState;
-use ottla_core::storage::time_index::TimeEntry;
-use ottla_core::storage::txn_index::AbortedTxnRow;
+use ottla_log::checkpoint::{decode_offsets, encode_offsets};
+use ottla_log::index::IndexEntries;
+use ottla_log::meta::{decode_uuid, encode_uuid};
+use ottla_log::offset_index::OffsetEntry;
+use ottla_log::producer_state::ProducerState;
+use ottla_log::time_index::TimeEntry;
+use ottla_log::txn_index::AbortedTxnRow;
 
 fuzz_target!(|data: &[u8]| {
     if let Ok(text) = std::str::from_utf8(data) {

@@ -2,7 +2,7 @@
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use ottla_core::data_plane::Now;
+use ottla_plane::data_plane::Now;
 
 /// Where the time comes from.
 #[derive(Debug, Clone, Copy)]

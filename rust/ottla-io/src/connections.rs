@@ -10,10 +10,10 @@ use std::time::Instant;
 use bytes::BytesMut;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Registry, Token};
-use ottla_core::data_plane::permissions::Action;
-use ottla_core::data_plane::{DataPlane, Now, SessionId};
-use ottla_core::session::admission::Admission as LetIn;
-use ottla_core::session::output::Chunk;
+use ottla_plane::data_plane::permissions::Action;
+use ottla_plane::data_plane::{DataPlane, Now, SessionId};
+use ottla_plane::session::admission::Admission as LetIn;
+use ottla_plane::session::output::Chunk;
 use rustls::ServerConfig;
 
 use crate::admission::{Admission, Limits, Room};

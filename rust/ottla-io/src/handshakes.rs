@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Weak};
 
-use ottla_core::data_plane::SessionId;
+use ottla_plane::data_plane::SessionId;
 use parking_lot::Mutex;
 
 use crate::tls::Tls;

@@ -2,8 +2,8 @@
 
 use std::mem;
 
-use ottla_core::data_plane::{Refused, SessionId};
-use ottla_core::session::standing::Standing;
+use ottla_plane::data_plane::{Refused, SessionId};
+use ottla_plane::session::standing::Standing;
 use parking_lot::Mutex;
 
 /// Something to be done for a connection.

@@ -7,7 +7,7 @@
 //!                   └── writers of the log directories: what is written is acknowledged
 //! ```
 //!
-//! The thread owns the connections (`connections`) and steps the data plane of `ottla-core`, both under one lock, which it
+//! The thread owns the connections (`connections`) and steps the data plane of `ottla-plane`, both under one lock, which it
 //! lets go of between two connections. The control plane (Python) hands answers over in an inbox, and takes what it must
 //! know from a queue: one wake-up for however much there is. Without the thread an owner steps the same code with clocks of
 //! his own, as simulations do.

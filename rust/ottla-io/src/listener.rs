@@ -4,7 +4,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 
-use ottla_core::session::admission::Admission;
+use ottla_plane::session::admission::Admission;
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use rustls::ServerConfig;

@@ -10,8 +10,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use mio::{Events, Poll, Waker};
-use ottla_core::data_plane::{DataPlane, SessionId};
-use ottla_core::record::clock_shift::ClockShift;
+use ottla_plane::data_plane::{DataPlane, SessionId};
+use ottla_record::clock_shift::ClockShift;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::clock::Clock;
@@ -309,7 +309,7 @@ impl Plane {
 
 impl Connections {
     /// Connections for which something happened elsewhere.
-    fn take_touched(&mut self, now: ottla_core::data_plane::Now) -> Vec<SessionId> {
+    fn take_touched(&mut self, now: ottla_plane::data_plane::Now) -> Vec<SessionId> {
         let mut touched = self.core.poll(now);
         for (session_id, result) in self.warmer.drain() {
             let Some(connection) = self.all.get_mut(&session_id) else {

@@ -8,10 +8,10 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use ottla_core::data_plane::{SessionId, Unverified};
-use ottla_core::platform::Notifier;
-use ottla_core::session::pipeline::ControlRequest;
-use ottla_core::types::TopicPartition;
+use ottla_log::platform::Notifier;
+use ottla_plane::data_plane::{SessionId, Unverified};
+use ottla_plane::session::pipeline::ControlRequest;
+use ottla_record::types::TopicPartition;
 use parking_lot::Mutex;
 
 /// With so much in the queue, nobody is accepted, and who sends control requests is not read.

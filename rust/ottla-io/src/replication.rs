@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use ottla_core::partition::{BrokerEpochs, Partition};
-use ottla_core::platform::Notifier;
-use ottla_core::replication::{Fetcher, FetcherOptions};
+use ottla_log::platform::Notifier;
+use ottla_plane::partition::{BrokerEpochs, Partition};
+use ottla_plane::replication::{Fetcher, FetcherOptions};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 

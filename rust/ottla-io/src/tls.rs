@@ -5,8 +5,8 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use ottla_core::partition::FileSlice;
-use ottla_core::session::output::{Chunk, Output};
+use ottla_plane::partition::FileSlice;
+use ottla_plane::session::output::{Chunk, Output};
 use rustix::buffer::spare_capacity;
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags, recv, sendmsg};

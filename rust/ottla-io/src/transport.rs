@@ -7,9 +7,9 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::sync::{Arc, Weak};
 
 use bytes::{BufMut, BytesMut};
-use ottla_core::partition::FileSlice;
-use ottla_core::platform;
-use ottla_core::session::output::{Chunk, Output};
+use ottla_log::platform;
+use ottla_plane::partition::FileSlice;
+use ottla_plane::session::output::{Chunk, Output};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags, recv, sendmsg};
 

@@ -4,7 +4,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
-use ottla_core::data_plane::{Now, SessionId};
+use ottla_plane::data_plane::{Now, SessionId};
 
 use crate::connections::Connections;
 use crate::transport::{Received, Sent};
@@ -255,7 +255,7 @@ impl Connections {
             return false;
         }
         // Producers and consumers go on while the control plane has too much to do.
-        let asks = |session: &mut ottla_core::session::pipeline::Session| !session.is_served_here();
+        let asks = |session: &mut ottla_plane::session::pipeline::Session| !session.is_served_here();
         if self.queue.is_full() && self.core.session(session_id).is_some_and(asks) {
             self.held_back.push(session_id);
             return false;

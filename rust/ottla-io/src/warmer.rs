@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ottla_core::data_plane::SessionId;
-use ottla_core::partition::FileSlice;
+use ottla_plane::data_plane::SessionId;
+use ottla_plane::partition::FileSlice;
 
 /// How much is read at a time.
 const READ_BYTES: usize = 128 * 1024;

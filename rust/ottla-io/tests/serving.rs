@@ -1,6 +1,6 @@
 //! Clients on real sockets, a log directory whose disk is simulated, and a control plane that is a test.
 
-#[path = "../../ottla-core/tests/data_plane/support.rs"]
+#[path = "../../ottla-plane/tests/data_plane/support.rs"]
 #[allow(dead_code)]
 mod support;
 
@@ -10,20 +10,20 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ottla_core::data_plane::rules::ProduceRules;
-use ottla_core::data_plane::validation::Validator;
-use ottla_core::data_plane::{DataPlane, Options, SessionId};
-use ottla_core::partition::{Partition, PartitionOptions};
-use ottla_core::session::admission::Admission;
-use ottla_core::session::pipeline::ControlRequest;
-use ottla_core::storage::config::LogConfig;
-use ottla_core::storage::log_dir::{LogDir, LogDirMeta, LogDirOptions};
-use ottla_core::storage::sim_fs::SimFs;
-use ottla_core::types::TopicPartition;
 use ottla_io::Plane;
 use ottla_io::admission::Limits;
 use ottla_io::inbox::Command;
 use ottla_io::queue::{News, Refused};
+use ottla_log::config::LogConfig;
+use ottla_log::log_dir::{LogDir, LogDirMeta, LogDirOptions};
+use ottla_log::sim_fs::SimFs;
+use ottla_plane::data_plane::rules::ProduceRules;
+use ottla_plane::data_plane::validation::Validator;
+use ottla_plane::data_plane::{DataPlane, Options, SessionId};
+use ottla_plane::partition::{Partition, PartitionOptions};
+use ottla_plane::session::admission::Admission;
+use ottla_plane::session::pipeline::ControlRequest;
+use ottla_record::types::TopicPartition;
 use support::{Fetch, WALL_MS, fetch_result, one_record, owed_request, produce, produce_result, topic_id};
 
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::os::fd::{BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 
-use ottla_core::data_plane::{Refused, SessionId, Unverified};
-use ottla_core::session::pipeline::ControlRequest;
-use ottla_core::session::standing::{CacheUse, Standing};
 use ottla_io::queue::News;
+use ottla_plane::data_plane::{Refused, SessionId, Unverified};
+use ottla_plane::session::pipeline::ControlRequest;
+use ottla_plane::session::standing::{CacheUse, Standing};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;

@@ -1,4 +1,4 @@
-//! `DataPlane`: convert, call `ottla_core::data_plane` under the lock of the I/O thread, convert.
+//! `DataPlane`: convert, call `ottla_plane::data_plane` under the lock of the I/O thread, convert.
 
 #![allow(clippy::needless_pass_by_value)] // arguments come from Python as owned values
 
@@ -9,18 +9,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::available_parallelism;
 
-use ottla_core::data_plane::validation::Validator;
-use ottla_core::data_plane::{DataPlane as Core, Options, SessionId};
-use ottla_core::error::Error;
-use ottla_core::partition::PartitionOptions;
-use ottla_core::platform::Notifier;
-use ottla_core::record::clock_shift::ClockShift;
-use ottla_core::storage::log_dir::LogDir;
-use ottla_core::types::{TopicId, TopicPartition};
 use ottla_io::Plane;
 use ottla_io::admission::Limits;
 use ottla_io::inbox::Command;
 use ottla_io::replication::ReplicaFetchers;
+use ottla_log::error::Error;
+use ottla_log::log_dir::LogDir;
+use ottla_log::platform::Notifier;
+use ottla_plane::data_plane::validation::Validator;
+use ottla_plane::data_plane::{DataPlane as Core, Options, SessionId};
+use ottla_plane::partition::PartitionOptions;
+use ottla_record::clock_shift::ClockShift;
+use ottla_record::types::{TopicId, TopicPartition};
 use pyo3::exceptions::{PyIndexError, PyKeyError, PyOSError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};

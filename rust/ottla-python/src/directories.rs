@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use ottla_core::error::Error;
-use ottla_core::storage::log_dir::{LogDir, LogDirOptions};
+use ottla_log::error::Error;
+use ottla_log::log_dir::{LogDir, LogDirOptions};
 
 use crate::simulation::{SimulatedDisk, file_system};
 

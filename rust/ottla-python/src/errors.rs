@@ -1,6 +1,6 @@
 //! Errors of the core as Python's.
 
-use ottla_core::error::Error;
+use ottla_log::error::Error;
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;

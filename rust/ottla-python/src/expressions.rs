@@ -1,6 +1,6 @@
 //! Regular expressions of clients.
 
-use ottla_core::expressions;
+use ottla_plane::expressions;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedStr;

@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use ottla_core::compression::EXPANSION_LIMIT_BYTES;
-use ottla_core::record::batch::BatchView;
-use ottla_core::record::builder::{BatchOptions, NewRecord, build_batch};
-use ottla_core::record::fetched::{FetchedBatch, read_fetched};
-use ottla_core::record::records::Record;
+use ottla_client::fetched::{FetchedBatch, read_fetched};
+use ottla_record::batch::BatchView;
+use ottla_record::builder::{BatchOptions, NewRecord, build_batch};
+use ottla_record::compression::EXPANSION_LIMIT_BYTES;
+use ottla_record::records::Record;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;

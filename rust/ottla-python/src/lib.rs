@@ -1,4 +1,4 @@
-//! `ottla._native`: converts, calls `ottla_core`, converts.
+//! `ottla._native`: converts arguments, calls the other crates, and converts results.
 #![allow(missing_docs)] // the documentation of every item is in python/ottla/_native.pyi
 
 mod allocator;

@@ -6,10 +6,10 @@
 use std::os::fd::{BorrowedFd, RawFd};
 use std::time::Instant;
 
-use ottla_core::compression::Compression;
-use ottla_core::record::accumulator::{Accumulator, ProducerBatch};
-use ottla_core::record::builder::BatchOptions;
-use ottla_core::record::sequences::Sequences;
+use ottla_client::accumulator::{Accumulator, ProducerBatch};
+use ottla_client::sequences::Sequences;
+use ottla_record::builder::BatchOptions;
+use ottla_record::compression::Compression;
 use rustix::net::{SendFlags, send};
 
 /// The client thread compresses and writes larger batches.

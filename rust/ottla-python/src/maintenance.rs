@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use ottla_core::error::Error;
-use ottla_core::log_cleaner::{CleanProgress, CleanStats, LogCleaner};
-use ottla_core::partition::Partition;
-use ottla_core::storage::log_dir::LogDir;
 use ottla_io::Plane;
+use ottla_log::error::Error;
+use ottla_log::log_dir::LogDir;
+use ottla_plane::log_cleaner::{CleanProgress, CleanStats, LogCleaner};
+use ottla_plane::partition::Partition;
 use pyo3::exceptions::PyIndexError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;

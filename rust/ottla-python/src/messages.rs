@@ -1,11 +1,11 @@
-//! Messages and records of internal topics for Python: `ottla_core::message` with Python's objects.
+//! Messages and records of internal topics for Python: `ottla_record::message` with Python's objects.
 
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::HashMap;
 
-use ottla_core::message::{Atom, Build, Field, Inspect, Kind, MessageError, Shape, read, write};
-use ottla_core::wire::{Reader, Writer};
+use ottla_record::message::{Atom, Build, Field, Inspect, Kind, MessageError, Shape, read, write};
+use ottla_record::wire::{Reader, Writer};
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::{PyOverflowError, PyValueError};
 use pyo3::ffi;

@@ -1,7 +1,7 @@
 //! The data plane's counters as Python has them (`DataPlaneMetrics`).
 
-use ottla_core::data_plane::metrics::{ApiMetrics, LATENCY_BUCKETS_US};
 use ottla_io::Plane;
+use ottla_plane::data_plane::metrics::{ApiMetrics, LATENCY_BUCKETS_US};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 

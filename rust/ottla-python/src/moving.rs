@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use ottla_core::partition::LogMove as Core;
-use ottla_core::storage::log_dir::PartitionId;
 use ottla_io::Plane;
+use ottla_log::log_dir::PartitionId;
+use ottla_plane::partition::LogMove as Core;
 use pyo3::exceptions::{PyIndexError, PyKeyError};
 use pyo3::prelude::*;
 

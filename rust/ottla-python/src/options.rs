@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
-use ottla_core::data_plane::Options;
-use ottla_core::data_plane::rules::ProduceRules;
-use ottla_core::replication::FetcherOptions;
-use ottla_core::storage::config::LogConfig;
+use ottla_log::config::LogConfig;
+use ottla_plane::data_plane::Options;
+use ottla_plane::data_plane::rules::ProduceRules;
+use ottla_plane::replication::FetcherOptions;
 use pyo3::prelude::*;
 
 use crate::errors::into_py;

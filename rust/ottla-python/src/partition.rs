@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use ottla_core::partition::{
+use ottla_io::Plane;
+use ottla_log::producer_state::Checks;
+use ottla_log::verification::{Guard, Verified};
+use ottla_plane::partition::{
     AppendState, Appended, EpochEndOffset, LogEnd, Partition as CorePartition, PartitionOffsets as CoreOffsets,
 };
-use ottla_core::record::control::{MarkerType, TransactionMarker};
-use ottla_core::record::validate::{Origin, ValidatedBatch, validate_produce};
-use ottla_core::storage::producer_state::Checks;
-use ottla_core::storage::verification::{Guard, Verified};
-use ottla_core::types::Isolation;
-use ottla_io::Plane;
+use ottla_record::control::{MarkerType, TransactionMarker};
+use ottla_record::types::Isolation;
+use ottla_record::validate::{Origin, ValidatedBatch, validate_produce};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -243,9 +243,9 @@ impl Partition {
                 .core
                 .read(offset, max_bytes, Isolation::ReadUncommitted, true, -1, -1)?;
             read.to_bytes()
-                .map_err(ottla_core::error::Error::storage("reading records"))
+                .map_err(ottla_log::error::Error::storage("reading records"))
         });
-        let bytes = read.map_err(|error: ottla_core::error::Error| into_py(py, &error))?;
+        let bytes = read.map_err(|error: ottla_log::error::Error| into_py(py, &error))?;
         Ok(PyBytes::new(py, &bytes))
     }
 

@@ -1,7 +1,7 @@
 //! What Python says of who may do what, as the core takes it.
 
-use ottla_core::data_plane::permissions::Action;
-use ottla_core::session::admission::Admission;
+use ottla_plane::data_plane::permissions::Action;
+use ottla_plane::session::admission::Admission;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ottla_core::error::Error;
-use ottla_core::partition::{Partition, PartitionOptions};
-use ottla_core::storage::log_dir::{LogDir, PartitionId};
+use ottla_log::error::Error;
+use ottla_log::log_dir::{LogDir, PartitionId};
+use ottla_plane::partition::{Partition, PartitionOptions};
 
 /// A disk that takes longer than this to make a directory gets no further partitions meanwhile, in ms.
 const HELD_UP_AFTER_MS: i64 = 1000;

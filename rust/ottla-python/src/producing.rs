@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use ottla_core::compression::{Codec, Compression};
-use ottla_core::record::accumulator::{Accumulator, AccumulatorOptions, ProducerBatch, Refusal};
-use ottla_core::record::builder::{BatchOptions, NewRecord};
-use ottla_core::record::sequences::Sequences;
+use ottla_client::accumulator::{Accumulator, AccumulatorOptions, ProducerBatch, Refusal};
+use ottla_client::sequences::Sequences;
+use ottla_record::builder::{BatchOptions, NewRecord};
+use ottla_record::compression::{Codec, Compression};
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyIterator, PyString, PyTuple};

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use ottla_core::quorum::{Event, JobDone, LogWriter, PersistJob, Quorum, QuorumConfig, QuorumError, Voter};
+use ottla_quorum::{Event, JobDone, LogWriter, PersistJob, Quorum, QuorumConfig, QuorumError, Voter};
 use pyo3::create_exception;
 use pyo3::exceptions::{PyException, PyOSError, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;

@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
-use ottla_core::compression::{Codec, Compression};
-use ottla_core::record::batch::{BatchError, BatchView, Batches, TimestampType};
-use ottla_core::record::builder::{BatchBuilder, BatchOptions, NewRecord};
-use ottla_core::record::legacy::all_to_v2;
-use ottla_core::record::partitioner;
-use ottla_core::record::records::{Record, Records, RecordsError};
-use ottla_core::storage::damage;
-use ottla_core::storage::fs::{LogFs, OpenMode};
-use ottla_core::storage::real_fs::RealFs;
+use ottla_client::partitioner;
+use ottla_log::damage;
+use ottla_log::fs::{LogFs, OpenMode};
+use ottla_log::real_fs::RealFs;
+use ottla_record::batch::{BatchError, BatchView, Batches, TimestampType};
+use ottla_record::builder::{BatchBuilder, BatchOptions, NewRecord};
+use ottla_record::compression::{Codec, Compression};
+use ottla_record::legacy::all_to_v2;
+use ottla_record::records::{Record, Records, RecordsError};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
@@ -123,7 +123,7 @@ impl RecordBatch {
 }
 
 #[pyfunction]
-#[pyo3(signature = (data, *, check_crc=true, expansion_limit_bytes=ottla_core::compression::EXPANSION_LIMIT_BYTES))]
+#[pyo3(signature = (data, *, check_crc=true, expansion_limit_bytes=ottla_record::compression::EXPANSION_LIMIT_BYTES))]
 pub fn decode_batches(
     py: Python<'_>,
     data: &[u8],

@@ -8,13 +8,13 @@ use std::os::fd::{AsFd, AsRawFd, FromRawFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ottla_core::error::Error;
-use ottla_core::partition::{FollowerRole, LeaderRole};
-use ottla_core::platform::Notifier;
-use ottla_core::types::TopicId;
 use ottla_io::Plane;
 use ottla_io::link::Link;
 use ottla_io::replication::ReplicaFetchers;
+use ottla_log::error::Error;
+use ottla_log::platform::Notifier;
+use ottla_plane::partition::{FollowerRole, LeaderRole};
+use ottla_record::types::TopicId;
 use pyo3::exceptions::{PyKeyError, PyOSError};
 use pyo3::prelude::*;
 

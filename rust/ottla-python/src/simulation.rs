@@ -5,9 +5,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use ottla_core::storage::fs::LogFs;
-use ottla_core::storage::real_fs::RealFs;
-use ottla_core::storage::sim_fs::{Crash, Effect, Fault, Operation, SimFs};
+use ottla_log::fs::LogFs;
+use ottla_log::real_fs::RealFs;
+use ottla_log::sim_fs::{Crash, Effect, Fault, Operation, SimFs};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 

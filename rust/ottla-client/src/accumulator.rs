@@ -1,0 +1,585 @@
+//! Records of a producer that wait to be sent: a queue of batches for each partition.
+//!
+//! A batch is ready when it is full, has lingered, follows another one, or when memory runs out. One batch of a
+//! partition is under way at a time, so that the sequences of an idempotent producer stay in order whatever is sent
+//! again. (Kafka allows five. Batches that grow meanwhile make up for it.)
+//!
+//! Records without a key go to one partition until it has got as much as a batch, then to another one by chance
+//! (KIP-794).
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
+
+use ottla_record::builder::NewRecord;
+
+use crate::partitioner::murmur2;
+pub use crate::producer_batch::ProducerBatch;
+
+/// More than length, deltas and counts of a record take.
+const RECORD_OVERHEAD_BYTES: usize = 32;
+/// After so many bytes at most, records without a key go elsewhere (Kafka: the default of `batch.size`).
+const STICKY_BYTES_MAX: usize = 16 << 10;
+
+/// Limits of an accumulator.
+#[derive(Clone, Copy, Debug)]
+pub struct AccumulatorOptions {
+    /// A batch takes no more records from here on; a single record may be larger.
+    pub batch_bytes_max: usize,
+    /// `append` says `Full` from here on.
+    pub memory_bytes_max: usize,
+    /// Larger records are refused.
+    pub record_bytes_max: usize,
+    /// How long a batch waits for more records.
+    pub linger_ms: i64,
+    /// After so long a batch is given up.
+    pub delivery_timeout_ms: i64,
+}
+
+/// Why a record was not taken.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Refusal {
+    /// `set_leaders` has not told of the topic.
+    UnknownTopic,
+    /// The topic has no such partition.
+    UnknownPartition,
+    /// There is no room until a batch is acknowledged or given up.
+    Full,
+    /// The record alone exceeds `record_bytes_max`.
+    TooLarge,
+}
+
+/// Where a record went.
+pub struct Appended<'a, H> {
+    /// Of the batch.
+    pub handle: &'a H,
+    /// Of the record in the batch.
+    pub index: i32,
+    /// There is something to send earlier than `next_ready_ms` said last.
+    pub is_earlier: bool,
+}
+
+struct Queue<H> {
+    batches: VecDeque<ProducerBatch<H>>,
+    in_flight: bool,
+    leader_id: i32,
+    usual_bytes: usize,
+}
+
+struct Topic<H> {
+    name: Arc<str>,
+    /// 0: metadata does not name it. Its batches wait, and it takes no more.
+    partition_count: usize,
+    queues: Vec<Queue<H>>,
+    sticky: usize,
+    sticky_bytes: usize,
+}
+
+/// See the head of this file.
+pub struct Accumulator<H> {
+    options: AccumulatorOptions,
+    topics: Vec<Topic<H>>,
+    by_name: HashMap<Arc<str>, usize>,
+    last_topic: usize,
+    buffered_bytes: usize,
+    /// Batches that are neither acknowledged nor given up, by serial.
+    live: BTreeMap<u64, u32>,
+    next_serial: u64,
+    is_exhausted: bool,
+    rests_until_ms: i64,
+    chance: u64,
+}
+
+impl<H> Accumulator<H> {
+    /// An empty one. `seed` chooses the partitions of records without a key.
+    pub fn new(options: AccumulatorOptions, seed: u64) -> Self {
+        Self {
+            options,
+            topics: Vec::new(),
+            by_name: HashMap::new(),
+            last_topic: 0,
+            buffered_bytes: 0,
+            live: BTreeMap::new(),
+            next_serial: 0,
+            is_exhausted: false,
+            rests_until_ms: i64::MAX,
+            chance: seed | 1,
+        }
+    }
+
+    /// Takes metadata in: the leader of each partition, -1 where there is none. No partitions: the topic is gone.
+    pub fn set_leaders(&mut self, topic: &str, leader_ids: &[i32]) {
+        let index = self.by_name.get(topic).copied().unwrap_or_else(|| {
+            let name: Arc<str> = topic.into();
+            self.by_name.insert(Arc::clone(&name), self.topics.len());
+            self.topics.push(Topic {
+                name,
+                partition_count: 0,
+                queues: Vec::new(),
+                sticky: usize::MAX,
+                sticky_bytes: usize::MAX,
+            });
+            self.topics.len() - 1
+        });
+        let topic = &mut self.topics[index];
+        topic.partition_count = leader_ids.len();
+        while topic.queues.len() < leader_ids.len() {
+            topic.queues.push(Queue {
+                batches: VecDeque::new(),
+                in_flight: false,
+                leader_id: -1,
+                usual_bytes: 0,
+            });
+        }
+        for (partition, queue) in topic.queues.iter_mut().enumerate() {
+            queue.leader_id = leader_ids.get(partition).copied().unwrap_or(-1);
+        }
+        self.rests_until_ms = i64::MAX;
+    }
+
+    fn find(&mut self, name: &str) -> Option<usize> {
+        if self
+            .topics
+            .get(self.last_topic)
+            .is_none_or(|topic| &*topic.name != name)
+        {
+            self.last_topic = *self.by_name.get(name)?;
+        }
+        (self.topics[self.last_topic].partition_count > 0).then_some(self.last_topic)
+    }
+
+    /// Takes a record. `handle` makes that of a new batch, from topic and partition.
+    ///
+    /// # Errors
+    /// See `Refusal`; nothing was taken then.
+    pub fn append(
+        &mut self,
+        topic: &str,
+        partition: Option<i32>,
+        record: &NewRecord<'_>,
+        now_ms: i64,
+        handle: impl FnOnce(&Arc<str>, i32) -> H,
+    ) -> Result<Appended<'_, H>, Refusal> {
+        let index = self.find(topic).ok_or(Refusal::UnknownTopic)?;
+        let size_bytes = RECORD_OVERHEAD_BYTES
+            + record.key.map_or(0, <[u8]>::len)
+            + record.value.map_or(0, <[u8]>::len)
+            + record
+                .headers
+                .iter()
+                .map(|(key, value)| key.len() + value.map_or(0, <[u8]>::len) + 10)
+                .sum::<usize>();
+        if size_bytes > self.options.record_bytes_max {
+            return Err(Refusal::TooLarge);
+        }
+        if self.buffered_bytes >= self.options.memory_bytes_max {
+            self.is_exhausted = true;
+            return Err(Refusal::Full);
+        }
+        let partition = match (partition, record.key) {
+            (Some(partition), _) => usize::try_from(partition).map_err(|_| Refusal::UnknownPartition)?,
+            (None, Some(key)) => (murmur2(key) & 0x7fff_ffff) as usize % self.topics[index].partition_count,
+            (None, None) => self.stick(index, size_bytes),
+        };
+        let topic = &mut self.topics[index];
+        if partition >= topic.partition_count {
+            return Err(Refusal::UnknownPartition);
+        }
+        let queue = &mut topic.queues[partition];
+        let has_room = queue.batches.back().is_some_and(|batch| {
+            // What was sent once has its sequence: nothing may be added to it.
+            batch.attempts == 0 && batch.size_bytes() + size_bytes <= self.options.batch_bytes_max
+        });
+        if !has_room {
+            let handle = handle(&topic.name, partition as i32);
+            let name = Arc::clone(&topic.name);
+            let capacity_bytes = queue.usual_bytes.max(size_bytes + 64);
+            let mut batch = ProducerBatch::new(name, partition as i32, handle, now_ms, capacity_bytes);
+            batch.serial = self.next_serial;
+            self.next_serial += 1;
+            self.live.insert(batch.serial, 1);
+            self.buffered_bytes += batch.size_bytes();
+            queue.batches.push_back(batch);
+        }
+        let is_alone = queue.batches.len() == 1;
+        let batch = queue.batches.back_mut().expect("there is one now");
+        let before_bytes = batch.size_bytes();
+        batch.append(record);
+        self.buffered_bytes += batch.size_bytes() - before_bytes;
+        let is_full = !is_alone || batch.size_bytes() >= self.options.batch_bytes_max;
+        let ready_ms = if is_full {
+            now_ms
+        } else {
+            batch.created_ms + self.options.linger_ms
+        };
+        let is_earlier = !queue.in_flight && ready_ms < self.rests_until_ms;
+        if is_earlier {
+            self.rests_until_ms = ready_ms;
+        }
+        Ok(Appended {
+            handle: &batch.handle,
+            index: batch.record_count() - 1,
+            is_earlier,
+        })
+    }
+
+    /// The partition for a record without a key.
+    fn stick(&mut self, index: usize, size_bytes: usize) -> usize {
+        let topic = &mut self.topics[index];
+        if topic.sticky_bytes >= self.options.batch_bytes_max.min(STICKY_BYTES_MAX) {
+            // xorshift64
+            self.chance ^= self.chance << 13;
+            self.chance ^= self.chance >> 7;
+            self.chance ^= self.chance << 17;
+            let led: Vec<usize> = (0..topic.partition_count)
+                .filter(|&p| topic.queues[p].leader_id >= 0 && p != topic.sticky)
+                .collect();
+            topic.sticky = match led.len() {
+                0 => topic.sticky.min(topic.partition_count - 1),
+                count => led[(self.chance >> 11) as usize % count],
+            };
+            topic.sticky_bytes = 0;
+        }
+        topic.sticky_bytes += size_bytes;
+        topic.sticky
+    }
+
+    fn ready_ms(&self, queue: &Queue<H>, flush: bool) -> Option<i64> {
+        let batch = queue.batches.front().filter(|_| !queue.in_flight)?;
+        let is_full = queue.batches.len() > 1 || batch.size_bytes() >= self.options.batch_bytes_max;
+        let lingers = !(is_full || flush || self.is_exhausted || batch.attempts > 0);
+        let lingered_ms = if lingers {
+            batch.created_ms + self.options.linger_ms
+        } else {
+            batch.created_ms
+        };
+        Some(lingered_ms.max(batch.not_before_ms))
+    }
+
+    /// Takes out what is ready and whose partition has a leader. `flush`: lingering is over.
+    pub fn drain(&mut self, now_ms: i64, flush: bool) -> Vec<ProducerBatch<H>> {
+        let mut drained = Vec::new();
+        for t in 0..self.topics.len() {
+            for p in 0..self.topics[t].queues.len() {
+                let queue = &self.topics[t].queues[p];
+                if queue.leader_id < 0 || self.ready_ms(queue, flush).is_none_or(|ready_ms| ready_ms > now_ms) {
+                    continue;
+                }
+                drained.push(self.give_out(t, p));
+            }
+        }
+        drained
+    }
+
+    /// As `drain`, but only of a partition of the last `append`'s topic, and if `accepts` its leader and size in bytes.
+    pub fn drain_appended(
+        &mut self,
+        partition: i32,
+        now_ms: i64,
+        accepts: impl FnOnce(i32, usize) -> bool,
+    ) -> Option<ProducerBatch<H>> {
+        let queue = &self.topics[self.last_topic].queues[partition as usize];
+        let is_ready = self.ready_ms(queue, false)? <= now_ms;
+        if !is_ready || !accepts(queue.leader_id, queue.batches[0].size_bytes()) {
+            return None;
+        }
+        self.rests_until_ms = i64::MAX; // the sender was not woken for this batch
+        Some(self.give_out(self.last_topic, partition as usize))
+    }
+
+    fn give_out(&mut self, topic: usize, partition: usize) -> ProducerBatch<H> {
+        let queue = &mut self.topics[topic].queues[partition];
+        let mut batch = queue.batches.pop_front().expect("it is ready");
+        batch.attempts += 1;
+        batch.leader_id = queue.leader_id;
+        queue.usual_bytes = batch.size_bytes().min(self.options.batch_bytes_max);
+        queue.in_flight = true;
+        batch
+    }
+
+    /// When `drain` or `expire` may have something next; None: nothing waits. `append` says when it becomes earlier.
+    pub fn next_ready_ms(&mut self, flush: bool) -> Option<i64> {
+        let queues = || self.topics.iter().flat_map(|topic| &topic.queues);
+        let ready_ms = queues()
+            .filter(|q| q.leader_id >= 0)
+            .filter_map(|q| self.ready_ms(q, flush))
+            .min();
+        let expiry_ms = queues()
+            .filter(|queue| !queue.in_flight)
+            .filter_map(|queue| Some(queue.batches.front()?.created_ms + self.options.delivery_timeout_ms))
+            .min();
+        let next_ms = ready_ms.into_iter().chain(expiry_ms).min();
+        self.rests_until_ms = next_ms.unwrap_or(i64::MAX);
+        next_ms
+    }
+
+    /// Topics with batches that cannot be sent because no leader is known.
+    pub fn without_leader(&self) -> Vec<Arc<str>> {
+        let waits = |queue: &Queue<H>| queue.leader_id < 0 && !queue.batches.is_empty();
+        let topics = self.topics.iter().filter(|topic| topic.queues.iter().any(waits));
+        topics.map(|topic| Arc::clone(&topic.name)).collect()
+    }
+
+    fn queue_of(&mut self, batch: &ProducerBatch<H>) -> &mut Queue<H> {
+        &mut self.topics[self.by_name[&batch.topic]].queues[batch.partition as usize]
+    }
+
+    /// A batch that `drain` gave out was acknowledged or given up.
+    pub fn release(&mut self, batch: &ProducerBatch<H>) {
+        self.queue_of(batch).in_flight = false;
+        self.forget(batch);
+    }
+
+    fn forget(&mut self, batch: &ProducerBatch<H>) {
+        self.buffered_bytes -= batch.size_bytes();
+        let halves = self.live.entry(batch.serial).or_default();
+        *halves = halves.saturating_sub(1);
+        if *halves == 0 {
+            self.live.remove(&batch.serial);
+        }
+        self.is_exhausted &= self.buffered_bytes >= self.options.memory_bytes_max;
+    }
+
+    /// Puts a batch that `drain` gave out back in front, unless its time is over: then it is returned, to be released.
+    pub fn retry(&mut self, mut batch: ProducerBatch<H>, now_ms: i64, backoff_ms: i64) -> Option<ProducerBatch<H>> {
+        if now_ms - batch.created_ms >= self.options.delivery_timeout_ms {
+            return Some(batch);
+        }
+        batch.not_before_ms = now_ms + backoff_ms;
+        let queue = self.queue_of(&batch);
+        queue.in_flight = false;
+        queue.batches.push_front(batch);
+        None
+    }
+
+    /// Puts two halves back in front in place of a batch that a broker found too large; returns the second's first
+    /// index and the handles of both.
+    ///
+    /// # Panics
+    /// If the batch has fewer than two records.
+    pub fn split(&mut self, batch: &ProducerBatch<H>, handle: impl FnMut() -> H) -> (i32, [H; 2])
+    where
+        H: Clone,
+    {
+        let [first, second] = batch.split(handle);
+        self.release(batch);
+        self.buffered_bytes += first.size_bytes() + second.size_bytes();
+        *self.live.entry(batch.serial).or_default() += 2;
+        let split = (first.record_count(), [first.handle.clone(), second.handle.clone()]);
+        let queue = self.queue_of(batch);
+        queue.batches.push_front(second);
+        queue.batches.push_front(first);
+        split
+    }
+
+    /// Takes out what waited longer than the delivery timeout.
+    pub fn expire(&mut self, now_ms: i64) -> Vec<ProducerBatch<H>> {
+        let timeout_ms = self.options.delivery_timeout_ms;
+        let mut expired = Vec::new();
+        for queue in self.topics.iter_mut().flat_map(|topic| &mut topic.queues) {
+            while !queue.in_flight
+                && queue
+                    .batches
+                    .front()
+                    .is_some_and(|b| now_ms - b.created_ms >= timeout_ms)
+            {
+                expired.extend(queue.batches.pop_front());
+            }
+        }
+        for batch in &expired {
+            self.forget(batch);
+        }
+        expired
+    }
+
+    /// Takes out everything that waits and is not under way: for a transaction that is aborted, or the end.
+    pub fn clear(&mut self) -> Vec<ProducerBatch<H>> {
+        let queues = self.topics.iter_mut().flat_map(|topic| &mut topic.queues);
+        let cleared: Vec<_> = queues.flat_map(|queue| queue.batches.drain(..)).collect();
+        for batch in &cleared {
+            self.forget(batch);
+        }
+        cleared
+    }
+
+    /// Whether nothing waits and nothing is under way.
+    pub fn is_empty(&self) -> bool {
+        self.live.is_empty()
+    }
+
+    /// What `is_settled` takes, to ask for all records that were taken until now.
+    pub fn mark(&self) -> u64 {
+        self.next_serial
+    }
+
+    /// Whether all records before this mark were acknowledged or given up.
+    pub fn is_settled(&self, mark: u64) -> bool {
+        self.live.first_key_value().is_none_or(|(&serial, _)| serial >= mark)
+    }
+
+    /// Bytes of all batches that were neither acknowledged nor given up, not compressed.
+    pub fn buffered_bytes(&self) -> usize {
+        self.buffered_bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn accumulator(linger_ms: i64) -> Accumulator<u32> {
+        let mut out = Accumulator::new(
+            AccumulatorOptions {
+                batch_bytes_max: 1_000,
+                memory_bytes_max: 4_000,
+                record_bytes_max: 3_000,
+                linger_ms,
+                delivery_timeout_ms: 1_000,
+            },
+            7,
+        );
+        out.set_leaders("t", &[1, 2]);
+        out
+    }
+
+    fn record(value: &[u8]) -> NewRecord<'_> {
+        NewRecord {
+            timestamp_ms: 5,
+            value: Some(value),
+            ..NewRecord::default()
+        }
+    }
+
+    /// Appends to partition 0; says whether the sender has to look earlier.
+    fn add(out: &mut Accumulator<u32>, bytes: usize, now_ms: i64) -> bool {
+        let value = vec![0; bytes];
+        let appended = out.append("t", Some(0), &record(&value), now_ms, |_, _| 0);
+        appended.map(|appended| appended.is_earlier).unwrap()
+    }
+
+    #[test]
+    fn a_batch_waits_until_it_has_lingered() {
+        let mut out = accumulator(10);
+        assert!(add(&mut out, 1, 100));
+        assert_eq!(out.next_ready_ms(false), Some(110));
+        assert!(!add(&mut out, 1, 101), "the sender knows already when to look");
+        assert!(out.drain(109, false).is_empty());
+        let batches = out.drain(110, false);
+        assert_eq!(
+            (batches.len(), batches[0].record_count(), batches[0].leader_id),
+            (1, 2, 1)
+        );
+    }
+
+    #[test]
+    fn a_full_batch_and_a_flush_do_not_linger() {
+        let mut out = accumulator(10);
+        add(&mut out, 900, 0);
+        out.next_ready_ms(false);
+        assert!(add(&mut out, 900, 0));
+        assert_eq!(out.drain(0, false).len(), 1);
+        assert!(
+            out.drain(0, true).is_empty(),
+            "one batch of a partition is under way at a time"
+        );
+        out.append("t", Some(1), &record(b"v"), 0, |_, _| 0).ok().unwrap();
+        assert_eq!(out.drain(0, true)[0].partition, 1);
+    }
+
+    #[test]
+    fn order_survives_a_retry_and_what_was_sent_takes_no_more() {
+        let mut out = accumulator(0);
+        add(&mut out, 1, 0);
+        let first = out.drain(0, false).remove(0);
+        assert!(out.retry(first, 1, 100).is_none());
+        add(&mut out, 2, 1);
+        assert_eq!(out.next_ready_ms(false), Some(101));
+        let first = out.drain(101, false).remove(0);
+        assert_eq!((first.attempts, first.record_count()), (2, 1));
+        out.release(&first);
+        let second = out.drain(101, false).remove(0);
+        out.release(&second);
+        assert!(out.is_empty());
+        assert_eq!(out.buffered_bytes(), 0);
+    }
+
+    #[test]
+    fn memory_runs_out_and_comes_back() {
+        let mut out = accumulator(1_000);
+        for _ in 0..4 {
+            add(&mut out, 1_000, 0);
+        }
+        assert_eq!(
+            out.append("t", None, &record(b"v"), 0, |_, _| 0).err(),
+            Some(Refusal::Full)
+        );
+        let batch = out.drain(0, false).remove(0);
+        out.release(&batch);
+        assert!(out.append("t", None, &record(b"v"), 0, |_, _| 0).is_ok());
+        let huge = vec![0; 3_000];
+        assert_eq!(
+            out.append("t", None, &record(&huge), 0, |_, _| 0).err(),
+            Some(Refusal::TooLarge)
+        );
+    }
+
+    #[test]
+    fn without_a_leader_a_batch_expires() {
+        let mut out = accumulator(0);
+        out.set_leaders("t", &[-1, -1]);
+        add(&mut out, 1, 0);
+        assert_eq!(out.without_leader(), ["t".into()]);
+        assert!(out.drain(500, true).is_empty());
+        assert_eq!(out.next_ready_ms(false), Some(1_000));
+        assert!(out.expire(999).is_empty());
+        assert_eq!(out.expire(1_000).len(), 1);
+        assert!(out.is_empty());
+    }
+
+    #[test]
+    fn a_topic_that_is_gone_takes_nothing() {
+        let mut out = accumulator(0);
+        out.set_leaders("t", &[]);
+        assert_eq!(
+            out.append("t", None, &record(b"v"), 0, |_, _| 0).err(),
+            Some(Refusal::UnknownTopic)
+        );
+    }
+
+    #[test]
+    fn records_without_a_key_change_partition_after_a_batch() {
+        let mut out = accumulator(0);
+        let value = vec![0; 500];
+        let mut partitions = Vec::new();
+        for _ in 0..4 {
+            let mut partition = -1;
+            out.append("t", None, &record(&value), 0, |_, p| {
+                partition = p;
+                0
+            })
+            .ok()
+            .unwrap();
+            partitions.push(partition);
+        }
+        let other = 1 - partitions[0];
+        assert_eq!(partitions, [partitions[0], partitions[0], other, other]);
+    }
+
+    #[test]
+    fn halves_take_the_place_of_a_batch_that_is_too_large() {
+        let mut out = accumulator(0);
+        for bytes in [1, 2, 3] {
+            add(&mut out, bytes, 0);
+        }
+        let mark = out.mark();
+        let whole = out.drain(0, false).remove(0);
+        assert_eq!(out.split(&whole, || 2), (1, [2, 2]));
+        for count in [1, 2] {
+            assert!(!out.is_settled(mark));
+            let half = out.drain(0, false).remove(0);
+            assert_eq!((half.record_count(), half.handle), (count, 2));
+            out.release(&half);
+        }
+        assert!(out.is_settled(mark));
+        assert_eq!(out.buffered_bytes(), 0);
+    }
+}

@@ -1,0 +1,219 @@
+//! What a consumer makes of the batches of a Fetch response: records that stay in their batch until they are looked at.
+
+use std::collections::HashSet;
+
+use ottla_record::batch::{BatchError, BatchView, Batches, TimestampType};
+use ottla_record::control::{MarkerType, TransactionMarker};
+use ottla_record::records::{Record, Records, RecordsError};
+
+/// The records of one batch, decompressed and checked.
+#[derive(Debug)]
+pub struct FetchedBatch {
+    base_offset: i64,
+    base_timestamp: i64,
+    /// The timestamp of all records, where the broker set it.
+    log_append_time: Option<i64>,
+    /// Epoch of the leader that appended them.
+    pub partition_leader_epoch: i32,
+    payload: Vec<u8>,
+    /// Where each record begins.
+    starts: Vec<u32>,
+}
+
+impl FetchedBatch {
+    fn read(batch: &BatchView<'_>, fetch_offset: i64, limit_bytes: usize) -> Result<Self, RecordsError> {
+        let payload = batch.decompressed(limit_bytes)?.into_owned();
+        let mut starts = Vec::with_capacity(batch.record_count().clamp(0, payload.len() as i32) as usize);
+        let mut records = Records::new(&payload, batch.record_count());
+        // `read` costs less than the iterator, whose result has room for every error.
+        for index in 0..batch.record_count() {
+            let start = records.position();
+            let record = records.read().map_err(|what| RecordsError::Malformed { index, what })?;
+            if record.offset(batch) >= fetch_offset {
+                starts.push(start as u32);
+            }
+        }
+        let count = batch.record_count();
+        if count < 0 {
+            return Err(RecordsError::NegativeCount { count });
+        }
+        if records.position() < payload.len() {
+            return Err(RecordsError::TrailingBytes { count });
+        }
+        Ok(Self {
+            base_offset: batch.base_offset(),
+            base_timestamp: batch.base_timestamp(),
+            log_append_time: (batch.timestamp_type() == TimestampType::LogAppendTime).then(|| batch.max_timestamp()),
+            partition_leader_epoch: batch.partition_leader_epoch(),
+            payload,
+            starts,
+        })
+    }
+
+    /// Number of records.
+    pub fn len(&self) -> usize {
+        self.starts.len()
+    }
+
+    /// Whether it has none.
+    pub fn is_empty(&self) -> bool {
+        self.starts.is_empty()
+    }
+
+    /// A record.
+    ///
+    /// # Panics
+    /// If there are not so many.
+    #[inline]
+    pub fn record(&self, index: usize) -> Record<'_> {
+        let record = Records::new(&self.payload[self.starts[index] as usize..], 1).read();
+        record.expect("it was checked before")
+    }
+
+    /// Offset of a record of this batch.
+    #[inline]
+    pub fn offset(&self, record: &Record<'_>) -> i64 {
+        self.base_offset.wrapping_add(i64::from(record.offset_delta))
+    }
+
+    /// Timestamp of a record of this batch, in Unix ms.
+    #[inline]
+    pub fn timestamp_ms(&self, record: &Record<'_>) -> i64 {
+        let created_ms = self.base_timestamp.wrapping_add(record.timestamp_delta);
+        self.log_append_time.unwrap_or(created_ms)
+    }
+}
+
+/// What a Fetch response brought of one partition.
+#[derive(Debug)]
+pub struct Fetched {
+    /// Batches with records that the consumer shall see.
+    pub batches: Vec<FetchedBatch>,
+    /// Where to go on.
+    pub next_offset: i64,
+    /// What is wrong with the batch at `next_offset`.
+    pub error: Option<String>,
+}
+
+/// Reads records from `fetch_offset` on; a cut last batch, as fetches bring it, is passed over.
+///
+/// Control batches are left out, and what belongs to `aborted` transactions: (producer id, first offset), sorted by
+/// offset. A producer's transaction ends at its abort marker (KIP-98). No batch may expand beyond `limit_bytes`.
+pub fn read_fetched(data: &[u8], fetch_offset: i64, aborted: &[(i64, i64)], limit_bytes: usize) -> Fetched {
+    let mut fetched = Fetched {
+        batches: Vec::new(),
+        next_offset: fetch_offset,
+        error: None,
+    };
+    let mut aborted = aborted.iter().peekable();
+    let mut aborting = HashSet::new();
+    for batch in Batches::new(data) {
+        let result = match batch {
+            Err(BatchError::Truncated { .. }) => break,
+            Err(error) => Err(error.into()),
+            Ok(batch) => batch.verify_crc().map_err(RecordsError::from).and_then(|()| {
+                while let Some((producer_id, _)) = aborted.next_if(|(_, first)| *first <= batch.last_offset()) {
+                    aborting.insert(*producer_id);
+                }
+                if batch.is_control() {
+                    if ends_in_abort(&batch) {
+                        aborting.remove(&batch.producer_id());
+                    }
+                } else if !(batch.is_transactional() && aborting.contains(&batch.producer_id())) {
+                    let read = FetchedBatch::read(&batch, fetch_offset, limit_bytes)?;
+                    fetched.batches.extend((!read.is_empty()).then_some(read));
+                }
+                // Offsets vanish by compaction: the last offset counts, not the records.
+                fetched.next_offset = fetched.next_offset.max(batch.next_offset());
+                Ok(())
+            }),
+        };
+        if let Err(error) = result {
+            fetched.error = Some(error.to_string());
+            break;
+        }
+    }
+    fetched
+}
+
+fn ends_in_abort(batch: &BatchView<'_>) -> bool {
+    let marker = TransactionMarker::parse(batch).ok().flatten();
+    marker.is_some_and(|marker| marker.marker_type == MarkerType::Abort)
+}
+
+#[cfg(test)]
+mod tests {
+    use ottla_record::builder::{BatchOptions, NewRecord, build_batch};
+    use ottla_record::compression::{Codec, Compression};
+
+    use super::*;
+
+    fn batch(base_offset: i64, producer_id: i64, codec: Codec) -> Vec<u8> {
+        let record = |value| NewRecord {
+            timestamp_ms: 7,
+            value: Some(value),
+            ..NewRecord::default()
+        };
+        let options = BatchOptions {
+            base_offset,
+            producer_id,
+            transactional: producer_id >= 0,
+            compression: Compression { codec, level: None },
+            ..BatchOptions::default()
+        };
+        build_batch(options, [record(b"a"), record(b"b")]).unwrap()
+    }
+
+    fn offsets(fetched: &Fetched) -> Vec<i64> {
+        let batches = fetched.batches.iter();
+        batches
+            .flat_map(|batch| (0..batch.len()).map(|i| batch.offset(&batch.record(i))))
+            .collect()
+    }
+
+    #[test]
+    fn records_below_the_fetch_offset_and_a_cut_batch_are_passed_over() {
+        for codec in Codec::ALL {
+            let mut data = batch(10, -1, codec);
+            data.extend(batch(12, -1, codec));
+            data.extend(&batch(14, -1, codec)[..70]);
+            let fetched = read_fetched(&data, 11, &[], 1 << 20);
+            assert_eq!((offsets(&fetched), fetched.next_offset), (vec![11, 12, 13], 14));
+            assert_eq!(fetched.batches[0].record(0).value, Some(&b"b"[..]));
+            assert!(fetched.error.is_none());
+        }
+    }
+
+    #[test]
+    fn damage_stops_in_front_of_its_batch() {
+        let mut data = batch(10, -1, Codec::None);
+        data.extend(batch(12, -1, Codec::None));
+        *data.last_mut().unwrap() ^= 1;
+        let fetched = read_fetched(&data, 10, &[], 1 << 20);
+        assert_eq!((offsets(&fetched), fetched.next_offset), (vec![10, 11], 12));
+        assert!(fetched.error.unwrap().contains("crc"));
+    }
+
+    #[test]
+    fn aborted_transactions_end_at_their_marker() {
+        let marker = |base_offset, marker_type| {
+            TransactionMarker {
+                producer_id: 4,
+                producer_epoch: 0,
+                coordinator_epoch: 0,
+                marker_type,
+            }
+            .to_batch(base_offset, 0, 7)
+        };
+        let data = [
+            batch(0, 4, Codec::None),
+            batch(2, 5, Codec::None),
+            marker(4, MarkerType::Abort),
+            batch(5, 4, Codec::None),
+            marker(7, MarkerType::Commit),
+        ]
+        .concat();
+        let fetched = read_fetched(&data, 0, &[(4, 0)], 1 << 20);
+        assert_eq!((offsets(&fetched), fetched.next_offset), (vec![2, 3, 5, 6], 8));
+    }
+}

@@ -1,0 +1,113 @@
+//! How an idempotent producer numbers its records in each partition (KIP-98).
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use ottla_record::builder::BatchOptions;
+
+use crate::producer_batch::ProducerBatch;
+
+/// Whose a batch is, and the number of its first record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Numbering {
+    producer: (i64, i16),
+    base_sequence: i32,
+}
+
+/// The next sequence of each partition. Without a producer id, batches get no numbers.
+#[derive(Debug, Default)]
+pub struct Sequences {
+    /// Id and epoch.
+    producer: Option<(i64, i16)>,
+    next: HashMap<(Arc<str>, i32), i32>,
+}
+
+impl Sequences {
+    /// Numbers records from 0 on as this producer. A negative id means none.
+    pub fn restart(&mut self, producer_id: i64, producer_epoch: i16) {
+        self.producer = (producer_id >= 0).then_some((producer_id, producer_epoch));
+        self.next.clear();
+    }
+
+    /// The producer's fields of a batch's header. A batch that is sent again keeps the ones it had.
+    pub fn number<H>(&mut self, batch: &mut ProducerBatch<H>) -> BatchOptions {
+        if let (None, Some(producer)) = (batch.numbering, self.producer) {
+            let next = self
+                .next
+                .entry((Arc::clone(&batch.topic), batch.partition))
+                .or_default();
+            batch.numbering = Some(Numbering {
+                producer,
+                base_sequence: *next,
+            });
+            *next = next.wrapping_add(batch.record_count()) & i32::MAX;
+        }
+        batch
+            .numbering
+            .map_or_else(BatchOptions::default, |numbering| BatchOptions {
+                producer_id: numbering.producer.0,
+                producer_epoch: numbering.producer.1,
+                base_sequence: numbering.base_sequence,
+                ..BatchOptions::default()
+            })
+    }
+
+    /// Takes a batch's numbers away, and says whether it had any.
+    ///
+    /// `is_refused`: the broker has certainly not written the batch, so the next one gets the same numbers.
+    pub fn unnumber<H>(&mut self, batch: &mut ProducerBatch<H>, is_refused: bool) -> bool {
+        let Some(numbering) = batch.numbering.take() else {
+            return false;
+        };
+        if is_refused && Some(numbering.producer) == self.producer {
+            let partition = (Arc::clone(&batch.topic), batch.partition);
+            self.next.insert(partition, numbering.base_sequence);
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ottla_record::builder::NewRecord;
+
+    use super::*;
+
+    fn batch(partition: i32) -> ProducerBatch<()> {
+        let mut batch = ProducerBatch::new("t".into(), partition, (), 0, 0);
+        batch.append(&NewRecord::default());
+        batch.append(&NewRecord::default());
+        batch
+    }
+
+    fn number(sequences: &mut Sequences, batch: &mut ProducerBatch<()>) -> (i64, i32) {
+        let options = sequences.number(batch);
+        (options.producer_id, options.base_sequence)
+    }
+
+    #[test]
+    fn a_batch_keeps_its_numbers_under_a_new_id_and_does_not_pass_them_on() {
+        let (mut sequences, mut second) = (Sequences::default(), batch(0));
+        assert_eq!(number(&mut sequences, &mut batch(0)), (-1, -1));
+        sequences.restart(7, 0);
+        assert_eq!(number(&mut sequences, &mut batch(0)), (7, 0));
+        assert_eq!(number(&mut sequences, &mut batch(1)), (7, 0));
+        assert_eq!(number(&mut sequences, &mut second), (7, 2));
+        sequences.restart(8, 0);
+        assert_eq!(number(&mut sequences, &mut second), (7, 2));
+        assert!(sequences.unnumber(&mut second, true));
+        assert_eq!(number(&mut sequences, &mut second), (8, 0));
+    }
+
+    #[test]
+    fn only_a_refused_batch_gives_its_numbers_back_and_they_wrap() {
+        let mut sequences = Sequences::default();
+        sequences.restart(7, 0);
+        sequences.next.insert(("t".into(), 0), i32::MAX);
+        for (is_refused, base_sequence) in [(true, i32::MAX), (false, i32::MAX), (false, 1)] {
+            let mut one = batch(0);
+            assert_eq!(number(&mut sequences, &mut one), (7, base_sequence));
+            sequences.unnumber(&mut one, is_refused);
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Telling a torn write from damage, and from what a later version wrote.
+//!
+//! A write that a crash interrupted leaves bad bytes with nothing behind them; after a power failure also sectors of zeros
+//! (sectors that never reached the disk, in a file that only grows) with later ones behind them. Anything else was whole
+//! once and is not any more.
+
+use std::io;
+
+use ottla_record::batch::{BATCH_OVERHEAD, BatchHeader, BatchView, LOG_OVERHEAD, MAGIC};
+use ottla_record::legacy::{self, is_legacy};
+
+use crate::fs::LogFile;
+
+const SECTOR_BYTES: usize = 512;
+/// The byte of a header that says its format; before it stand offset and length, in every format so far.
+const MAGIC_AT: usize = 16;
+/// The shortest message of the oldest format.
+const ENTRY_BYTES_MIN: usize = LOG_OVERHEAD + 14;
+/// Formats to come, as far as anybody can tell them from bytes that say nothing.
+const LATER_MAGICS: std::ops::RangeInclusive<u8> = MAGIC as u8 + 1..=15;
+/// How much of a file is looked at in one go.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// What bad bytes are.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// A write that did not end: to be cut off.
+    Torn,
+    /// Damage; the text says why.
+    Damaged(String),
+}
+
+/// Judge the bad bytes that begin at `bad_at`, where a batch at or above `next_offset` should begin. `on_reached` is told
+/// how far the look has come.
+pub fn judge(
+    file: &dyn LogFile,
+    bad_at: u64,
+    size_bytes: u64,
+    next_offset: i64,
+    after_power_failure: bool,
+    on_reached: &dyn Fn(u64),
+) -> io::Result<Verdict> {
+    let mut head = [0; LOG_OVERHEAD + 5];
+    let read = file.read_at(&mut head, bad_at)?;
+    // No write of ours that was interrupted leaves the beginning of another format, be it cut itself.
+    if let Some(magic) = later_magic(&head[..read], next_offset) {
+        return Ok(Verdict::Damaged(format!(
+            "this looks like format v{magic}, which a later version writes, and is left as it is"
+        )));
+    }
+    let Some(behind) = find_batch(file, bad_at + 1, size_bytes, next_offset, on_reached)? else {
+        return Ok(Verdict::Torn);
+    };
+    if after_power_failure {
+        // That batch may begin in the lost sector, with the zeros that its offset and length begin with.
+        let mut start = [0; LOG_OVERHEAD];
+        file.read_exact_at(&mut start, behind)?;
+        if has_lost_sector(file, bad_at, behind + zeros_at_start(&start) as u64)? {
+            return Ok(Verdict::Torn);
+        }
+    }
+    Ok(Verdict::Damaged(format!("a whole batch follows at byte {behind}")))
+}
+
+/// The first position in `from..end` at which a whole batch, in any format, with a good checksum and a possible offset begins.
+pub fn find_batch(
+    file: &dyn LogFile,
+    from: u64,
+    end: u64,
+    next_offset: i64,
+    on_reached: &dyn Fn(u64),
+) -> io::Result<Option<u64>> {
+    let mut buffer = Vec::new();
+    let mut from = from;
+    while from + (ENTRY_BYTES_MIN as u64) <= end {
+        on_reached(from);
+        // Every header has a length, which is not zero: none begins further before the next data.
+        from = from.max(file.next_data(from)?.saturating_sub(LOG_OVERHEAD as u64 - 1));
+        let len = usize::try_from(end.saturating_sub(from))
+            .unwrap_or(usize::MAX)
+            .min(CHUNK_BYTES);
+        buffer.resize(len, 0);
+        let read = file.read_at(&mut buffer, from)?;
+        buffer.truncate(read);
+        // A header may straddle the border: what cannot be told here begins the next piece.
+        let is_last = from + read as u64 >= end;
+        let Some(last) = read.checked_sub(if is_last { ENTRY_BYTES_MIN } else { BATCH_OVERHEAD }) else {
+            return Ok(None);
+        };
+        let mut at = 0;
+        while at <= last {
+            let rest = &buffer[at..];
+            let zeros = zeros_at_start(rest);
+            if zeros >= LOG_OVERHEAD {
+                at += zeros + 1 - LOG_OVERHEAD;
+                continue;
+            }
+            let position = from + at as u64;
+            if later_magic(rest, next_offset).is_some() && is_chained(file, position, end, next_offset)? {
+                return Ok(Some(position));
+            }
+            if let Some(size_bytes) = possible_size(rest, next_offset)
+                && position + size_bytes as u64 <= end
+            {
+                let mut entry = vec![0; size_bytes];
+                file.read_exact_at(&mut entry, position)?;
+                if is_whole(&entry) {
+                    return Ok(Some(position));
+                }
+            }
+            at += 1;
+        }
+        from += at as u64;
+    }
+    Ok(None)
+}
+
+/// How many zeros `bytes` begin with; at least, where they are many.
+fn zeros_at_start(bytes: &[u8]) -> usize {
+    const PAGE: [u8; 4096] = [0; 4096];
+    if bytes.first() != Some(&0) {
+        return 0;
+    }
+    let pages = bytes
+        .chunks_exact(PAGE.len())
+        .take_while(|chunk| *chunk == PAGE)
+        .count();
+    if pages > 0 {
+        return pages * PAGE.len();
+    }
+    let first = &bytes[..bytes.len().min(PAGE.len())];
+    first.iter().position(|&byte| byte != 0).unwrap_or(first.len())
+}
+
+/// The size of the batch that may begin there, if one may.
+fn possible_size(bytes: &[u8], next_offset: i64) -> Option<usize> {
+    let size_bytes = if is_legacy(bytes) {
+        legacy::possible_size(bytes)
+    } else if bytes[MAGIC_AT] == MAGIC as u8 {
+        let header = BatchHeader::parse(bytes).ok();
+        header
+            .filter(|header| header.last_offset_delta() >= 0 && header.record_count() >= 0)
+            .map(BatchHeader::size_bytes)
+    } else {
+        None
+    };
+    size_bytes.filter(|_| is_near(bytes, next_offset))
+}
+
+fn is_whole(entry: &[u8]) -> bool {
+    if is_legacy(entry) {
+        legacy::is_message(entry)
+    } else {
+        BatchView::parse(entry).is_ok_and(|batch| batch.verify_crc().is_ok())
+    }
+}
+
+/// The format that these first bytes of a batch are in, if it is one that was not known yet when this was written.
+fn later_magic(head: &[u8], next_offset: i64) -> Option<u8> {
+    let magic = *head.get(MAGIC_AT)?;
+    let has_length = head[LOG_OVERHEAD - 4] < 0x80 && head[LOG_OVERHEAD - 4..LOG_OVERHEAD] != [0; 4];
+    (LATER_MAGICS.contains(&magic) && has_length && is_near(head, next_offset)).then_some(magic)
+}
+
+/// Whether what looks like a batch of a later format ends where the log does, or where another one begins.
+fn is_chained(file: &dyn LogFile, position: u64, end: u64, next_offset: i64) -> io::Result<bool> {
+    let mut head = [0; LOG_OVERHEAD + 5];
+    file.read_exact_at(&mut head, position)?;
+    let length = u32::from_be_bytes([head[8], head[9], head[10], head[11]]);
+    let behind = position + LOG_OVERHEAD as u64 + u64::from(length);
+    let read = if behind < end {
+        file.read_at(&mut head, behind)?
+    } else {
+        0
+    };
+    Ok(behind == end || later_magic(&head[..read], next_offset).is_some())
+}
+
+/// Whether the offset that an entry begins with may follow soon in a log that ends at `next_offset`.
+fn is_near(entry: &[u8], next_offset: i64) -> bool {
+    let Some(field) = entry.first_chunk::<8>() else {
+        return false;
+    };
+    let offset = i64::from_be_bytes(*field);
+    offset >= next_offset && offset - next_offset <= i64::from(i32::MAX)
+}
+
+/// Whether `from..end` holds a sector of zeros, or begins with zeros up to the end of a sector (one that was last written
+/// when the file ended at `from`).
+fn has_lost_sector(file: &dyn LogFile, from: u64, end: u64) -> io::Result<bool> {
+    let sector = SECTOR_BYTES as u64;
+    let mut rest = vec![0; (from.next_multiple_of(sector).min(end) - from) as usize];
+    file.read_exact_at(&mut rest, from)?;
+    // Fewer zeros are nothing unusual: a batch begins with the high bytes of its offset.
+    if rest.len() >= size_of::<i64>() && rest.iter().all(|&byte| byte == 0) {
+        return Ok(true);
+    }
+    let mut position = from.next_multiple_of(sector);
+    let mut buffer = vec![0; CHUNK_BYTES];
+    while position + sector <= end {
+        let len = usize::try_from(end - position).unwrap_or(usize::MAX).min(CHUNK_BYTES);
+        let read = file.read_at(&mut buffer[..len], position)?;
+        if buffer[..read]
+            .chunks_exact(SECTOR_BYTES)
+            .any(|sector| sector.iter().all(|&byte| byte == 0))
+        {
+            return Ok(true);
+        }
+        position += (read.max(1) as u64).next_multiple_of(sector);
+    }
+    Ok(false)
+}

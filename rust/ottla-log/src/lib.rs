@@ -1,0 +1,39 @@
+//! Log storage in Kafka's file formats: segments, indexes, checkpoints, producer state, recovery, retention and compaction.
+//!
+//! A [`log_dir::LogDir`] owns one log directory and the threads that write and read it. A [`log::Log`] is the log of one
+//! partition; `ottla-plane` adds leadership and replication.
+//!
+//! The crate reads no clock (`now_ms` is an argument). All file access goes through [`fs::LogFs`], which has a real
+//! implementation ([`real_fs`]) and a simulated one that injects faults ([`sim_fs`]). [`platform`] wraps the system calls
+//! that only Linux has.
+
+mod ballast;
+pub mod cache;
+pub mod checkpoint;
+pub mod cleaner;
+pub mod config;
+pub mod damage;
+pub mod epoch_cache;
+pub mod error;
+pub mod fs;
+pub mod index;
+mod leftovers;
+pub mod log;
+pub mod log_dir;
+pub mod meta;
+pub mod offset_index;
+pub mod platform;
+pub mod producer_state;
+pub mod readers;
+pub mod real_fs;
+pub mod recovery;
+mod relief;
+pub mod repair;
+pub mod retention;
+pub mod segment;
+pub mod sim_fs;
+pub mod time_index;
+pub mod txn_index;
+pub mod verification;
+pub mod walk;
+pub mod writer;

@@ -1,0 +1,221 @@
+//! The checkpoints of a log directory: recovery points, log start offsets, high watermarks, how far logs are compacted.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
+
+use ottla_record::types::TopicPartition;
+
+use super::{Inventory, LogDir};
+use crate::cache::lock;
+use crate::checkpoint::{self, CLEANER_OFFSET, HIGH_WATERMARK, LOG_START_OFFSET, OffsetCheckpoint, RECOVERY_POINT};
+use crate::error::{Error, Result};
+use crate::fs::LogFs;
+use crate::writer::WriteQueue;
+
+const NAMES: [&str; 4] = [RECOVERY_POINT, LOG_START_OFFSET, HIGH_WATERMARK, CLEANER_OFFSET];
+
+/// What the directory's checkpoints say of one log.
+#[derive(Debug)]
+pub struct CheckpointCell {
+    /// -1 until a checkpoint names the log, or the log is opened.
+    recovery_point: AtomicI64,
+    /// The value for `log-start-offset-checkpoint`.
+    pub log_start_offset: AtomicI64,
+    /// The value for `replication-offset-checkpoint`.
+    pub high_watermark: AtomicI64,
+    /// Below it, the log was compacted; -1 if it never was.
+    clean_offset: AtomicI64,
+    /// Rolled segments whose files are not known to be durable.
+    pub(crate) rolls_outstanding: AtomicU32,
+    /// The log end offset at which the log was closed in order; -1 while it is open.
+    pub closed_at: AtomicI64,
+    /// A sync failed, and the log was not recovered since. Later syncs succeed without writing what that one dropped.
+    pub has_sync_failed: AtomicBool,
+}
+
+impl Default for CheckpointCell {
+    fn default() -> Self {
+        Self {
+            recovery_point: AtomicI64::new(-1),
+            log_start_offset: AtomicI64::new(0),
+            high_watermark: AtomicI64::new(0),
+            clean_offset: AtomicI64::new(-1),
+            rolls_outstanding: AtomicU32::new(0),
+            closed_at: AtomicI64::new(-1),
+            has_sync_failed: AtomicBool::new(false),
+        }
+    }
+}
+
+impl CheckpointCell {
+    /// The offset below which the log is durable; 0 if unknown.
+    pub fn recovery_point(&self) -> i64 {
+        self.recovery_point.load(Ordering::Acquire).max(0)
+    }
+
+    /// Whether the recovery point is known.
+    pub fn has_recovery_point(&self) -> bool {
+        self.recovery_point.load(Ordering::Acquire) >= 0
+    }
+
+    /// Set the recovery point, which may move it back.
+    pub fn set_recovery_point(&self, offset: i64) {
+        self.recovery_point.store(offset, Ordering::Release);
+    }
+
+    /// Move the recovery point forward, unless a sync has failed.
+    pub fn advance_recovery_point(&self, offset: i64) {
+        if !self.has_sync_failed() {
+            self.recovery_point.fetch_max(offset, Ordering::AcqRel);
+        }
+    }
+
+    /// Whether a sync of this log has failed.
+    pub fn has_sync_failed(&self) -> bool {
+        self.has_sync_failed.load(Ordering::Acquire)
+    }
+
+    /// The log was closed in order, and no sync has failed since either.
+    pub(crate) fn is_closed_whole(&self) -> bool {
+        self.closed_at.load(Ordering::Acquire) >= 0 && !self.has_sync_failed()
+    }
+
+    /// Below it, the log was compacted.
+    pub fn clean_offset(&self) -> Option<i64> {
+        Some(self.clean_offset.load(Ordering::Acquire)).filter(|offset| *offset >= 0)
+    }
+
+    /// Record the offset below which the log is compacted.
+    pub fn set_clean_offset(&self, offset: i64) {
+        self.clean_offset.store(offset, Ordering::Release);
+    }
+
+    /// What the checkpoint of that name is to say of the log, if anything.
+    fn row(&self, name: &str) -> Option<i64> {
+        match name {
+            RECOVERY_POINT => self.has_recovery_point().then(|| self.recovery_point()),
+            LOG_START_OFFSET => Some(self.log_start_offset.load(Ordering::Relaxed)).filter(|offset| *offset > 0),
+            CLEANER_OFFSET => self.clean_offset(),
+            _ => Some(self.high_watermark.load(Ordering::Relaxed)),
+        }
+    }
+}
+
+impl LogDir {
+    /// Write the recovery-point, log-start-offset, replication-offset and cleaner-offset checkpoints that changed. SLOW; call
+    /// every few seconds.
+    ///
+    /// # Errors
+    /// `Storage`; the old checkpoints stay.
+    pub fn write_checkpoints(&self) -> Result<()> {
+        self.inventory.write_checkpoints()
+    }
+}
+
+impl Inventory {
+    /// Take in what the files say of the partitions that were found.
+    pub(super) fn read_checkpoints(&self, queue: &WriteQueue) {
+        for name in NAMES {
+            let rows = read_checkpoint(&*self.fs, &self.path.join(name), queue);
+            let state = &mut *lock(&self.state);
+            for (topic_partition, &offset) in rows.iter().filter(|(named, _)| state.found.contains(named)) {
+                let cell = state.cells.entry(topic_partition.clone()).or_default();
+                match name {
+                    RECOVERY_POINT => cell.set_recovery_point(offset),
+                    LOG_START_OFFSET => cell.log_start_offset.store(offset, Ordering::Relaxed),
+                    CLEANER_OFFSET => cell.set_clean_offset(offset),
+                    _ => cell.high_watermark.store(offset, Ordering::Relaxed),
+                }
+            }
+            state.checkpoints.insert(name, rows);
+        }
+    }
+
+    pub(crate) fn write_checkpoints(&self) -> Result<()> {
+        let _replacing = lock(&self.replacing);
+        self.write_changed()
+    }
+
+    /// Have a start know the log as ours, with a recovery point: only then does it take a gap between segments for a loss.
+    /// One call writes that down for all open logs.
+    pub(crate) fn claim(&self, topic_partition: &TopicPartition) -> io::Result<()> {
+        let state = lock(&self.state);
+        let has_taken_over = state.has_taken_over();
+        if !has_taken_over && state.checkpoints[RECOVERY_POINT].contains_key(topic_partition) {
+            return Ok(());
+        }
+        drop(state);
+        let _replacing = lock(&self.replacing);
+        self.write_if_changed(RECOVERY_POINT)?;
+        if has_taken_over { self.write_note() } else { Ok(()) }
+    }
+
+    /// Of the checkpoints, those that changed. The caller holds `replacing`.
+    fn write_changed(&self) -> Result<()> {
+        let written = NAMES.into_iter().try_for_each(|name| self.write_if_changed(name));
+        written.map_err(Error::storage("writing a checkpoint"))
+    }
+
+    pub(super) fn write_if_changed(&self, name: &'static str) -> io::Result<()> {
+        let state = lock(&self.state);
+        let cells = state.cells.iter();
+        let rows: OffsetCheckpoint = cells
+            .filter_map(|(topic_partition, cell)| Some((cell.row(name)?, topic_partition)))
+            .map(|(offset, topic_partition)| (topic_partition.clone(), offset))
+            .collect();
+        if state.checkpoints[name] == rows {
+            return Ok(());
+        }
+        drop(state);
+        let text = checkpoint::encode_offsets(&rows);
+        self.fs.replace(&self.path.join(name), text.as_bytes(), true)?;
+        lock(&self.state).checkpoints.insert(name, rows);
+        Ok(())
+    }
+
+    /// The checkpointed offsets of a log, shared with whoever moves them.
+    pub fn cell(&self, topic_partition: &TopicPartition) -> Arc<CheckpointCell> {
+        Arc::clone(lock(&self.state).cells.entry(topic_partition.clone()).or_default())
+    }
+
+    /// A partition is to be made anew: what the checkpoints on disk say of an earlier one of its name must not be taken
+    /// for its own after a crash.
+    pub fn forget_checkpoints(&self, topic_partition: &TopicPartition) -> Result<()> {
+        let _replacing = lock(&self.replacing);
+        let is_known = {
+            let mut state = lock(&self.state);
+            state.found.insert(topic_partition.clone());
+            // With a recovery point at once, so that a row of 0 that `claim` finds is there to stay.
+            let cell = CheckpointCell::default();
+            cell.set_recovery_point(0);
+            state.cells.insert(topic_partition.clone(), Arc::new(cell));
+            state
+                .checkpoints
+                .values()
+                .any(|rows| rows.get(topic_partition).is_some_and(|offset| *offset > 0))
+        };
+        if is_known { self.write_changed() } else { Ok(()) }
+    }
+}
+
+/// A checkpoint that is missing or malformed counts as empty: recovery then looks at more, and loses nothing.
+fn read_checkpoint(fs: &dyn LogFs, path: &Path, queue: &WriteQueue) -> OffsetCheckpoint {
+    match fs.read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => OffsetCheckpoint::new(),
+        Err(error) => {
+            queue.complain(&format!("{} was not read: {error}", path.display()));
+            OffsetCheckpoint::new()
+        }
+        // Kafka makes its files empty, and writes into some of them much later
+        Ok(content) if content.is_empty() => OffsetCheckpoint::new(),
+        Ok(content) => checkpoint::decode_offsets(&String::from_utf8_lossy(&content)).unwrap_or_else(|reason| {
+            queue.complain(&format!(
+                "{} is malformed and was passed over: {reason}",
+                path.display()
+            ));
+            OffsetCheckpoint::new()
+        }),
+    }
+}

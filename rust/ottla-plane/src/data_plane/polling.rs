@@ -1,0 +1,134 @@
+//! What happens without a client: writes that are completed, deadlines, room in a tail.
+
+use ottla_log::log_dir::PartitionId;
+use ottla_record::types::TopicPartition;
+
+use super::{DataPlane, Now, SessionId};
+use crate::session::pipeline::{Session, Slot};
+
+impl DataPlane {
+    /// Take in completions and expired deadlines. Returns the sessions to `advance` and to send for.
+    pub fn poll(&mut self, now: Now) -> Vec<SessionId> {
+        self.take_in_completions(now);
+        for index in 0..self.log_dirs.len() {
+            self.resume_stalled(index, now);
+        }
+        for done in self.validator.drain() {
+            self.on_checked(done, now);
+        }
+        self.take_in_lookups(now);
+        while let Some((deadline_ms, session_id, slot_id)) = self.deadlines.first().copied()
+            && deadline_ms <= now.now_ms
+        {
+            self.deadlines.pop_first();
+            self.on_deadline(session_id, slot_id, now);
+        }
+        self.take_touched()
+    }
+
+    /// Take in completions alone, at any moment. Returns the sessions to send for.
+    pub fn pass_on(&mut self, now: Now) -> Vec<SessionId> {
+        self.take_in_completions(now);
+        self.take_touched()
+    }
+
+    fn take_in_completions(&mut self, now: Now) {
+        let completions: Vec<_> = self.log_dirs.iter().flat_map(|dir| dir.drain_completions()).collect();
+        for completion in completions {
+            let id = completion.partition;
+            let Some(entry) = self.table.get(id) else { continue };
+            let progress = entry.partition.on_completion(&completion);
+            if progress.went_offline {
+                self.offline.push(id);
+            }
+            if progress.high_watermark_moved || progress.appends_failed || progress.went_offline {
+                self.on_progress(id, progress.appends_failed || progress.went_offline, now);
+            } else if progress.written_moved {
+                // The high watermark waits for followers, and these for the records.
+                self.acknowledge(id, false, now);
+                self.wake_fetchers(id, false, now);
+            }
+        }
+    }
+
+    /// The sessions that got something to do since the last call.
+    pub fn take_touched(&mut self) -> Vec<SessionId> {
+        for session_id in &self.touched {
+            if let Some(session) = self.sessions.get_mut(session_id) {
+                session.is_touched = false;
+            }
+        }
+        std::mem::take(&mut self.touched)
+    }
+
+    /// Whether `poll` has something to do or to name even without a completion or a deadline.
+    pub fn has_touched(&self) -> bool {
+        !self.touched.is_empty() || !self.moved.is_empty() || self.stalled.iter().any(|stalled| !stalled.is_empty())
+    }
+
+    /// When `poll` must be called next.
+    pub fn next_deadline_ms(&self) -> Option<i64> {
+        self.deadlines.first().map(|(deadline_ms, ..)| *deadline_ms)
+    }
+
+    /// Watched partitions whose high watermark moved since the last call, or whose appends failed, with where it is now.
+    pub fn take_moved(&mut self) -> Vec<(TopicPartition, i64)> {
+        let moved = std::mem::take(&mut self.moved).into_iter();
+        let entries = moved.filter_map(|id| self.table.get(id));
+        entries
+            .map(|entry| (entry.topic_partition.clone(), entry.partition.offsets().high_watermark))
+            .collect()
+    }
+
+    /// Partitions whose log went offline since the last call; they come back through `Partition::reopen`.
+    pub fn take_offline(&mut self) -> Vec<PartitionId> {
+        std::mem::take(&mut self.offline)
+    }
+
+    /// Have `poll` name a session.
+    pub fn touch(&mut self, session_id: SessionId) {
+        if let Some(session) = self.sessions.get_mut(&session_id)
+            && !session.is_touched
+        {
+            session.is_touched = true;
+            self.touched.push(session_id);
+        }
+    }
+
+    fn on_deadline(&mut self, session_id: SessionId, slot_id: u64, now: Now) {
+        if self.unmute(session_id, slot_id) {
+            return;
+        }
+        match self
+            .sessions
+            .get_mut(&session_id)
+            .and_then(|session| session.slot(slot_id))
+        {
+            Some(Slot::Produce(_)) => self.on_produce_timeout(session_id, slot_id, now),
+            Some(Slot::Fetch(_)) => self.complete_fetch(session_id, slot_id, now),
+            _ => {}
+        }
+    }
+
+    /// The high watermark of a partition moved, or (`failed`) appends were lost.
+    pub(super) fn on_progress(&mut self, id: PartitionId, failed: bool, now: Now) {
+        self.acknowledge(id, failed, now);
+        self.wake_fetchers(id, failed, now);
+        if self.table.get(id).is_some_and(|entry| entry.attached.watchers > 0) {
+            self.moved.insert(id);
+        }
+    }
+
+    fn resume_stalled(&mut self, log_dir: usize, now: Now) {
+        if self.stalled[log_dir].is_empty() || self.log_dirs[log_dir].tail_bytes() * 2 > self.options.tail_max_bytes {
+            return;
+        }
+        for session_id in std::mem::take(&mut self.stalled[log_dir]) {
+            let Some(request) = self.sessions.get_mut(&session_id).and_then(Session::take_held) else {
+                continue;
+            };
+            self.on_produce(session_id, request, now);
+            self.touch(session_id);
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! What a follower does with its log: append what the leader has, and cut what it has not.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use ottla_log::cache::lock;
+use ottla_log::error::{Error, Result};
+use ottla_log::log::{Incoming, batch_info, end_txn_marker};
+use ottla_log::log_dir::{Completion, Outcome};
+use ottla_log::producer_state::Checks;
+use ottla_log::repair;
+use ottla_record::batch::{BatchError, Batches};
+
+use super::{EpochEndOffset, Partition, State, Status};
+
+/// Where a follower goes on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FollowerPosition {
+    /// Everything below is in this broker's files.
+    pub fetch_offset: i64,
+    /// Epoch of the last record; -1 for none.
+    pub last_fetched_epoch: i32,
+    /// First offset held.
+    pub log_start_offset: i64,
+}
+
+/// What a leader says of its log beside the records.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeaderOffsets {
+    /// The epoch in which it is followed.
+    pub leader_epoch: i32,
+    /// Its high watermark.
+    pub high_watermark: i64,
+    /// First offset that it holds.
+    pub log_start_offset: i64,
+}
+
+impl Partition {
+    pub(super) fn check_follower(&self, state: &State, leader_epoch: i32) -> Result<()> {
+        self.check_online(state)?;
+        if state.leader.is_leader || state.leader.epoch != leader_epoch {
+            return Err(Error::FencedLeaderEpoch {
+                topic_partition: self.topic_partition.clone(),
+                found: leader_epoch,
+                current: state.leader.epoch,
+            });
+        }
+        Ok(())
+    }
+
+    /// What to fetch next from the leader of `leader_epoch`; None: some of the log is still to be written (`wait_written`),
+    /// and what is not in the file counts for nothing. QUICK.
+    ///
+    /// # Errors
+    /// `FencedLeaderEpoch`: that is followed no more. `LogOffline`, `LogClosed`.
+    pub fn follower_position(&self, leader_epoch: i32) -> Result<Option<FollowerPosition>> {
+        let state = lock(&self.state);
+        self.check_follower(&state, leader_epoch)?;
+        let fetch_offset = state.log.visible.offset;
+        let last_fetched_epoch = state.log.epochs.epoch_of(fetch_offset - 1).unwrap_or(-1);
+        let position = FollowerPosition {
+            fetch_offset,
+            last_fetched_epoch,
+            log_start_offset: state.log.log_start_offset,
+        };
+        Ok((fetch_offset == state.log.next_offset).then_some(position))
+    }
+
+    /// Append batches of the leader's log as they are, which were asked for from `fetch_offset` on. They count as held once
+    /// `wait_written` returned. QUICK.
+    ///
+    /// # Errors
+    /// `CorruptBatch`, `FencedLeaderEpoch`, `LogCut` (the log does not end there any more), `OffsetOutOfRange` (the first batch
+    /// begins below the end of this log), `NoSpace`, `LogOffline`, `LogClosed`. Nothing is appended then.
+    pub fn append_as_follower(
+        &self,
+        records: &Bytes,
+        fetch_offset: i64,
+        leader_epoch: i32,
+        wall_ms: i64,
+    ) -> Result<()> {
+        let incoming = self.parse(records)?;
+        let mut state = lock(&self.state);
+        self.check_follower(&state, leader_epoch)?;
+        let log_end_offset = state.log.next_offset;
+        if log_end_offset != fetch_offset {
+            return Err(Error::LogCut {
+                topic_partition: self.topic_partition.clone(),
+            });
+        }
+        if let Some(first) = incoming.first().filter(|first| first.base_offset < log_end_offset) {
+            return Err(Error::OffsetOutOfRange {
+                topic_partition: self.topic_partition.clone(),
+                offset: first.base_offset,
+                log_start_offset: state.log.log_start_offset,
+                log_end_offset,
+            });
+        }
+        if self.dir.is_full() && !self.is_internal {
+            return Err(Error::NoSpace {
+                dir: self.dir.path().display().to_string(),
+                topic_partition: self.topic_partition.clone(),
+            });
+        }
+        for batch in incoming {
+            state.log.append(batch, wall_ms)?;
+        }
+        Ok(())
+    }
+
+    /// The whole batches of a leader's answer, checked.
+    fn parse(&self, records: &Bytes) -> Result<Vec<Incoming>> {
+        let mut batches = Batches::new(records);
+        let mut incoming: Vec<Incoming> = Vec::new();
+        let mut position = 0;
+        while let Some(batch) = batches.next() {
+            let corrupt = |reason: String| Error::CorruptBatch {
+                file: format!("{} as its leader sent it", self.topic_partition),
+                position: position as u64,
+                reason,
+            };
+            let batch = match batch {
+                Ok(batch) => batch,
+                Err(BatchError::Truncated { .. }) => break, // the rest comes with the next fetch
+                Err(error) => return Err(corrupt(error.to_string())),
+            };
+            batch.verify_crc().map_err(|error| corrupt(error.to_string()))?;
+            let is_behind = |last: &Incoming| batch.base_offset() > last.last_offset;
+            if batch.last_offset_delta() < 0 || !incoming.last().is_none_or(is_behind) {
+                return Err(corrupt(format!("base offset {} is out of order", batch.base_offset())));
+            }
+            let marker = end_txn_marker(&batch);
+            let end = batches.position();
+            incoming.push(Incoming {
+                bytes: records.slice(position..end),
+                base_offset: batch.base_offset(),
+                last_offset: batch.last_offset(),
+                max_timestamp: batch.max_timestamp(),
+                leader_epoch: batch.partition_leader_epoch(),
+                producer: (batch.producer_id() >= 0).then(|| batch_info(*batch, marker)),
+                checks: Checks::Follower,
+            });
+            position = end;
+        }
+        Ok(incoming)
+    }
+
+    /// Wait until everything that was appended to this log, and to others of its directory before, is in the files. SLOW.
+    pub fn wait_written(&self) {
+        let io = Arc::clone(&lock(&self.state).log.io);
+        self.dir.wait_written(&io);
+    }
+
+    /// Take in what the writer has done by now, before its completions come. QUICK, but for a disk that the writer is at.
+    pub fn catch_up_with_writer(&self) {
+        let (io, generation) = {
+            let state = lock(&self.state);
+            (Arc::clone(&state.log.io), state.log.generation)
+        };
+        // Not under the lock: the writer may wait for a disk with this in its hands.
+        let Some((written_offset, is_synced)) = io.progress(generation) else {
+            return; // its completion says what is lost
+        };
+        let mut state = lock(&self.state);
+        if state.log.generation == generation {
+            state.log.on_progress(written_offset, is_synced);
+        }
+    }
+
+    /// Take the leader's high watermark and log start offset, as far as this log has what they stand for. QUICK.
+    ///
+    /// # Errors
+    /// `FencedLeaderEpoch`, `LogOffline`, `LogClosed`.
+    pub fn follow_offsets(&self, leader: LeaderOffsets) -> Result<()> {
+        self.catch_up_with_writer();
+        let mut state = lock(&self.state);
+        self.check_follower(&state, leader.leader_epoch)?;
+        state.leader_high_watermark = leader.high_watermark;
+        state.advance_high_watermark();
+        let log_start_offset = leader.log_start_offset.min(state.high_watermark.offset);
+        state.log.advance_log_start_offset(log_start_offset);
+        if state.high_watermark.offset > state.reported_high_watermark {
+            // Consumers may wait here for it (KIP-392).
+            self.dir.queue.tell(Completion {
+                partition: self.id,
+                outcome: Outcome::Replicated,
+            });
+        }
+        Ok(())
+    }
+
+    /// Cut what the leader does not have: its history leaves this one's at `diverging` (Kafka:
+    /// `AbstractFetcherThread.getOffsetTruncationState`). The next fetch shows whether that was enough. SLOW.
+    ///
+    /// # Errors
+    /// `FencedLeaderEpoch`, `Storage`, `LogOffline`, `LogClosed`.
+    pub fn truncate_as_follower(&self, diverging: EpochEndOffset, leader_epoch: i32, wall_ms: i64) -> Result<()> {
+        let (offset, log_start_offset) = {
+            let state = lock(&self.state);
+            self.check_follower(&state, leader_epoch)?;
+            let log_end_offset = state.log.next_offset;
+            let offset = match state.log.epochs.end_offset_for(diverging.leader_epoch, log_end_offset) {
+                // Whatever came after the newest epoch that both may know is not the leader's.
+                Some((epoch, end_offset)) if epoch != diverging.leader_epoch => end_offset,
+                Some((_, end_offset)) => end_offset.min(diverging.end_offset),
+                None => diverging.end_offset,
+            };
+            if offset < state.high_watermark.offset {
+                self.dir.complain(&format!(
+                    "{} is cut at {offset}, below its high watermark {}: the leader of epoch {leader_epoch} has no more",
+                    self.topic_partition, state.high_watermark.offset
+                ));
+            }
+            (offset.min(log_end_offset), state.log.log_start_offset)
+        };
+        if offset < log_start_offset {
+            self.begin_anew(offset, leader_epoch, wall_ms)
+        } else {
+            self.truncate(offset, Some(leader_epoch), wall_ms)
+        }
+    }
+
+    /// Drop everything, and begin at `offset`, where the leader's log begins. SLOW.
+    ///
+    /// # Errors
+    /// `FencedLeaderEpoch`, `Storage`, `LogOffline`, `LogClosed`.
+    pub fn begin_anew(&self, offset: i64, leader_epoch: i32, wall_ms: i64) -> Result<()> {
+        let _maintenance = lock(&self.maintenance);
+        self.finish_swap()?;
+        let (io, config) = {
+            let mut state = lock(&self.state);
+            self.check_follower(&state, leader_epoch)?;
+            state.status = Status::Truncating;
+            state.cutting_at = Some(0);
+            (Arc::clone(&state.log.io), Arc::clone(&state.log.config))
+        };
+        self.dir.wait_written(&io);
+        io.on_cut();
+        self.change_files(|| {
+            // Interrupted from here on, the next start finds a log that ends below its start, or one that is shorter.
+            io.cell.set_recovery_point(0);
+            io.cell.log_start_offset.store(offset, Ordering::Relaxed);
+            self.dir.write_checkpoints()?;
+            repair::remove_all(&self.dir.files, &self.path)?;
+            self.reload(&io, &config, offset, wall_ms)
+        })
+    }
+}

@@ -1,0 +1,135 @@
+//! Reading a compacted log for who wants to know what is the case in the end: a coordinator that is loaded.
+//!
+//! A log that was not cleaned lately is mostly records that later ones stand for: a group commits the same offsets again
+//! and again. Compaction would remove them, so nobody needs to be shown them.
+
+use std::collections::{BTreeMap, HashMap};
+
+use ottla_log::error::{Error, Result};
+use ottla_record::batch::{BatchError, BatchView, Batches};
+use ottla_record::compression::EXPANSION_LIMIT_BYTES;
+use ottla_record::legacy::all_to_v2;
+use ottla_record::records::{Records, RecordsError};
+use ottla_record::types::Isolation;
+
+use super::Partition;
+
+/// One call looks at so much of the log at most (it is asked for by a thread that somebody may wait for).
+const LOOKED_AT_BYTES_MAX: usize = 64 << 20;
+
+impl Partition {
+    /// Whole batches below the high watermark, from the one that holds `offset` on, without those that later ones stand
+    /// for: batches of no transaction of which each key came again in another such batch. The last batch that was looked
+    /// at is always there, so a reader goes on behind it. About `max_bytes`; far more of the log may have been looked at.
+    /// SLOW.
+    ///
+    /// An answer that comes to damage ends with it, as it is: whoever decodes it can say what is wrong.
+    ///
+    /// # Errors
+    /// `OffsetOutOfRange`, `NotLeader`, `LogOffline`, `CorruptBatch`, `Storage`.
+    pub fn read_latest(&self, offset: i64, max_bytes: usize) -> Result<Vec<u8>> {
+        self.check_led_here()?;
+        let log_end_offset = self.offsets().log_end_offset;
+        let mut latest = LatestBatches::default();
+        let (mut next_offset, mut looked_at_bytes) = (offset, 0);
+        while latest.size_bytes < max_bytes && looked_at_bytes < LOOKED_AT_BYTES_MAX {
+            let read = self.read(next_offset, max_bytes, Isolation::ReadUncommitted, true, -1, -1)?;
+            let bytes = read.to_bytes().map_err(Error::storage("reading records"))?;
+            let (bytes, _) = all_to_v2(&bytes, EXPANSION_LIMIT_BYTES);
+            let (before, mut position) = (next_offset, 0);
+            let mut batches = Batches::new(&bytes);
+            while let Some(batch) = batches.next() {
+                // No checksum covers where a batch says that it is.
+                let is_sound = |batch: &BatchView<'_>| {
+                    (next_offset..log_end_offset).contains(&batch.last_offset()) && batch.verify_crc().is_ok()
+                };
+                match batch {
+                    Ok(batch) if is_sound(&batch) && latest.add(&batch).is_ok() => {
+                        next_offset = batch.last_offset() + 1;
+                    }
+                    Err(BatchError::Truncated { .. }) => break,
+                    _ => return Ok([&latest.into_bytes(), &bytes[position..]].concat()),
+                }
+                position = batches.position();
+            }
+            if next_offset == before {
+                break;
+            }
+            looked_at_bytes += bytes.len();
+        }
+        Ok(latest.into_bytes())
+    }
+}
+
+/// Batches in their order, without those that later ones stand for.
+#[derive(Debug, Default)]
+struct LatestBatches {
+    /// By the number of their coming.
+    batches: BTreeMap<u64, Kept>,
+    /// The last batch of each key.
+    of_keys: HashMap<Box<[u8]>, u64>,
+    last_number: u64,
+    size_bytes: usize,
+}
+
+#[derive(Debug)]
+struct Kept {
+    bytes: Box<[u8]>,
+    /// Of how many keys it is the last; None: it stays in any case.
+    keys: Option<usize>,
+}
+
+impl LatestBatches {
+    /// Take the next batch. On an error nothing has changed.
+    fn add(&mut self, batch: &BatchView<'_>) -> std::result::Result<(), RecordsError> {
+        // What is in a transaction counts from its end on, if at all.
+        let always_stays = batch.is_control() || batch.is_transactional() || batch.record_count() == 0;
+        let payload = batch.decompressed(EXPANSION_LIMIT_BYTES)?;
+        let keys = Records::new(&payload, batch.record_count()).map(|record| Ok(record?.key.unwrap_or_default()));
+        let keys = keys.collect::<std::result::Result<Vec<&[u8]>, RecordsError>>()?;
+        self.last_number += 1;
+        let number = self.last_number;
+        let mut count = 0;
+        for key in keys.into_iter().filter(|_| !always_stays) {
+            let before = match self.of_keys.get_mut(key) {
+                Some(last) => std::mem::replace(last, number),
+                None => self.of_keys.insert(key.into(), number).unwrap_or_default(),
+            };
+            if before != number {
+                count += 1;
+                self.forget_key_of(before);
+            }
+        }
+        self.size_bytes += batch.bytes().len();
+        let kept = Kept {
+            bytes: batch.bytes().into(),
+            keys: (!always_stays).then_some(count),
+        };
+        self.batches.insert(number, kept);
+        Ok(())
+    }
+
+    /// A key of this batch, if there is such a batch, came again.
+    fn forget_key_of(&mut self, number: u64) {
+        let Some(Kept {
+            bytes,
+            keys: Some(keys),
+        }) = self.batches.get_mut(&number)
+        else {
+            return;
+        };
+        *keys -= 1;
+        if *keys == 0 {
+            self.size_bytes -= bytes.len();
+            self.batches.remove(&number);
+        }
+    }
+
+    fn into_bytes(self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.size_bytes);
+        for kept in self.batches.values() {
+            bytes.extend_from_slice(&kept.bytes);
+        }
+        bytes
+    }
+}

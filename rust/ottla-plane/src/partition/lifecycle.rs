@@ -1,0 +1,539 @@
+//! Opening, flushing, recovering, closing and deleting a partition. These calls read and write files.
+
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+
+use ottla_log::cache::lock;
+use ottla_log::config::LogConfig;
+use ottla_log::error::{Error, Result};
+use ottla_log::log::{Log, LogParts, LogPosition};
+use ottla_log::log_dir::{Completion, LastStop, LogDir, Outcome};
+use ottla_log::meta::{self, PARTITION_METADATA};
+use ottla_log::recovery::{self, LoadContext, RecoveryReport};
+use ottla_log::repair;
+use ottla_log::segment::find_offset;
+use ottla_log::walk::Reach;
+use ottla_log::writer::LogIo;
+use ottla_record::types::TopicId;
+
+use super::{Leadership, Partition, PartitionOptions, Replaceable, State, Status};
+
+impl State {
+    /// Fails from a failed sync until the log is recovered.
+    pub(super) fn check_synced(&self) -> Result<()> {
+        if self.log.io.cell.has_sync_failed() {
+            return Err(Error::storage("syncing a log")(std::io::Error::other(
+                "an earlier sync failed",
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl Partition {
+    /// Open the partition's directory below `dir`, creating it if absent and recovering it if the last stop was not
+    /// clean. SLOW only when it must recover.
+    ///
+    /// # Errors
+    /// `Storage`, `Damaged` (fenced off: bad bytes with good ones behind them), `InconsistentTopicId`.
+    pub fn open(dir: &Arc<LogDir>, options: PartitionOptions, wall_ms: i64) -> Result<Arc<Self>> {
+        let PartitionOptions {
+            id,
+            topic_partition,
+            topic_id,
+            config,
+        } = options;
+        let path: Arc<Path> = dir.path().join(topic_partition.to_string()).into();
+        let is_new = !dir.contains(&topic_partition);
+        if is_new {
+            dir.inventory.forget_checkpoints(&topic_partition)?;
+        }
+        let cell = dir.inventory.cell(&topic_partition);
+        let is_internal = topic_partition.topic.starts_with("__");
+        let io = LogIo::new(id, is_internal, 0, cell);
+        let topic_id = prepare(dir, &path, topic_id, is_new)?;
+        let is_foreign = dir.inventory.is_foreign(&topic_partition);
+        let is_suspect = dir.inventory.is_suspect(&topic_partition);
+        let context = LoadContext {
+            files: &dir.files,
+            dir: &path,
+            topic_partition: &topic_partition,
+            config: &config,
+            last_stop: if is_suspect {
+                LastStop::PowerFailed
+            } else {
+                dir.last_stop()
+            },
+            log_start_offset: io.cell.log_start_offset.load(Ordering::Relaxed),
+            recovery_point: io.cell.recovery_point(),
+            // A log that was rolled here has a recovery point.
+            may_have_gaps: is_foreign || (config.cleanup_policy.compact && !io.cell.has_recovery_point()),
+            wall_ms,
+            recoveries: &dir.recoveries,
+        };
+        let (parts, report) = if is_new {
+            recovery::empty(&context)
+        } else {
+            load_found(dir, &context, &io).inspect_err(|error| refuse(dir, &context, error))?
+        };
+        for line in report.lines() {
+            dir.complain(&format!("{topic_partition}: {line}"));
+        }
+        lower_recovery_point(dir, &io, parts.next_offset)?;
+        dir.inventory.note_opened(&topic_partition)?;
+        let mut log = make_log(dir, &topic_partition, &path, Arc::new(config), parts, io);
+        if log.config.flush_messages <= 1 && log.synced_offset < log.next_offset {
+            // Nobody may see what a power failure could still take away.
+            log.request_sync();
+            dir.wait_written(&log.io);
+            if log.io.failed_generation().is_some() {
+                let source = std::io::Error::other("the sync of what was found failed");
+                return Err(Error::Storage {
+                    doing: "opening a log",
+                    source,
+                });
+            }
+        }
+        let high_watermark =
+            find_high_watermark(dir, &log).map_err(Error::storage("looking for the high watermark"))?;
+        log.producers.on_high_watermark(high_watermark.offset);
+        let state = State {
+            leader: Leadership {
+                is_leader: false,
+                epoch: -1,
+                leader_id: -1,
+                partition_epoch: -1,
+                led_since_epoch: -1,
+                epoch_start_offset: log.next_offset,
+            },
+            followers: None,
+            leader_high_watermark: high_watermark.offset,
+            reported_high_watermark: high_watermark.offset,
+            reported_visible: log.visible.offset,
+            high_watermark,
+            log,
+            status: Status::Online,
+            cutting_at: None,
+            unreported_failure: false,
+            cut: None,
+            unsynced_since_ms: None,
+            reported_damage: None,
+            producers_checked_ms: None,
+            report,
+        };
+        Ok(Arc::new(Self {
+            id,
+            topic_partition,
+            topic_id,
+            dir: Replaceable::new(Arc::clone(dir)),
+            path: Replaceable::new(path),
+            is_internal,
+            state: Mutex::new(state),
+            maintenance: Mutex::default(),
+            unfinished_swap: Mutex::default(),
+        }))
+    }
+
+    /// Sync everything appended so far; returns the offset below which all survives a power failure. SLOW.
+    ///
+    /// # Errors
+    /// `LogOffline`, `LogClosed`.
+    pub fn flush(&self) -> Result<i64> {
+        let (io, generation, next_offset) = {
+            let mut state = lock(&self.state);
+            self.check_online(&state)?;
+            state.log.request_sync();
+            (Arc::clone(&state.log.io), state.log.generation, state.log.next_offset)
+        };
+        self.dir.wait_written(&io);
+        match io.failed_generation() {
+            Some(failed) if failed >= generation => Err(Error::LogOffline {
+                topic_partition: self.topic_partition.clone(),
+                reason: "a write or sync failed".to_owned(),
+            }),
+            _ => Ok(next_offset),
+        }
+    }
+
+    /// Bring an offline log back through recovery. Data that was not synced is written once more: after a failed sync the
+    /// system counts it as written whether or not it is. The system may also have dropped it, so all of it is checked as
+    /// after a power failure. SLOW.
+    ///
+    /// `must_be_whole`: the log stays offline if it ends before what it has acknowledged. Other replicas would cut those
+    /// records off too.
+    ///
+    /// # Errors
+    /// `Storage`, `Damaged` and `LogOffline`: it stays offline. `LogClosed`.
+    pub fn reopen(&self, must_be_whole: bool, wall_ms: i64) -> Result<()> {
+        let _maintenance = lock(&self.maintenance);
+        let (io, config, log_start_offset) = {
+            let state = lock(&self.state);
+            match state.status {
+                Status::Online | Status::Truncating => return Ok(()),
+                Status::Closed => {
+                    return Err(Error::LogClosed {
+                        topic_partition: self.topic_partition.clone(),
+                    });
+                }
+                Status::Offline(_) => {}
+            }
+            (
+                Arc::clone(&state.log.io),
+                Arc::clone(&state.log.config),
+                state.log.log_start_offset,
+            )
+        };
+        self.dir.wait_written(&io);
+        // For a start that comes first.
+        self.dir.inventory.note_refused(&self.topic_partition);
+        io.on_cut();
+        io.cell.has_sync_failed.store(false, Ordering::Release);
+        repair::rewrite_unsynced(&self.dir.files, &self.path, io.cell.recovery_point())?;
+        self.go_online_after(|| {
+            let recovered = self.recover(&io, &config, log_start_offset, LastStop::PowerFailed, wall_ms)?;
+            if must_be_whole {
+                self.check_whole(recovered.0.next_offset)?;
+            }
+            self.take_recovered(&io, recovered);
+            Ok(())
+        })?;
+        let _ = self.dir.inventory.note_opened(&self.topic_partition);
+        Ok(())
+    }
+
+    fn check_whole(&self, end_offset: i64) -> Result<()> {
+        let state = lock(&self.state);
+        let acknowledged = state.log.visible.offset.min(state.cutting_at.unwrap_or(i64::MAX));
+        if end_offset >= acknowledged {
+            return Ok(());
+        }
+        Err(Error::LogOffline {
+            topic_partition: self.topic_partition.clone(),
+            reason: format!("the disk has lost offsets {end_offset} to {}", acknowledged - 1),
+        })
+    }
+
+    /// Cut the log so that it ends at `offset`. The caller appends nothing meanwhile (followers do this before they fetch).
+    /// SLOW.
+    ///
+    /// # Errors
+    /// `OffsetOutOfRange` below the log start offset, `Storage`, `LogOffline`, `LogClosed`.
+    pub fn truncate_to(&self, offset: i64, wall_ms: i64) -> Result<()> {
+        self.truncate(offset, None, wall_ms)
+    }
+
+    /// As `truncate_to`, for a follower of the leader of that epoch.
+    pub(super) fn truncate(&self, offset: i64, leader_epoch: Option<i32>, wall_ms: i64) -> Result<()> {
+        let _maintenance = lock(&self.maintenance);
+        let (io, config, log_start_offset) = {
+            let mut state = lock(&self.state);
+            match leader_epoch {
+                Some(leader_epoch) => self.check_follower(&state, leader_epoch)?,
+                None => self.check_online(&state)?,
+            }
+            let (log_start_offset, log_end_offset) = (state.log.log_start_offset, state.log.next_offset);
+            if offset < log_start_offset {
+                return Err(Error::OffsetOutOfRange {
+                    topic_partition: self.topic_partition.clone(),
+                    offset,
+                    log_start_offset,
+                    log_end_offset,
+                });
+            }
+            if offset >= log_end_offset {
+                return Ok(());
+            }
+            // Nobody appends or reads while the files are cut.
+            state.status = Status::Truncating;
+            state.cutting_at = Some(offset);
+            state.log.flush_for_close();
+            (
+                Arc::clone(&state.log.io),
+                Arc::clone(&state.log.config),
+                log_start_offset,
+            )
+        };
+        self.dir.wait_written(&io);
+        io.on_cut();
+        self.change_files(|| {
+            if io.cell.recovery_point() > offset {
+                io.cell.set_recovery_point(offset);
+                self.dir.write_checkpoints()?;
+            }
+            repair::cut_at(&self.dir.files, &self.path, offset)?;
+            self.reload(&io, &config, log_start_offset, wall_ms)
+        })
+    }
+
+    /// As `go_online_after`, for a log that was online: a failure is reported, so that the broker recovers the log.
+    pub(super) fn change_files(&self, change: impl FnOnce() -> Result<()>) -> Result<()> {
+        self.go_online_after(change).inspect_err(|_| {
+            self.dir.queue.tell(Completion {
+                partition: self.id,
+                outcome: Outcome::Offline,
+            });
+            self.dir.inventory.note_refused(&self.topic_partition);
+        })
+    }
+
+    /// The log serves again once its files are changed; if that fails, it is offline until it is recovered.
+    fn go_online_after(&self, change: impl FnOnce() -> Result<()>) -> Result<()> {
+        let changed = change();
+        let mut state = lock(&self.state);
+        let changed = changed.and_then(|()| state.check_synced());
+        state.status = match &changed {
+            Ok(()) => Status::Online,
+            Err(error) => Status::Offline(error.to_string()),
+        };
+        state.advance_high_watermark();
+        changed
+    }
+
+    pub(super) fn reload(
+        &self,
+        io: &Arc<LogIo>,
+        config: &LogConfig,
+        log_start_offset: i64,
+        wall_ms: i64,
+    ) -> Result<()> {
+        let recovered = self.recover(io, config, log_start_offset, LastStop::ProcessDied, wall_ms)?;
+        // `reopen` compares the files with what this life of the log has acknowledged, so that must stay known.
+        lock(&self.state).check_synced()?;
+        if lock(&self.state).cutting_at.is_none() {
+            self.check_whole(recovered.0.next_offset)?;
+        }
+        self.take_recovered(io, recovered);
+        Ok(())
+    }
+
+    /// Mend the files, and read what they hold.
+    fn recover(
+        &self,
+        io: &LogIo,
+        config: &LogConfig,
+        log_start_offset: i64,
+        last_stop: LastStop,
+        wall_ms: i64,
+    ) -> Result<(LogParts, RecoveryReport)> {
+        // Recovery carries a swap to its end by the names of the files.
+        lock(&self.unfinished_swap).take();
+        let (parts, report) = recovery::load(&LoadContext {
+            files: &self.dir.files,
+            dir: &self.path,
+            topic_partition: &self.topic_partition,
+            config,
+            last_stop,
+            log_start_offset,
+            recovery_point: io.cell.recovery_point(),
+            may_have_gaps: false,
+            wall_ms,
+            recoveries: &self.dir.recoveries,
+        })?;
+        for line in report.lines() {
+            self.dir.complain(&format!("{}: {line}", self.topic_partition));
+        }
+        lower_recovery_point(&self.dir, io, parts.next_offset)?;
+        Ok((parts, report))
+    }
+
+    fn take_recovered(&self, io: &LogIo, (parts, report): (LogParts, RecoveryReport)) {
+        let mut state = lock(&self.state);
+        state.cutting_at = None;
+        let generation = state.log.generation + 1;
+        let io = LogIo::new(self.id, self.is_internal, generation, Arc::clone(&io.cell));
+        state.log.reload(parts, io);
+        state.log.adopt_unsynced();
+        state.unreported_failure = true;
+        state.note_cut(true);
+        state.report = report;
+        let visible = state.log.visible;
+        if state.high_watermark.offset >= visible.offset || state.high_watermark.offset < state.log.log_start_offset {
+            state.reported_high_watermark = state.reported_high_watermark.min(visible.offset);
+            state.high_watermark = visible;
+        }
+        state.reported_visible = state.reported_visible.min(visible.offset);
+        let high_watermark = state.high_watermark.offset;
+        state.log.producers.on_high_watermark(high_watermark);
+        state.leader.epoch_start_offset = state.leader.epoch_start_offset.min(state.log.next_offset);
+        let leader_epoch = state.leader.epoch;
+        if state.leader.is_leader {
+            state.log.begin_epoch(leader_epoch);
+        }
+    }
+
+    /// Write out what is pending, the final index entries and the producer snapshot; nothing can be appended after. SLOW.
+    ///
+    /// # Errors
+    /// `LogOffline` if the log cannot be closed in order; it is closed all the same.
+    pub fn close(&self) -> Result<()> {
+        let _maintenance = lock(&self.maintenance);
+        let (io, generation, next_offset) = {
+            let mut state = lock(&self.state);
+            match std::mem::replace(&mut state.status, Status::Closed) {
+                Status::Closed => return Ok(()),
+                Status::Offline(reason) => {
+                    return Err(Error::LogOffline {
+                        topic_partition: self.topic_partition.clone(),
+                        reason,
+                    });
+                }
+                Status::Online | Status::Truncating => {}
+            }
+            state.log.flush_for_close();
+            (Arc::clone(&state.log.io), state.log.generation, state.log.next_offset)
+        };
+        self.dir.wait_written(&io);
+        if io.failed_generation().is_some_and(|failed| failed >= generation) {
+            return Err(Error::LogOffline {
+                topic_partition: self.topic_partition.clone(),
+                reason: "its last writes failed".to_owned(),
+            });
+        }
+        // The completions may be drained after this, or never; what they say is known.
+        let mut state = lock(&self.state);
+        state.check_synced()?;
+        state.log.on_written(next_offset);
+        state.advance_high_watermark();
+        io.cell.closed_at.store(next_offset, Ordering::Release);
+        Ok(())
+    }
+
+    /// Close and remove: renamed to `<topic>-<n>.<32 hex digits>-delete` at once, the files go in a background job. SLOW.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub fn delete(&self) -> Result<()> {
+        let _maintenance = lock(&self.maintenance);
+        let io = {
+            let mut state = lock(&self.state);
+            state.status = Status::Closed;
+            Arc::clone(&state.log.io)
+        };
+        self.dir.wait_written(&io);
+        self.dir.discard(&self.topic_partition)
+    }
+}
+
+/// A log did not open. If the disk failed, a sync may be what failed.
+fn refuse(dir: &LogDir, context: &LoadContext<'_>, error: &Error) {
+    if matches!(error, Error::Storage { .. }) {
+        dir.inventory.set_suspect(context.topic_partition, false);
+    }
+    dir.inventory.note_refused(context.topic_partition);
+}
+
+/// Recover a log that the start found. One that may have gaps is synced to its end: any later gap is a loss.
+fn load_found(dir: &LogDir, context: &LoadContext<'_>, io: &LogIo) -> Result<(LogParts, RecoveryReport)> {
+    if dir.inventory.needs_rewrite(context.topic_partition) {
+        repair::rewrite_unsynced(&dir.files, context.dir, context.recovery_point)?;
+        dir.inventory.set_suspect(context.topic_partition, true);
+    }
+    let (parts, report) = recovery::load(context)?;
+    let is_young = parts.closed.is_empty() && !dir.inventory.is_foreign(context.topic_partition);
+    if context.may_have_gaps && !is_young && context.recovery_point < parts.next_offset {
+        let closed = parts.closed.iter().map(|closed| &closed.segment);
+        for segment in closed.chain([&parts.active.segment]).rev() {
+            dir.queue
+                .sync_segment(segment)
+                .map_err(Error::storage("syncing a log"))?;
+            if segment.base_offset() <= context.recovery_point {
+                break;
+            }
+        }
+        io.cell.advance_recovery_point(parts.next_offset);
+    }
+    Ok((parts, report))
+}
+
+/// The disk has lost what was synced: what is written in its place is not, and must not count as such.
+fn lower_recovery_point(dir: &LogDir, io: &LogIo, next_offset: i64) -> Result<()> {
+    if io.cell.recovery_point() > next_offset {
+        io.cell.set_recovery_point(next_offset);
+        dir.write_checkpoints()?;
+    }
+    Ok(())
+}
+
+fn make_log(
+    dir: &Arc<LogDir>,
+    topic_partition: &ottla_record::types::TopicPartition,
+    path: &Arc<Path>,
+    config: Arc<ottla_log::config::LogConfig>,
+    parts: LogParts,
+    io: Arc<LogIo>,
+) -> Log {
+    io.cell.closed_at.store(-1, Ordering::Release);
+    io.cell.advance_recovery_point(0);
+    io.cell
+        .log_start_offset
+        .store(parts.log_start_offset, Ordering::Relaxed);
+    let mut log = Log::new(
+        topic_partition.clone(),
+        Arc::clone(path),
+        config,
+        parts,
+        io,
+        Arc::clone(&dir.queue),
+    );
+    log.adopt_unsynced();
+    log
+}
+
+/// The high watermark as it was last written down. Whoever leads alone moves it to the end at once; among several replicas
+/// nobody knows yet whether the others have what is above.
+fn find_high_watermark(dir: &LogDir, log: &Log) -> std::io::Result<LogPosition> {
+    let written_down = log.io.cell.high_watermark.load(Ordering::Relaxed);
+    let offset = written_down.max(log.log_start_offset);
+    if offset >= log.visible.offset {
+        return Ok(log.visible);
+    }
+    let (files, number) = (&dir.files, log.segment_number(offset));
+    let closed = log.closed.get(number);
+    let (segment, size_bytes) = match closed {
+        Some(closed) => (&closed.segment, closed.size_bytes),
+        None => (&log.active.segment, u64::from(log.active.size_bytes)),
+    };
+    let relative_offset = offset - segment.base_offset();
+    let position = if relative_offset <= 0 || size_bytes == 0 {
+        0
+    } else {
+        let index = match closed {
+            Some(_) => segment.offset_index(files, size_bytes, log.config.index_interval_bytes)?,
+            None => segment.flushed_offset_index(files, log.active.offsets.dropped_len())?,
+        };
+        let from = u64::from(index.position_for(relative_offset));
+        find_offset(Reach::Disk, &*segment.file(files, false)?, from, size_bytes, offset)?.unwrap_or(size_bytes)
+    };
+    Ok(LogPosition {
+        offset,
+        segment: segment.base_offset(),
+        position,
+    })
+}
+
+/// Make the directory if it is new and see that `partition.metadata` names the topic. The metadata log knows the topic's
+/// id, so the file is not synced and one that cannot be read is made anew.
+fn prepare(dir: &LogDir, path: &Path, topic_id: TopicId, is_new: bool) -> Result<TopicId> {
+    let fs = &dir.files.fs;
+    let file = path.join(PARTITION_METADATA);
+    if is_new {
+        fs.create_dir_all(path)
+            .map_err(Error::storage("creating a partition's directory"))?;
+    } else if let Some(found) = fs.read(&file).ok().and_then(|content| meta::decode_partition(&content)) {
+        if topic_id.is_zero() || found == topic_id {
+            return Ok(found);
+        }
+        return Err(Error::InconsistentTopicId {
+            dir: path.display().to_string(),
+            expected: meta::encode_uuid(topic_id),
+            found: meta::encode_uuid(found),
+        });
+    }
+    if !topic_id.is_zero() {
+        let content = meta::encode_partition(topic_id);
+        ottla_log::segment::write_whole(&**fs, &file, content.as_bytes())
+            .map_err(Error::storage("writing partition.metadata"))?;
+    }
+    Ok(topic_id)
+}

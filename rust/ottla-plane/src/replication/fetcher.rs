@@ -1,0 +1,459 @@
+//! The machine that follows one leader (Kafka: `ReplicaFetcherThread`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use ottla_log::error::Error;
+use ottla_record::wire::WireError;
+
+use super::Throttle;
+use super::wire::{self, Answer, Key, Sender};
+use crate::partition::{EpochEndOffset, FollowerPosition, LeaderOffsets, Partition};
+use crate::session::fetch::FetchPartition;
+
+const OFFSET_OUT_OF_RANGE: i16 = 1;
+/// `FETCH_SESSION_ID_NOT_FOUND`, `INVALID_FETCH_SESSION_EPOCH`, `FETCH_SESSION_TOPIC_ID_ERROR`: begin a new one.
+const SESSION_ERRORS: [i16; 3] = [70, 71, 106];
+/// The first wait after an error; each further one in a row is twice as long.
+const BACKOFF_MS_MIN: i64 = 10;
+/// A throttled partition looks at the quota again after this time.
+const THROTTLED_MS: i64 = 50;
+/// A fetch without a session that asks for nothing: behind it the leader answers the one that waits.
+const NO_SESSION: (i32, i32) = (0, -1);
+
+/// How to follow, by Kafka's keys.
+#[derive(Debug, Clone)]
+pub struct FetcherOptions {
+    /// This broker.
+    pub node_id: i32,
+    /// `replica.fetch.wait.max.ms`.
+    pub max_wait_ms: i32,
+    /// `replica.fetch.min.bytes`.
+    pub min_bytes: i32,
+    /// `replica.fetch.response.max.bytes`.
+    pub max_bytes: i32,
+    /// `replica.fetch.max.bytes`, a partition.
+    pub partition_max_bytes: i32,
+    /// `replica.fetch.backoff.ms`: the longest wait after errors.
+    pub backoff_ms: i64,
+    /// `replica.socket.timeout.ms`: a leader that does not answer for so long is connected to anew.
+    pub socket_timeout_ms: i64,
+    /// `follower.replication.throttled.rate`, shared by all fetchers of the broker.
+    pub throttle: Arc<Throttle>,
+}
+
+impl Default for FetcherOptions {
+    fn default() -> Self {
+        Self {
+            node_id: -1,
+            max_wait_ms: 500,
+            min_bytes: 1,
+            max_bytes: 10 << 20,
+            partition_max_bytes: 1 << 20,
+            backoff_ms: 1000,
+            socket_timeout_ms: 30_000,
+            throttle: Arc::default(),
+        }
+    }
+}
+
+impl FetcherOptions {
+    /// Set one key to its text as in a broker's configuration; other keys are passed over (`false`).
+    ///
+    /// # Errors
+    /// `InvalidConfig`.
+    pub fn set(&mut self, key: &str, value: &str) -> Result<bool, Error> {
+        let number = |min: i32| {
+            let parsed = value.trim().parse::<i32>().ok().filter(|number| *number >= min);
+            parsed.ok_or_else(|| Error::InvalidConfig {
+                key: key.to_owned(),
+                value: value.to_owned(),
+                reason: format!("expected a number from {min} on"),
+            })
+        };
+        match key {
+            "replica.fetch.wait.max.ms" => self.max_wait_ms = number(0)?,
+            "replica.fetch.min.bytes" => self.min_bytes = number(0)?,
+            "replica.fetch.response.max.bytes" => self.max_bytes = number(0)?,
+            "replica.fetch.max.bytes" => self.partition_max_bytes = number(0)?,
+            "replica.fetch.backoff.ms" => self.backoff_ms = number(0)?.into(),
+            "replica.socket.timeout.ms" => self.socket_timeout_ms = number(1)?.into(),
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+}
+
+/// When to try again after errors.
+#[derive(Debug, Default)]
+struct Backoff {
+    last_ms: i64,
+    until_ms: Option<i64>,
+}
+
+impl Backoff {
+    fn begin(&mut self, max_ms: i64, now_ms: i64) {
+        self.last_ms = (self.last_ms * 2).clamp(BACKOFF_MS_MIN, max_ms.max(BACKOFF_MS_MIN));
+        self.until_ms = Some(now_ms + self.last_ms);
+    }
+}
+
+#[derive(Debug)]
+struct Followed {
+    partition: Arc<Partition>,
+    leader_epoch: i32,
+    backoff: Backoff,
+    /// The last answer left the log below the leader's high watermark.
+    is_behind: bool,
+}
+
+/// What a request asked for, until its response is here.
+#[derive(Debug)]
+struct InFlight {
+    correlation_id: i32,
+    /// It only has the leader answer the one before.
+    is_nudge: bool,
+}
+
+/// Follows one leader.
+#[derive(Debug)]
+pub struct Fetcher {
+    options: FetcherOptions,
+    partitions: BTreeMap<Key, Followed>,
+    /// The fetch session (KIP-227): id and the epoch of the next request.
+    session: (i32, i32),
+    /// What the leader knows by the session.
+    sent: BTreeMap<Key, FetchPartition>,
+    in_flight: Vec<InFlight>,
+    correlation_id: i32,
+    connecting: Backoff,
+    /// Of the next request: it must not wait beyond the retry of a partition that it leaves out.
+    max_wait_ms: i32,
+}
+
+impl Fetcher {
+    /// Follows nothing yet.
+    pub fn new(options: FetcherOptions) -> Self {
+        Self {
+            max_wait_ms: options.max_wait_ms,
+            options,
+            partitions: BTreeMap::new(),
+            session: (0, 0),
+            sent: BTreeMap::new(),
+            in_flight: Vec::new(),
+            correlation_id: 0,
+            connecting: Backoff::default(),
+        }
+    }
+
+    /// Follow the leader of `leader_epoch` for a partition whose role says so, until that changes or the log is closed.
+    pub fn follow(&mut self, partition: Arc<Partition>, leader_epoch: i32) {
+        let key = (partition.topic_id(), partition.topic_partition().partition);
+        let is_known =
+            |known: &Followed| known.leader_epoch >= leader_epoch && Arc::ptr_eq(&known.partition, &partition);
+        if !self.partitions.get(&key).is_some_and(is_known) {
+            let followed = Followed {
+                partition,
+                leader_epoch,
+                backoff: Backoff::default(),
+                is_behind: false,
+            };
+            self.partitions.insert(key, followed);
+        }
+    }
+
+    /// This broker.
+    pub fn node_id(&self) -> i32 {
+        self.options.node_id
+    }
+
+    /// Whether a response is to come.
+    pub fn is_waiting(&self) -> bool {
+        !self.in_flight.is_empty()
+    }
+
+    /// Drop the partitions whose role has changed; returns whether any are left. SLOW as `next_request`.
+    pub fn forget_unfollowed(&mut self) -> bool {
+        self.partitions.retain(|_, followed| {
+            !matches!(
+                position_of(followed),
+                Err(Error::FencedLeaderEpoch { .. } | Error::LogClosed { .. })
+            )
+        });
+        !self.partitions.is_empty()
+    }
+
+    /// The next request to send, with its size in front; None: wait until `next_deadline_ms`, or for the response.
+    /// `broker_epoch`: in which this broker is registered. SLOW only for partitions that were just led here.
+    pub fn next_request(&mut self, broker_epoch: i64, now_ms: i64) -> Option<Vec<u8>> {
+        if !self.in_flight.is_empty() || self.connecting.until_ms.is_some_and(|until_ms| until_ms > now_ms) {
+            return None;
+        }
+        let mut wanted = BTreeMap::new();
+        let mut gone = Vec::new();
+        for (key, followed) in &mut self.partitions {
+            if followed.backoff.until_ms.is_some_and(|until_ms| until_ms > now_ms) {
+                continue;
+            }
+            if followed.is_behind && self.options.throttle.is_exceeded(*key, now_ms) {
+                followed.backoff.until_ms = Some(now_ms + THROTTLED_MS);
+                continue;
+            }
+            followed.backoff.until_ms = None;
+            match position_of(followed) {
+                Ok(Some(position)) => {
+                    let fetch = FetchPartition {
+                        partition: key.1,
+                        current_leader_epoch: followed.leader_epoch,
+                        fetch_offset: position.fetch_offset,
+                        last_fetched_epoch: position.last_fetched_epoch,
+                        log_start_offset: position.log_start_offset,
+                        max_bytes: self.options.partition_max_bytes,
+                    };
+                    wanted.insert(*key, fetch);
+                }
+                Err(Error::FencedLeaderEpoch { .. } | Error::LogClosed { .. }) => gone.push(*key),
+                Ok(None) | Err(_) => followed.backoff.begin(self.options.backoff_ms, now_ms),
+            }
+        }
+        for key in gone {
+            self.partitions.remove(&key);
+        }
+        if wanted.is_empty() {
+            return None;
+        }
+        let retries_ms = self
+            .partitions
+            .values()
+            .filter_map(|followed| followed.backoff.until_ms);
+        self.max_wait_ms = retries_ms
+            .map(|at_ms| (at_ms - now_ms) as i32)
+            .fold(self.options.max_wait_ms, i32::min);
+        let is_full = self.session.1 == 0;
+        if is_full {
+            self.sent.clear();
+        }
+        let changed: Vec<_> = wanted
+            .iter()
+            .filter(|(key, fetch)| self.sent.get(key) != Some(fetch))
+            .map(|(key, fetch)| (*key, *fetch))
+            .collect();
+        let forgotten: Vec<_> = self
+            .sent
+            .keys()
+            .filter(|key| !wanted.contains_key(key))
+            .copied()
+            .collect();
+        let request = self.write(broker_epoch, self.session, &changed, &forgotten, false);
+        self.sent = wanted;
+        Some(request)
+    }
+
+    fn write(
+        &mut self,
+        broker_epoch: i64,
+        session: (i32, i32),
+        wanted: &[(Key, FetchPartition)],
+        forgotten: &[Key],
+        is_nudge: bool,
+    ) -> Vec<u8> {
+        self.correlation_id = self.correlation_id.wrapping_add(1);
+        self.in_flight.push(InFlight {
+            correlation_id: self.correlation_id,
+            is_nudge,
+        });
+        let sender = Sender {
+            node_id: self.options.node_id,
+            broker_epoch,
+            max_wait_ms: self.max_wait_ms,
+            min_bytes: self.options.min_bytes,
+            max_bytes: self.options.max_bytes,
+        };
+        wire::write_request(sender, self.correlation_id, session, wanted, forgotten)
+    }
+
+    /// There is more to follow than the request under way says: what to send so that the leader answers it at once. None: it
+    /// was sent, or nothing is under way.
+    pub fn nudge(&mut self, broker_epoch: i64) -> Option<Vec<u8>> {
+        let is_waiting = self.in_flight.len() == 1;
+        is_waiting.then(|| self.write(broker_epoch, NO_SESSION, &[], &[], true))
+    }
+
+    /// When `next_request` has something again, as far as time decides.
+    pub fn next_deadline_ms(&self) -> Option<i64> {
+        if !self.in_flight.is_empty() {
+            return None;
+        }
+        let ready_ms = |followed: &Followed| followed.backoff.until_ms.unwrap_or(i64::MIN);
+        let first_ms = self.partitions.values().map(ready_ms).min()?;
+        Some(first_ms.max(self.connecting.until_ms.unwrap_or(i64::MIN)))
+    }
+
+    /// The connection is gone, or could not be made.
+    pub fn on_disconnected(&mut self, now_ms: i64) {
+        self.in_flight.clear();
+        self.session = (0, 0);
+        self.sent.clear();
+        self.connecting.begin(self.options.backoff_ms, now_ms);
+    }
+
+    /// A response came, without its size in front. SLOW: returns when what it brought is in the files.
+    ///
+    /// # Errors
+    /// It makes no sense: close the connection, and call `on_disconnected`.
+    pub fn on_response(&mut self, frame: BytesMut, now_ms: i64, wall_ms: i64) -> Result<(), WireError> {
+        let response = wire::read_response(frame)?;
+        self.connecting = Backoff::default();
+        let known = self
+            .in_flight
+            .iter()
+            .position(|sent| sent.correlation_id == response.correlation_id);
+        let Some(place) = known else { return Ok(()) };
+        if self.in_flight.remove(place).is_nudge {
+            return Ok(());
+        }
+        if response.error_code != 0 {
+            self.session = (0, 0);
+            if !SESSION_ERRORS.contains(&response.error_code) {
+                self.connecting.begin(self.options.backoff_ms, now_ms);
+            }
+            return Ok(());
+        }
+        self.session = match (response.session_id, self.session.1) {
+            (0, _) => (0, 0),
+            (session_id, i32::MAX) => (session_id, 1),
+            (session_id, epoch) => (session_id, epoch + 1),
+        };
+        let mut appended: Vec<(Key, LeaderOffsets)> = Vec::new();
+        let mut is_all_taken = true;
+        for answer in response.answers {
+            // What was asked for in an older epoch is refused by the partition.
+            let known = self.partitions.get_mut(&answer.key).zip(self.sent.get(&answer.key));
+            let current = known.filter(|(followed, asked)| asked.current_leader_epoch == followed.leader_epoch);
+            let Some((followed, asked)) = current else {
+                is_all_taken = false;
+                continue;
+            };
+            let taken = take_in(followed, asked.fetch_offset, &answer, wall_ms);
+            is_all_taken &= answer.error_code != 0 || matches!(taken, Ok(Some(_)));
+            match taken {
+                Ok(offsets) => {
+                    followed.backoff = Backoff::default();
+                    followed.is_behind = followed.partition.offsets().log_end_offset < answer.high_watermark;
+                    self.options.throttle.record(answer.key, answer.records.len(), now_ms);
+                    appended.extend(offsets.map(|offsets| (answer.key, offsets)));
+                }
+                Err(_) => followed.backoff.begin(self.options.backoff_ms, now_ms),
+            }
+        }
+        if !(self.settle(&appended) && is_all_taken) {
+            // Within a session the leader tells each high watermark once. The next request replaces the session.
+            self.session.1 = 0;
+        }
+        Ok(())
+    }
+
+    /// Wait for the disks once for all, then take the leader's offsets. Returns false if a role has changed meanwhile.
+    fn settle(&self, appended: &[(Key, LeaderOffsets)]) -> bool {
+        let partitions = || {
+            appended
+                .iter()
+                .filter_map(|(key, offsets)| Some((&self.partitions.get(key)?.partition, offsets)))
+        };
+        let mut waited_for = Vec::new();
+        for (partition, _) in partitions() {
+            let dir = Arc::as_ptr(partition.log_dir());
+            if !waited_for.contains(&dir) {
+                partition.wait_written();
+                waited_for.push(dir);
+            }
+        }
+        let refused = partitions().filter(|(partition, offsets)| partition.follow_offsets(**offsets).is_err());
+        refused.count() == 0
+    }
+}
+
+/// Why a partition is left alone for a while.
+struct Refused;
+
+/// Where a follower goes on. What it was given as a leader may still have to be written.
+fn position_of(followed: &Followed) -> Result<Option<FollowerPosition>, Error> {
+    let partition = &followed.partition;
+    let position = partition.follower_position(followed.leader_epoch)?;
+    if position.is_some() {
+        return Ok(position);
+    }
+    partition.wait_written();
+    partition.catch_up_with_writer();
+    partition.follower_position(followed.leader_epoch)
+}
+
+/// Do what a leader's answer asks for; returns the offsets to take once the records are written.
+fn take_in(
+    followed: &Followed,
+    fetch_offset: i64,
+    answer: &Answer,
+    wall_ms: i64,
+) -> Result<Option<LeaderOffsets>, Refused> {
+    let Followed {
+        partition,
+        leader_epoch,
+        ..
+    } = followed;
+    let leader_epoch = *leader_epoch;
+    let tell = |error: &Error| {
+        let is_new = followed.backoff.last_ms == 0;
+        if is_new && !matches!(error, Error::FencedLeaderEpoch { .. } | Error::LogClosed { .. }) {
+            let place = partition.topic_partition();
+            partition
+                .log_dir()
+                .complain(&format!("{place} is not replicated at the moment: {error}"));
+        }
+        Refused
+    };
+    match answer.error_code {
+        0 => {}
+        OFFSET_OUT_OF_RANGE if answer.log_start_offset >= 0 => {
+            let ours = partition.offsets();
+            let result = if answer.log_start_offset > ours.log_end_offset {
+                partition.begin_anew(answer.log_start_offset, leader_epoch, wall_ms)
+            } else if answer.high_watermark < ours.log_end_offset {
+                // Its leader was elected without having everything.
+                let end = EpochEndOffset {
+                    leader_epoch: i32::MAX,
+                    end_offset: answer.high_watermark.max(answer.log_start_offset),
+                };
+                partition.truncate_as_follower(end, leader_epoch, wall_ms)
+            } else {
+                return Err(Refused);
+            };
+            return result.map(|()| None).map_err(|error| tell(&error));
+        }
+        _ => return Err(Refused),
+    }
+    if let Some(diverging) = answer.diverging {
+        let result = partition.truncate_as_follower(diverging, leader_epoch, wall_ms);
+        return result.map(|()| None).map_err(|error| tell(&error));
+    }
+    let mut appended = partition.append_as_follower(&answer.records, fetch_offset, leader_epoch, wall_ms);
+    if let Err(Error::OffsetOutOfRange {
+        offset,
+        log_start_offset,
+        log_end_offset,
+        ..
+    }) = appended
+        && log_start_offset == log_end_offset
+    {
+        // The leader's log starts inside a batch, which comes whole.
+        appended = partition
+            .begin_anew(offset, leader_epoch, wall_ms)
+            .and_then(|()| partition.append_as_follower(&answer.records, offset, leader_epoch, wall_ms));
+    }
+    appended.map_err(|error| tell(&error))?;
+    Ok(Some(LeaderOffsets {
+        leader_epoch,
+        high_watermark: answer.high_watermark,
+        log_start_offset: answer.log_start_offset,
+    }))
+}

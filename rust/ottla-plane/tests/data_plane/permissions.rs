@@ -1,0 +1,84 @@
+//! Requests that wait while the permission table is cleared, or while their SASL session expires.
+
+use ottla_plane::data_plane::SessionId;
+use ottla_plane::data_plane::permissions::{Action, TOPIC_AUTHORIZATION_FAILED};
+use ottla_plane::session::admission::Admission;
+
+use super::cold::chilled;
+use super::support::{Fetch, World, one_record, produce};
+
+/// A waiting fetch of a principal that may read `a` and not `b`.
+fn waiting(world: &mut World, topics: &[(&str, i64)]) -> SessionId {
+    let client = world.connect();
+    world.plane.admit(client, Admission::Granted(1));
+    let fetch = Fetch {
+        topics,
+        ..Fetch::default()
+    };
+    world.send(client, &fetch.request(1));
+    let decided = vec![(Action::Read, "a".into(), true), (Action::Read, "b".into(), false)];
+    world.plane.permit(client, decided, world.now());
+    world.poll();
+    assert!(world.fetched(client).is_none());
+    client
+}
+
+#[test]
+fn a_refused_topic_stays_refused_while_the_fetch_waits_for_a_disk() {
+    let (mut world, producer) = chilled();
+    world.send(producer, &produce(1, "b", &one_record(b"secret")));
+    world.settle();
+    let client = waiting(&mut world, &[("a", 0), ("b", 3)]);
+    world.plane.clear_permissions();
+    world.settle();
+    let refused = &world.fetched(client).expect("answered").partitions[1];
+    assert_eq!(
+        (refused.error_code, refused.batches.len()),
+        (TOPIC_AUTHORIZATION_FAILED, 0)
+    );
+}
+
+#[test]
+fn a_waiting_fetch_gets_no_records_by_a_permission_that_was_cleared() {
+    for is_cleared in [false, true] {
+        let (mut world, producer) = chilled();
+        let client = waiting(&mut world, &[("a", 3)]);
+        if is_cleared {
+            world.plane.clear_permissions();
+        }
+        world.send(producer, &produce(1, "a", &one_record(b"later")));
+        world.settle();
+        let partition = &world.fetched(client).expect("answered").partitions[0];
+        assert_eq!((partition.error_code, partition.batches.is_empty()), (0, is_cleared));
+    }
+}
+
+#[test]
+fn a_request_that_waits_for_permission_keeps_its_principal_when_the_session_expires() {
+    let (mut world, _) = chilled();
+    let client = world.connect();
+    world.plane.admit(client, Admission::Granted(1));
+    world.send(client, &produce(1, "a", &one_record(b"forged")));
+    world.plane.admit(client, Admission::Nothing);
+    let decided = vec![(Action::Write, "a".into(), false)];
+    world.plane.permit(client, decided, world.now());
+    world.settle();
+    assert_eq!(world.produced(client).expect("answered").1, TOPIC_AUTHORIZATION_FAILED);
+}
+
+#[test]
+fn the_decisions_of_a_principal_take_bounded_memory() {
+    let (mut world, _) = chilled();
+    let client = world.connect();
+    world.plane.admit(client, Admission::Granted(1));
+    let request = produce(1, "a", &one_record(b"x"));
+    world.send(client, &request);
+    let mut decided = vec![(Action::Write, "a".to_owned(), true)];
+    decided.extend((0..1100).map(|number| (Action::WriteTransactions, format!("{number:32000}"), false)));
+    world.plane.permit(client, decided, world.now());
+    world.settle();
+    assert_eq!(world.produced(client).expect("answered").1, 0);
+    world.send(client, &request);
+    world.settle();
+    assert!(world.produced(client).is_none(), "it is asked anew");
+}

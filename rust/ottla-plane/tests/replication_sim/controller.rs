@@ -1,0 +1,183 @@
+//! A controller that keeps Kafka's rules, without a quorum: who leads, who is in sync, who else has all that is committed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ottla_plane::partition::IsrChange;
+
+/// `min.insync.replicas` of all partitions.
+pub const MIN_IN_SYNC: usize = 2;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Registration {
+    pub replicas: Vec<i32>,
+    pub isr: Vec<i32>,
+    /// Eligible leader replicas (KIP-966): out of sync, and still with all that is committed.
+    pub elr: Vec<i32>,
+    pub leader: i32,
+    pub leader_epoch: i32,
+    pub partition_epoch: i32,
+}
+
+#[derive(Debug)]
+pub struct Controller {
+    pub partitions: Vec<Registration>,
+    /// Every change in order: brokers learn of them one after the other.
+    pub changes: Vec<(usize, Registration)>,
+    pub broker_epochs: BTreeMap<i32, i64>,
+    pub fenced: BTreeSet<i32>,
+    next_broker_epoch: i64,
+    pub elections: u64,
+}
+
+/// Why a change of an ISR is refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refusal {
+    /// The leader will learn of something newer.
+    Outdated,
+    /// It should propose something else.
+    Ineligible,
+}
+
+impl Controller {
+    pub fn new(brokers: &[i32], partition_count: usize) -> Self {
+        let mut controller = Self {
+            partitions: Vec::new(),
+            changes: Vec::new(),
+            broker_epochs: brokers.iter().map(|id| (*id, i64::from(*id))).collect(),
+            fenced: BTreeSet::new(),
+            next_broker_epoch: 100,
+            elections: 0,
+        };
+        for index in 0..partition_count {
+            let mut replicas = brokers.to_vec();
+            replicas.rotate_left(index % brokers.len());
+            controller.partitions.push(Registration {
+                isr: replicas.clone(),
+                elr: Vec::new(),
+                leader: replicas[0],
+                leader_epoch: 0,
+                partition_epoch: 0,
+                replicas,
+            });
+            controller.publish(index);
+        }
+        controller
+    }
+
+    fn publish(&mut self, index: usize) {
+        self.changes.push((index, self.partitions[index].clone()));
+    }
+
+    fn is_alive(&self, broker: i32) -> bool {
+        !self.fenced.contains(&broker)
+    }
+
+    /// Change a partition's ISR, keep its eligible leaders, and elect a leader if it has none.
+    fn change(&mut self, index: usize, isr: Vec<i32>, gone: Option<i32>) {
+        let before = self.partitions[index].clone();
+        let mut now = before.clone();
+        now.elr = if isr.len() >= MIN_IN_SYNC {
+            Vec::new()
+        } else {
+            let known = before.isr.iter().chain(&before.elr).copied().collect::<BTreeSet<i32>>();
+            known
+                .into_iter()
+                .filter(|id| !isr.contains(id) && Some(*id) != gone)
+                .collect()
+        };
+        now.isr = isr;
+        if !(now.isr.contains(&now.leader) && self.is_alive(now.leader)) {
+            let in_sync = now
+                .replicas
+                .iter()
+                .find(|id| now.isr.contains(id) && self.is_alive(**id));
+            let eligible = || {
+                now.replicas
+                    .iter()
+                    .find(|id| now.elr.contains(id) && self.is_alive(**id))
+            };
+            let leader = in_sync.or_else(eligible).copied().unwrap_or(-1);
+            if leader != now.leader || leader != -1 {
+                now.leader_epoch += 1;
+                self.elections += 1;
+            }
+            now.leader = leader;
+            if leader != -1 && !now.isr.contains(&leader) {
+                now.elr.retain(|id| *id != leader);
+                now.isr.push(leader);
+            }
+        }
+        if now != before {
+            now.partition_epoch += 1;
+            self.partitions[index] = now;
+            self.publish(index);
+        }
+    }
+
+    /// A broker is heard of no more.
+    pub fn fence(&mut self, broker: i32) {
+        if self.fenced.insert(broker) {
+            for index in 0..self.partitions.len() {
+                let mut isr = self.partitions[index].isr.clone();
+                isr.retain(|id| *id != broker);
+                self.change(index, isr, None);
+            }
+        }
+    }
+
+    /// A broker is back. `has_lost`: it may lack what it had, so it is no eligible leader any more.
+    pub fn register(&mut self, broker: i32, has_lost: bool) -> i64 {
+        self.fence(broker);
+        self.next_broker_epoch += 1;
+        self.broker_epochs.insert(broker, self.next_broker_epoch);
+        if has_lost {
+            for index in 0..self.partitions.len() {
+                let mut isr = self.partitions[index].isr.clone();
+                isr.retain(|id| *id != broker);
+                self.change(index, isr, Some(broker));
+            }
+        }
+        self.next_broker_epoch
+    }
+
+    /// It has caught up with the metadata: it may lead.
+    pub fn unfence(&mut self, broker: i32) {
+        self.fenced.remove(&broker);
+        for index in 0..self.partitions.len() {
+            if self.partitions[index].leader == -1 {
+                self.change(index, self.partitions[index].isr.clone(), None);
+            }
+        }
+    }
+
+    /// Have another one in sync lead.
+    pub fn move_leader(&mut self, index: usize, to: i32) {
+        let partition = &mut self.partitions[index];
+        if partition.leader != to && partition.isr.contains(&to) && !self.fenced.contains(&to) {
+            partition.leader = to;
+            partition.leader_epoch += 1;
+            partition.partition_epoch += 1;
+            self.elections += 1;
+            self.publish(index);
+        }
+    }
+
+    /// `AlterPartition`.
+    pub fn alter(&mut self, from: i32, index: usize, change: &IsrChange) -> Result<(), Refusal> {
+        let partition = &self.partitions[index];
+        let is_current = partition.leader == from
+            && partition.leader_epoch == change.leader_epoch
+            && partition.partition_epoch == change.partition_epoch;
+        if !is_current {
+            return Err(Refusal::Outdated);
+        }
+        let is_eligible = |(id, epoch): &(i32, i64)| {
+            self.is_alive(*id) && (*epoch == -1 || self.broker_epochs.get(id) == Some(epoch))
+        };
+        if !change.new_isr.iter().all(is_eligible) {
+            return Err(Refusal::Ineligible);
+        }
+        self.change(index, change.new_isr.iter().map(|(id, _)| *id).collect(), None);
+        Ok(())
+    }
+}

@@ -1,0 +1,84 @@
+//! Replicated partitions under crashes, power failures and a bad network: nothing that was acknowledged with acks=all is lost,
+//! nothing that was read changes, logs agree once the trouble is over, and then everybody is in sync again.
+//!
+//! A failing run names its seed: `OTTLA_SIM_SEED=<seed> cargo test -p ottla-plane --test replication_sim` runs it alone.
+//! `OTTLA_SIM_RUNS` is the number of seeds otherwise.
+
+#[allow(dead_code, reason = "the quorum's simulation uses all of it")]
+#[path = "../../../ottla-quorum/tests/quorum_sim/chance.rs"]
+mod chance;
+mod clients;
+mod cluster;
+mod controller;
+mod node;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use cluster::{Bug, Cluster};
+
+const STEPS_OF_TROUBLE: u64 = 1_500;
+const STEPS_TO_HEAL_MAX: u64 = 3_000;
+
+fn number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().and_then(|text| text.parse().ok())
+}
+
+fn seeds() -> Vec<u64> {
+    match number("OTTLA_SIM_SEED") {
+        Some(seed) => vec![seed],
+        // 2590 had a follower forget where an epoch began; 7599 had a lost sector end within a batch's length;
+        // 8362 had the sync of a rolled segment move the recovery point above a truncation.
+        None => (0..number("OTTLA_SIM_RUNS").unwrap_or(200))
+            .chain([2590, 7599, 8362])
+            .collect(),
+    }
+}
+
+fn run(seed: u64, bug: Option<Bug>) -> Cluster {
+    let mut cluster = Cluster::new(seed, bug);
+    for _ in 0..STEPS_OF_TROUBLE {
+        cluster.step();
+    }
+    cluster.heal();
+    for _ in 0..STEPS_TO_HEAL_MAX {
+        if cluster.is_calm() || cluster.has_lost_all_replicas() {
+            break;
+        }
+        cluster.step();
+    }
+    cluster.check_at_the_end();
+    cluster
+}
+
+#[test]
+fn nothing_acknowledged_is_lost() {
+    let (mut acked, mut elections, mut crashes) = (0, 0, 0);
+    for seed in seeds() {
+        let cluster = catch_unwind(AssertUnwindSafe(|| run(seed, None))).unwrap_or_else(|panic| {
+            println!("run it alone with OTTLA_SIM_SEED={seed}");
+            std::panic::resume_unwind(panic)
+        });
+        acked += cluster.acked_count();
+        elections += cluster.controller.elections;
+        crashes += cluster.crashes;
+    }
+    println!("{acked} records acknowledged, {elections} elections, {crashes} crashes");
+    assert!(acked > 0 && elections > 0);
+}
+
+#[test]
+fn a_seed_says_everything() {
+    let (first, second) = (run(7, None), run(7, None));
+    assert_eq!((first.trace, first.now_ms), (second.trace, second.now_ms));
+}
+
+/// What the simulation is worth: mistakes that are easily made, each found by one of a few seeds.
+#[test]
+fn known_bugs_are_caught() {
+    let hook = std::panic::take_hook();
+    std::panic::set_hook(Box::new(|_| {}));
+    let is_caught = |bug| (0..60).any(|seed| catch_unwind(AssertUnwindSafe(|| run(seed, Some(bug)))).is_err());
+    let missed: Vec<Bug> = Bug::ALL.into_iter().filter(|bug| !is_caught(*bug)).collect();
+    std::panic::set_hook(hook);
+    assert!(missed.is_empty(), "{missed:?}");
+}

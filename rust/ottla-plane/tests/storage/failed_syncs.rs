@@ -1,0 +1,201 @@
+//! A sync fails, and the system drops the pages that it could not write.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use ottla_log::config::LogConfig;
+use ottla_log::error::Error;
+use ottla_log::fs::LogFs;
+use ottla_log::log_dir::LogDir;
+use ottla_log::sim_fs::{Crash, Effect, Operation, SimFs};
+use ottla_plane::partition::Partition;
+
+use super::faults::{check_prefix, fault, send, small_segments, while_a_checkpoint_stalls};
+use super::support::{WALL_MS, commit, open, open_dir, settle, try_open};
+
+const RECORDS: i64 = 30;
+
+/// Logs of several segments. The first segment has just lost records in its sync, and the later ones were synced after it.
+fn logs_that_forgot() -> Vec<(SimFs, Arc<LogDir>, Arc<Partition>)> {
+    let first = Path::new("/log/t-0/00000000000000000000.log");
+    let forget = |fs: SimFs| {
+        let dir = open_dir(&fs);
+        let partition = open(&dir, "t", small_segments());
+        for _ in 0..RECORDS {
+            commit(&dir, &partition, &send(&partition).unwrap());
+        }
+        let size_bytes = fs.file_size_bytes(first).unwrap();
+        fs.inject(fault(first.to_str().unwrap(), Operation::Sync, Effect::Forgets));
+        while dir.step_background() {}
+        (fs.file_size_bytes(first).unwrap() < size_bytes).then_some((fs, dir, partition))
+    };
+    let logs: Vec<_> = (0..20).map(SimFs::new).filter_map(forget).collect();
+    assert!(logs.len() > 5);
+    logs
+}
+
+fn expect_refusal(partition: &Partition, last_offset: i64) {
+    let refusal = partition.reopen(true, WALL_MS).unwrap_err().to_string();
+    assert!(refusal.contains("the disk has lost offsets"), "{refusal}");
+    assert!(refusal.ends_with(&format!("to {last_offset}")), "{refusal}");
+    assert!(matches!(send(partition), Err(Error::LogOffline { .. })));
+}
+
+#[test]
+fn a_log_that_forgot_acknowledged_records_comes_back_only_if_it_may() {
+    for (_, dir, partition) in logs_that_forgot() {
+        settle(&dir, &[&partition]);
+        expect_refusal(&partition, RECORDS - 1);
+        expect_refusal(&partition, RECORDS - 1);
+        partition.reopen(false, WALL_MS).unwrap();
+        assert!(partition.offsets().high_watermark < RECORDS);
+        commit(&dir, &partition, &send(&partition).unwrap());
+        check_prefix(&partition);
+    }
+}
+
+#[test]
+fn a_truncation_does_not_hide_a_sync_that_failed_meanwhile() {
+    for (_, dir, partition) in logs_that_forgot() {
+        partition.truncate_to(RECORDS - 2, WALL_MS).unwrap_err();
+        settle(&dir, &[&partition]);
+        expect_refusal(&partition, RECORDS - 3);
+    }
+}
+
+#[test]
+fn a_start_checks_all_of_a_log_that_was_not_recovered() {
+    for is_stopped in [false, true] {
+        for (fs, dir, partition) in logs_that_forgot() {
+            settle(&dir, &[&partition]);
+            if is_stopped {
+                partition.close().unwrap_err();
+                dir.close().unwrap();
+            } else {
+                fs.inject(fault(".log", Operation::Write, Effect::Fails(libc::EIO)));
+                partition.reopen(true, WALL_MS).unwrap_err();
+            }
+            fs.restart(Crash::ProcessDies);
+            let dir = open_dir(&fs);
+            assert!(dir.had_failed_logs());
+            check_prefix(&open(&dir, "t", small_segments()));
+            fs.restart(Crash::ProcessDies);
+            assert!(!open_dir(&fs).had_failed_logs());
+        }
+    }
+}
+
+#[test]
+fn a_start_checks_all_logs_after_a_stop_whose_sync_failed() {
+    for fs in (0..20).map(SimFs::new) {
+        let dir = open_dir(&fs);
+        let partition = open(&dir, "t", LogConfig::default());
+        for _ in 0..200 {
+            commit(&dir, &partition, &send(&partition).unwrap());
+        }
+        fs.inject(fault(".log", Operation::Sync, Effect::Forgets));
+        partition.close().unwrap();
+        dir.close().unwrap_err();
+        let dir = open_dir(&fs);
+        assert!(dir.had_failed_logs());
+        check_prefix(&open(&dir, "t", LogConfig::default()));
+    }
+}
+
+#[test]
+fn a_start_knows_of_a_failed_sync_that_the_owner_never_heard_of() {
+    for (fs, _dir, _partition) in logs_that_forgot() {
+        fs.restart(Crash::ProcessDies);
+        let dir = open_dir(&fs);
+        assert!(dir.had_failed_logs());
+        check_prefix(&open(&dir, "t", small_segments()));
+    }
+}
+
+#[test]
+fn a_start_knows_of_a_sync_that_failed_while_the_start_before_opened_other_logs() {
+    for fs in (0..20).map(SimFs::new) {
+        let dir = open_dir(&fs);
+        for topic in ["t", "unopened"] {
+            let partition = open(&dir, topic, small_segments());
+            for _ in 0..RECORDS {
+                commit(&dir, &partition, &send(&partition).unwrap());
+            }
+        }
+        fs.restart(Crash::ProcessDies);
+        let dir = open_dir(&fs);
+        let _partition = open(&dir, "t", small_segments());
+        fs.inject(fault(".log", Operation::Sync, Effect::Forgets));
+        while dir.step_background() {}
+        fs.restart(Crash::ProcessDies);
+        let dir = open_dir(&fs);
+        assert!(dir.had_failed_logs());
+        check_prefix(&open(&dir, "t", small_segments()));
+    }
+}
+
+#[test]
+fn a_start_knows_of_a_sync_that_failed_in_a_truncation() {
+    let fs = SimFs::new(1);
+    let dir = open_dir(&fs);
+    let partition = open(&dir, "t", LogConfig::default());
+    for _ in 0..RECORDS {
+        commit(&dir, &partition, &send(&partition).unwrap());
+    }
+    fs.inject(fault(".log", Operation::Sync, Effect::Forgets));
+    partition.truncate_to(RECORDS - 2, WALL_MS).unwrap_err();
+    fs.restart(Crash::ProcessDies);
+    assert!(open_dir(&fs).had_failed_logs());
+}
+
+/// The system may count pages as written that a failed sync has left in memory only.
+#[test]
+fn a_start_writes_again_what_a_failed_log_had_not_synced() {
+    for (fs, _dir, _partition) in logs_that_forgot() {
+        fs.restart(Crash::ProcessDies);
+        fs.inject(fault(".log", Operation::Sync, Effect::Fails(libc::EIO)));
+        let refusal = try_open(&open_dir(&fs), "t", small_segments()).unwrap_err();
+        assert!(refusal.to_string().contains("writing again"), "{refusal}");
+    }
+}
+
+#[test]
+fn a_log_goes_offline_before_the_note_of_its_failed_sync_is_written() {
+    let fs = SimFs::new(1);
+    let dir = open_dir(&fs);
+    let partition = open(&dir, "t", small_segments());
+    for _ in 0..RECORDS {
+        commit(&dir, &partition, &send(&partition).unwrap());
+    }
+    fs.inject(fault(".log", Operation::Sync, Effect::Forgets));
+    std::thread::scope(|scope| {
+        while_a_checkpoint_stalls(&fs, &dir, || {
+            scope.spawn(|| dir.step_background());
+            while !matches!(send(&partition), Err(Error::LogOffline { .. })) {
+                settle(&dir, &[&partition]);
+            }
+        });
+    });
+}
+
+#[test]
+fn a_damaged_log_is_not_written_again_with_each_try() {
+    let fs = SimFs::new(1);
+    let dir = open_dir(&fs);
+    let partition = open(&dir, "t", LogConfig::default());
+    for _ in 0..RECORDS {
+        commit(&dir, &partition, &send(&partition).unwrap());
+    }
+    fs.flip_bit(Path::new("/log/t-0/00000000000000000000.log"), 200, 0)
+        .unwrap();
+    for _ in 0..2 {
+        fs.restart(Crash::ProcessDies);
+        let dir = open_dir(&fs);
+        for _ in 0..3 {
+            let refusal = try_open(&dir, "t", LogConfig::default()).unwrap_err();
+            assert!(matches!(refusal, Error::Damaged { .. }), "{refusal}");
+            fs.inject(fault(".log", Operation::Write, Effect::Fails(libc::EIO)));
+        }
+        fs.heal();
+    }
+}

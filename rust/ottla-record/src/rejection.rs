@@ -1,0 +1,67 @@
+//! Why a produced batch is refused, in the codes of Kafka's `Errors`.
+
+use crate::batch::BatchError;
+use crate::compression::CompressionError;
+use crate::records::RecordsError;
+
+pub(crate) const UNKNOWN_SERVER_ERROR: i16 = -1;
+pub(crate) const CORRUPT_MESSAGE: i16 = 2;
+pub(crate) const MESSAGE_TOO_LARGE: i16 = 10;
+pub(crate) const INVALID_TIMESTAMP: i16 = 32;
+pub(crate) const UNSUPPORTED_COMPRESSION_TYPE: i16 = 76;
+pub(crate) const INVALID_RECORD: i16 = 87;
+
+/// Why a batch is refused, as the produce response says it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ProduceRejection {
+    /// Kafka's error code.
+    pub code: i16,
+    /// For the response's `error_message`.
+    pub message: String,
+    /// `(index of the record in the batch, message)`, for responses from v8 on.
+    pub record_errors: Vec<(i32, Option<String>)>,
+    /// The request itself is wrong, whatever the log: Kafka refuses it before it looks for one.
+    pub is_of_request: bool,
+}
+
+pub(crate) fn reject(code: i16, message: impl Into<String>) -> ProduceRejection {
+    ProduceRejection {
+        code,
+        message: message.into(),
+        record_errors: Vec::new(),
+        is_of_request: false,
+    }
+}
+
+impl ProduceRejection {
+    pub(crate) fn of_request(self) -> Self {
+        Self {
+            is_of_request: true,
+            ..self
+        }
+    }
+}
+
+impl From<BatchError> for ProduceRejection {
+    fn from(error: BatchError) -> Self {
+        let code = match error {
+            BatchError::UnknownCodec { .. } => UNKNOWN_SERVER_ERROR, // Kafka's answer, odd as it is
+            _ => CORRUPT_MESSAGE,
+        };
+        reject(code, error.to_string())
+    }
+}
+
+impl From<RecordsError> for ProduceRejection {
+    fn from(error: RecordsError) -> Self {
+        match error {
+            RecordsError::Batch(error) => error.into(),
+            RecordsError::Compression(CompressionError::ExpansionLimit { .. }) => {
+                reject(MESSAGE_TOO_LARGE, error.to_string())
+            }
+            // Kafka's answer: the exception of its codec library has no code of its own
+            RecordsError::Compression(_) => reject(UNKNOWN_SERVER_ERROR, error.to_string()),
+            _ => reject(INVALID_RECORD, error.to_string()),
+        }
+    }
+}
