@@ -9,7 +9,12 @@ use ottla_record::compression::{self, Codec, CompressionError};
 use ottla_record::records::Records;
 use ottla_record::wire::{Reader, Writer};
 
-use crate::sequences::Numbering;
+/// The producer id and epoch of a batch, and the sequence of its first record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Numbering {
+    pub producer: (i64, i16),
+    pub base_sequence: i32,
+}
 
 /// Records of one partition that are sent together. `H` is what the owner ties to the batch, such as its outcome.
 pub struct ProducerBatch<H> {

@@ -5,14 +5,7 @@ use std::sync::Arc;
 
 use ottla_record::builder::BatchOptions;
 
-use crate::producer_batch::ProducerBatch;
-
-/// Whose a batch is, and the number of its first record.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Numbering {
-    producer: (i64, i16),
-    base_sequence: i32,
-}
+use crate::producer_batch::{Numbering, ProducerBatch};
 
 /// The next sequence of each partition. Without a producer id, batches get no numbers.
 #[derive(Debug, Default)]

@@ -23,6 +23,7 @@ mod plane;
 pub mod queue;
 pub mod replication;
 mod tls;
+mod transfer;
 mod transport;
 mod turn;
 mod wakeup;

@@ -13,7 +13,7 @@ use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags, recv, sendmsg};
 use rustls::{ServerConfig, ServerConnection};
 
 use crate::link::{failure, move_plain_text};
-use crate::transport::{Received, Sent};
+use crate::transfer::{Received, Sent};
 
 /// The most that one system call receives or sends.
 const PIECE_BYTES: usize = 128 * 1024;

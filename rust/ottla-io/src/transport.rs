@@ -14,6 +14,7 @@ use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags, recv, sendmsg};
 
 use crate::tls::Tls;
+use crate::transfer::{Received, Sent};
 
 /// Most buffers that one call sends.
 const BUFFERS_MAX: usize = 64;
@@ -31,28 +32,6 @@ pub enum Transport {
     Tls(Arc<OwnedFd>, Box<Tls>),
     /// Not at all for now: a handshake thread has the TLS state.
     Lent(Arc<OwnedFd>),
-}
-
-/// What one attempt came to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Received {
-    /// So many bytes.
-    Bytes(usize),
-    /// There is nothing for now.
-    WouldBlock,
-    /// The peer sent its last byte.
-    EndOfInput,
-}
-
-/// Where sending stopped.
-#[derive(Debug)]
-pub enum Sent {
-    /// Everything is sent.
-    All,
-    /// The kernel's buffer is full.
-    WouldBlock,
-    /// This range must be read from the disk first.
-    Cold(FileSlice),
 }
 
 impl Transport {

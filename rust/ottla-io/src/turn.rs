@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use ottla_plane::data_plane::{Now, SessionId};
 
 use crate::connections::Connections;
-use crate::transport::{Received, Sent};
+use crate::transfer::{Received, Sent};
 
 /// What one connection may take in before others get their turn.
 const TURN_BYTES_MAX: usize = 1024 * 1024;

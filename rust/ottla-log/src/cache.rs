@@ -6,8 +6,6 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, TryLockError, Weak};
 
-use crate::segment::Segment;
-
 /// A lock whose data is consistent whenever it is released, also by a panic.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
@@ -105,9 +103,15 @@ impl<T: Clone> Slot<T> {
     }
 }
 
+/// The owner of cached parts: a segment.
+pub(crate) trait Evict: Send + Sync {
+    /// Drop a part unless it was used recently. Returns whether it is gone.
+    fn evict(&self, part: Part) -> bool;
+}
+
 #[derive(Debug, Default)]
 struct Clock {
-    hand: VecDeque<(Weak<Segment>, Part, usize)>,
+    hand: VecDeque<(Weak<dyn Evict>, Part, usize)>,
     total: usize,
 }
 
@@ -127,7 +131,7 @@ impl Cache {
     }
 
     /// A slot was filled at that cost; others make room.
-    pub(crate) fn admit(&self, segment: Weak<Segment>, part: Part, cost: usize) {
+    pub(crate) fn admit(&self, segment: Weak<impl Evict + 'static>, part: Part, cost: usize) {
         let mut clock = lock(&self.clock);
         clock.hand.push_back((segment, part, cost));
         clock.total += cost;

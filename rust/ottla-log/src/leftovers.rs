@@ -8,11 +8,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::segment::{Files, parse_file_name};
+use crate::segment::{CLEANED, Files, SWAP, parse_file_name};
 use crate::walk::Walk;
 
-const CLEANED: &str = ".cleaned";
-const SWAP: &str = ".swap";
 /// Suffix of files that are to be removed.
 pub(crate) const DELETED: &str = ".deleted";
 const TEMPORARY: &str = ".tmp";

@@ -31,6 +31,8 @@ use crate::time_index::TimeEntry;
 use crate::txn_index::AbortedTxnRow;
 use crate::writer::{Job, LogIo, Work, WriteQueue};
 
+/// In the directory of a replica that has copied gaps: its topic was compacted once, whatever the policy is now.
+pub const GAPS_FILE: &str = ".has-gaps";
 /// Index entries are written when this much was appended since the last time (and on roll and close): what a start must
 /// scan again after the process died.
 const INDEX_FLUSH_INTERVAL_BYTES: u32 = 1 << 20;
@@ -217,7 +219,7 @@ impl Log {
         }
         self.requeue_indexes();
         if batch.base_offset > base_offset && self.gaps_noted_in.replace(self.generation) != Some(self.generation) {
-            let (path, content) = (self.dir.join(crate::recovery::GAPS_FILE), Vec::new());
+            let (path, content) = (self.dir.join(GAPS_FILE), Vec::new());
             self.submit(Work::Overwrite { path, content });
         }
         // Before the producer moves: a roll writes down where all producers stand.

@@ -3,10 +3,6 @@
 //! Appends arrive as jobs and leave as completions. Nobody but the writer writes to the logs of a directory, so a stalled or
 //! failing disk holds up its own partitions and nothing else. In simulations there is no thread: the caller steps the writer.
 
-mod checkpoints;
-mod completion;
-mod inventory;
-mod last_stop;
 mod moves;
 
 use std::path::{Path, PathBuf};
@@ -14,18 +10,15 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
-pub use checkpoints::CheckpointCell;
-pub use completion::{Completion, Outcome, PartitionId};
-use inventory::DirState;
-pub(crate) use inventory::Inventory;
-use last_stop::CLEAN_SHUTDOWN_FILE;
-pub use last_stop::LastStop;
 use ottla_record::types::TopicPartition;
 
 use crate::ballast;
 use crate::cache::{Cache, lock};
+pub use crate::completion::{Completion, Outcome, PartitionId};
 use crate::error::{Error, Result};
 use crate::fs::LogFs;
+use crate::inventory::{CLEAN_SHUTDOWN_FILE, DirState, Inventory, parse_dir_name};
+pub use crate::inventory::{CheckpointCell, LastStop};
 pub use crate::meta::LogDirMeta;
 use crate::meta::{self, META_PROPERTIES};
 use crate::readers::Readers;
@@ -198,7 +191,7 @@ impl LogDir {
         let is_empty = state.found.is_empty();
         *lock(&inventory.state) = state;
         let (last_stop, had_failed_logs) = inventory.take_last_stop()?;
-        inventory.read_checkpoints(&queue);
+        inventory.read_checkpoints(&|warning| queue.complain(warning));
         let dir = Arc::new(Self {
             path: path.clone(),
             meta,
@@ -240,6 +233,25 @@ impl LogDir {
         });
         threads.extend(handles.map_err(started)?);
         Ok(())
+    }
+
+    /// Whether the last stop was clean (nothing needs a scan).
+    pub fn was_clean(&self) -> bool {
+        self.last_stop == LastStop::Clean
+    }
+
+    /// Whether the last run left logs that had failed, or that it could not open.
+    pub fn had_failed_logs(&self) -> bool {
+        self.had_failed_logs
+    }
+
+    /// Write the recovery-point, log-start-offset, replication-offset and cleaner-offset checkpoints that changed. SLOW; call
+    /// every few seconds.
+    ///
+    /// # Errors
+    /// `Storage`; the old checkpoints stay.
+    pub fn write_checkpoints(&self) -> Result<()> {
+        self.inventory.write_checkpoints()
     }
 
     /// The directory's path.
@@ -505,15 +517,4 @@ fn is_of_deleted(name: &str) -> bool {
         .and_then(|name| name.rsplit_once('.'))
         .map(|(_, unique)| unique);
     unique.is_some_and(|unique| unique.len() == 32 && unique.bytes().all(|byte| byte.is_ascii_hexdigit()))
-}
-
-/// `<topic>-<partition>`; directories under any other name are none of ours.
-fn parse_dir_name(name: &str) -> Option<TopicPartition> {
-    let (topic, partition) = name.rsplit_once('-')?;
-    let well_formed = !topic.is_empty() && partition.bytes().all(|byte| byte.is_ascii_digit());
-    let partition = partition.parse().ok().filter(|_| well_formed)?;
-    Some(TopicPartition {
-        topic: topic.into(),
-        partition,
-    })
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 use ottla_record::types::TopicPartition;
 
 use crate::error::{Error, Result};
-use crate::verification::{Guard, Verifications, Verified};
+use crate::verification::{Guard, Verifications, Verified, give_back};
 
 /// Batches remembered of each producer.
 const BATCHES_MAX: usize = 5;
@@ -474,13 +474,6 @@ impl ProducerState {
         self.producers
             .retain(|_, entry| !is_expired(entry, wall_ms, expiration_ms));
         give_back(&mut self.producers);
-    }
-}
-
-/// Let go of what a table had to hold once: it never becomes smaller by itself.
-pub(crate) fn give_back<V>(by_producer: &mut HashMap<i64, V>) {
-    if by_producer.len() < by_producer.capacity() / 4 {
-        by_producer.shrink_to(by_producer.len() * 2);
     }
 }
 

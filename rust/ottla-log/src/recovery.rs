@@ -25,9 +25,9 @@ use crate::damage::{self, Verdict};
 use crate::epoch_cache::EpochCache;
 use crate::error::{Error, Result};
 use crate::index::IndexEntry;
+use crate::inventory::LastStop;
 use crate::leftovers;
-use crate::log::{ActiveSegment, ClosedSegment, LogParts};
-use crate::log_dir::LastStop;
+use crate::log::{ActiveSegment, ClosedSegment, GAPS_FILE, LogParts};
 use crate::offset_index::OffsetEntry;
 use crate::producer_state::ProducerState;
 use crate::segment::{Files, IndexBuilder, Segment, file_name, parse_file_name, remove_if_there};
@@ -35,9 +35,6 @@ use crate::time_index::TimeEntry;
 use crate::txn_index::AbortedTxnRow;
 use crate::walk::{Walk, WalkError};
 use crate::writer::is_no_space;
-
-/// In the directory of a replica that has copied gaps: its topic was compacted once, whatever the policy is now.
-pub const GAPS_FILE: &str = ".has-gaps";
 
 /// What is known before a look into the directory.
 pub struct LoadContext<'a> {

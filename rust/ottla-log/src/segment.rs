@@ -10,14 +10,18 @@ use std::sync::{Arc, OnceLock};
 
 use ottla_record::batch::BatchHeader;
 
-use crate::cache::{Cache, Part, Slot};
-use crate::cleaner::swap::SWAP;
+use crate::cache::{Cache, Evict, Part, Slot};
 use crate::fs::{LogFile, LogFs, OpenMode};
 use crate::index::{IndexEntries, IndexEntry};
 use crate::offset_index::OffsetEntry;
 use crate::time_index::TimeEntry;
 use crate::txn_index::AbortedTxnRow;
 use crate::walk::{Reach, Walk, WalkError};
+
+/// Suffix of files that the cleaner is writing.
+pub(crate) const CLEANED: &str = ".cleaned";
+/// Suffix of complete cleaned files that are about to replace their sources.
+pub(crate) const SWAP: &str = ".swap";
 
 /// What all segments of a log directory share.
 #[derive(Debug)]
@@ -357,15 +361,6 @@ impl Segment {
         self.time_index.clear();
     }
 
-    /// Forget a part if it was not used lately; whether it is gone.
-    pub(crate) fn evict(&self, part: Part) -> bool {
-        match part {
-            Part::Log => self.log.evict(),
-            Part::OffsetIndex => self.offset_index.evict(),
-            Part::TimeIndex => self.time_index.evict(),
-        }
-    }
-
     fn read_index<E: IndexEntry>(&self, files: &Files) -> io::Result<Option<IndexEntries<E>>> {
         match files.fs.read(&self.path(E::SUFFIX)) {
             Ok(bytes) => Ok(IndexEntries::from_bytes(bytes)),
@@ -388,6 +383,16 @@ impl Segment {
         let _ = replace(TimeEntry::SUFFIX, indexes.times.bytes_from(0))
             .and_then(|()| replace(OffsetEntry::SUFFIX, indexes.offsets.bytes_from(0)));
         Ok(indexes)
+    }
+}
+
+impl Evict for Segment {
+    fn evict(&self, part: Part) -> bool {
+        match part {
+            Part::Log => self.log.evict(),
+            Part::OffsetIndex => self.offset_index.evict(),
+            Part::TimeIndex => self.time_index.evict(),
+        }
     }
 }
 

@@ -7,8 +7,6 @@
 
 use std::collections::HashMap;
 
-use crate::producer_state::give_back;
-
 /// Names one question to the coordinator; never used twice while a log is open.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Guard(u64);
@@ -115,5 +113,12 @@ impl Verifications {
         self.by_producer
             .retain(|_, found| now_ms.saturating_sub(found.started_ms) < expiration_ms);
         give_back(&mut self.by_producer);
+    }
+}
+
+/// Let go of what a table had to hold once: it never becomes smaller by itself.
+pub(crate) fn give_back<V>(by_producer: &mut HashMap<i64, V>) {
+    if by_producer.len() < by_producer.capacity() / 4 {
+        by_producer.shrink_to(by_producer.len() * 2);
     }
 }

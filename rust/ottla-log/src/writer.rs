@@ -21,10 +21,11 @@ use queue::Queue;
 
 use crate::ballast::BALLAST_BYTES;
 use crate::cache::lock;
+use crate::completion::{Completion, Outcome};
 use crate::fs::OpenMode;
 use crate::index::IndexEntry;
+use crate::inventory::Inventory;
 use crate::leftovers;
-use crate::log_dir::{Completion, Inventory, Outcome};
 use crate::relief::is_out_of_files;
 use crate::segment::{Files, Segment, overwrite, remove_if_there};
 use crate::txn_index::AbortedTxnRow;

@@ -9,6 +9,7 @@ mod directories;
 mod errors;
 mod expressions;
 mod fetched;
+mod fetched_records;
 mod loans;
 mod locked;
 mod maintenance;
@@ -47,7 +48,9 @@ mod _native {
     #[pymodule_export]
     use crate::expressions::Expressions;
     #[pymodule_export]
-    use crate::fetched::{ConsumerRecord, FetchedRecords};
+    use crate::fetched::ConsumerRecord;
+    #[pymodule_export]
+    use crate::fetched_records::FetchedRecords;
     #[pymodule_export]
     use crate::maintenance::LogMaintenance;
     #[pymodule_export]

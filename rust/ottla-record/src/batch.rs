@@ -1,9 +1,9 @@
 //! A whole record batch in a buffer: its bytes, its checksum, and changes in place.
 
-use crate::header::{ATTRIBUTES_AT, CRC_AT, LEADER_EPOCH_AT, MAX_TIMESTAMP_AT, TIMESTAMP_TYPE_FLAG};
+use crate::header::{ATTRIBUTES_AT, LEADER_EPOCH_AT, MAX_TIMESTAMP_AT, TIMESTAMP_TYPE_FLAG};
 pub use crate::header::{
     BATCH_OVERHEAD, BatchError, BatchHeader, HeaderFields, LOG_OVERHEAD, MAGIC, NO_LEADER_EPOCH, NO_PRODUCER_EPOCH,
-    NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP, TimestampType, increment_sequence,
+    NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP, TimestampType, increment_sequence, stamp_crc,
 };
 
 /// One whole batch in a buffer. Dereferences to its header.
@@ -156,15 +156,6 @@ pub fn stamp_timestamp(batch: &mut [u8], timestamp_type: TimestampType, max_time
     batch[ATTRIBUTES_AT..ATTRIBUTES_AT + 2].copy_from_slice(&attributes.to_be_bytes());
     batch[max_field].copy_from_slice(&max_timestamp.to_be_bytes());
     stamp_crc(batch);
-}
-
-/// Computes the CRC-32C of one whole batch and stores it.
-///
-/// # Panics
-/// If `batch` is shorter than a header.
-pub fn stamp_crc(batch: &mut [u8]) {
-    let crc = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
-    batch[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_be_bytes());
 }
 
 #[cfg(test)]

@@ -397,6 +397,15 @@ impl HeaderFields {
         put(PRODUCER_EPOCH_AT, &self.producer_epoch.to_be_bytes());
         put(BASE_SEQUENCE_AT, &self.base_sequence.to_be_bytes());
         put(RECORD_COUNT_AT, &self.record_count.to_be_bytes());
-        crate::batch::stamp_crc(batch);
+        stamp_crc(batch);
     }
+}
+
+/// Computes the CRC-32C of one whole batch and stores it.
+///
+/// # Panics
+/// If `batch` is shorter than a header.
+pub fn stamp_crc(batch: &mut [u8]) {
+    let crc = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
+    batch[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_be_bytes());
 }

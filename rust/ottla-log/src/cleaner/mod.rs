@@ -9,7 +9,7 @@
 
 mod filter;
 mod offset_map;
-pub(crate) mod swap;
+mod swap;
 mod transactions;
 
 use std::borrow::Cow;
@@ -28,15 +28,15 @@ use ottla_record::records::{Records, RecordsError};
 pub use swap::CleanedGroup;
 use transactions::CleanedTransactions;
 
-use super::config::LogConfig;
-use super::fs::{LogFile, OpenMode};
-use super::index::{IndexEntries, IndexEntry};
-use super::offset_index::OffsetEntry;
-use super::segment::{Files, IndexBuilder, Segment, file_name};
-use super::time_index::TimeEntry;
-use super::txn_index::AbortedTxnRow;
-use super::walk::{Walk, WalkError};
+use crate::config::LogConfig;
 use crate::error::{Error, Result};
+use crate::fs::{LogFile, OpenMode};
+use crate::index::{IndexEntries, IndexEntry};
+use crate::offset_index::OffsetEntry;
+use crate::segment::{CLEANED, Files, IndexBuilder, Segment, file_name};
+use crate::time_index::TimeEntry;
+use crate::txn_index::AbortedTxnRow;
+use crate::walk::{Walk, WalkError};
 
 /// Cleaned batches are written in pieces of about this size.
 const WRITE_BUFFER_BYTES: usize = 1 << 20;
@@ -208,7 +208,7 @@ impl CleanJob {
     pub fn abandon(&mut self, files: &Files) -> io::Result<()> {
         if let Phase::Clean { group, output: Some(_) } = &self.phase {
             let base_offset = self.base_offset_of(*group);
-            swap::remove_files(files, &self.plan.dir, base_offset, swap::CLEANED)?;
+            swap::remove_files(files, &self.plan.dir, base_offset, CLEANED)?;
         }
         self.phase = Phase::Finished;
         Ok(())
@@ -370,7 +370,7 @@ impl CleanJob {
     fn create_output(&self, files: &Files, source: usize) -> Result<Output> {
         let base_offset = self.plan.segments[source].segment.base_offset();
         // Of a round that was given up.
-        swap::remove_files(files, &self.plan.dir, base_offset, swap::CLEANED).map_err(writing)?;
+        swap::remove_files(files, &self.plan.dir, base_offset, CLEANED).map_err(writing)?;
         let file = files
             .fs
             .open(&self.cleaned_path(base_offset, "log"), OpenMode::Create)
@@ -387,7 +387,7 @@ impl CleanJob {
     }
 
     fn cleaned_path(&self, base_offset: i64, suffix: &str) -> PathBuf {
-        self.plan.dir.join(file_name(base_offset, suffix) + swap::CLEANED)
+        self.plan.dir.join(file_name(base_offset, suffix) + CLEANED)
     }
 
     fn copy(&mut self, files: &Files, output: &mut Output, range: &Range<usize>, budget_bytes: u64) -> Result<()> {

@@ -12,16 +12,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::super::index::IndexEntry;
-use super::super::offset_index::OffsetEntry;
-use super::super::segment::{Files, Segment, file_name};
-use super::super::time_index::TimeEntry;
-use super::super::txn_index::AbortedTxnRow;
-
-/// End of the names of files that are being written.
-pub(crate) const CLEANED: &str = ".cleaned";
-/// End of the names of files that wait to take their place.
-pub(crate) const SWAP: &str = ".swap";
+use crate::index::IndexEntry;
+use crate::offset_index::OffsetEntry;
+use crate::segment::{CLEANED, Files, SWAP, Segment, file_name};
+use crate::time_index::TimeEntry;
+use crate::txn_index::AbortedTxnRow;
 
 /// The log is last: with its name the step from `.cleaned` to `.swap` is done.
 const SUFFIXES: [&str; 4] = [OffsetEntry::SUFFIX, TimeEntry::SUFFIX, AbortedTxnRow::SUFFIX, "log"];

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use ottla_record::types::TopicPartition;
 
 use crate::cache::lock;
-use crate::log_dir::{CheckpointCell, PartitionId};
+use crate::completion::PartitionId;
+use crate::inventory::CheckpointCell;
 use crate::segment::Segment;
 
 /// One life of a log, as its writer knows it. A log that is reopened gets a new one.

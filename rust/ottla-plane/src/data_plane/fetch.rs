@@ -6,7 +6,7 @@ use ottla_log::log_dir::PartitionId;
 use ottla_record::types::Isolation;
 use ottla_record::wire::Reader;
 
-use super::lookups::{Cold, LookedUp};
+use super::lookups::Cold;
 use super::permissions::TOPIC_AUTHORIZATION_FAILED;
 use super::{DataPlane, Now, REQUEST_ITEMS_MAX, SessionId};
 use crate::partition::ReadResult;
@@ -16,7 +16,7 @@ use crate::session::fetch::{
 };
 use crate::session::fetch_session::{Fetch, SessionKey, SessionRequest};
 use crate::session::pipeline::{NativeRequest, Session, Slot};
-use crate::session::waiting::{Call, FetchLimits, ParkedFetch, Watched};
+use crate::session::waiting::{Call, FetchLimits, LookedUp, ParkedFetch, Watched};
 
 const UNKNOWN_SERVER_ERROR: i16 = -1;
 const OFFSET_OUT_OF_RANGE: i16 = 1;

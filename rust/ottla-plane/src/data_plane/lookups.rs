@@ -14,15 +14,12 @@ use ottla_log::log_dir::PartitionId;
 use ottla_record::types::Isolation;
 
 use super::{DataPlane, Now, SessionId};
-use crate::partition::{Partition, ReadResult};
+use crate::partition::Partition;
 use crate::session::fetch::FetchPartition;
 use crate::session::pipeline::Slot;
-use crate::session::waiting::ParkedFetch;
+use crate::session::waiting::{LookedUp, ParkedFetch};
 
 const UNKNOWN_SERVER_ERROR: i16 = -1;
-
-/// What a lookup found, or Kafka's error code.
-pub type LookedUp = Result<ReadResult, i16>;
 
 /// A partition of a fetch that is not in memory, and what of it is wanted.
 #[derive(Debug, Clone, Copy)]

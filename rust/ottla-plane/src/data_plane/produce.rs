@@ -16,7 +16,7 @@ use ottla_record::wire::Reader;
 
 use super::acknowledging::Acks;
 use super::permissions::{Action, TOPIC_AUTHORIZATION_FAILED};
-use super::validation::{Check, Checked, Checks as RecordChecks, Done, Effort, Job};
+use super::validation::{Check, Checks as RecordChecks, Done, Effort, Job};
 use super::{DataPlane, Now, REQUEST_ITEMS_MAX, ServedPartition, SessionId};
 use crate::partition::Appended;
 use crate::partition_table::{Entry, TopicKey, UNKNOWN_TOPIC_OR_PARTITION};
@@ -26,7 +26,7 @@ use crate::session::pipeline::{NativeRequest, Slot};
 use crate::session::produce::{
     PartitionResponse, ProduceRequest, TopicResponse, VERSIONS, uses_topic_ids, write_response,
 };
-use crate::session::waiting::{Call, Candidate, PendingProduce, PreparedProduce, Target, Unacknowledged};
+use crate::session::waiting::{Call, Candidate, Checked, PendingProduce, PreparedProduce, Target, Unacknowledged};
 
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 const INVALID_TOPIC_EXCEPTION: i16 = 17;

@@ -8,25 +8,10 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use super::{DataPlane, Now, SessionId};
-
-/// Names a quota and all who share it. Given out by Python, from 1 on; 0 is none.
-pub type QuotaId = u32;
+use crate::session::quota::{Charged, QuotaId};
 
 /// A slot that no request has: the deadline of a mute connection.
 const NO_SLOT: u64 = 0;
-
-/// Whose quotas a connection's records count for.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Charged {
-    /// Of which `Quotas::generation` this is.
-    generation: u64,
-    produced: QuotaId,
-    fetched: QuotaId,
-    /// The quota of request time. Its meter counts µs instead of bytes.
-    time: QuotaId,
-    /// Time that the next Produce or Fetch request will be charged.
-    worked_us: usize,
-}
 
 #[derive(Debug)]
 struct Meter {

@@ -14,9 +14,10 @@ use bytes::BytesMut;
 use ottla_record::batch::BatchHeader;
 use ottla_record::clock_shift::ClockShift;
 use ottla_record::compression::Codec;
-use ottla_record::validate::{ProduceRejection, ValidateContext, ValidatedBatch, validate_produce};
+use ottla_record::validate::{ProduceRejection, ValidateContext, validate_produce};
 
 use super::SessionId;
+use crate::session::waiting::Checked;
 
 /// Compressed payloads from this size on are checked by a worker: below, the hand-over costs more than the check.
 const DEEP_PAYLOAD_BYTES_MIN: usize = 8 * 1024;
@@ -45,9 +46,6 @@ pub struct Check {
     /// Set if a test has advanced the clock.
     pub clock_shift: Option<ClockShift>,
 }
-
-/// What came of it.
-pub type Checked = Result<ValidatedBatch, ProduceRejection>;
 
 impl Check {
     /// Check the batch. Takes long for large compressed ones.

@@ -13,9 +13,9 @@ use std::sync::{Arc, OnceLock};
 use ottla_log::cache::lock;
 use ottla_log::error::{Error, Result};
 use ottla_log::fs::OpenMode;
+use ottla_log::log::GAPS_FILE;
 use ottla_log::log_dir::{CheckpointCell, LogDir};
 use ottla_log::meta::PARTITION_METADATA;
-use ottla_log::recovery::GAPS_FILE;
 use ottla_log::segment::Segment;
 use ottla_log::writer::LogIo;
 

@@ -8,5 +8,6 @@ pub mod header;
 pub mod output;
 pub mod pipeline;
 pub mod produce;
+pub mod quota;
 pub mod standing;
 pub mod waiting;

@@ -16,9 +16,9 @@ use super::admission::{Admission, PrincipalId};
 use super::frame::FrameReader;
 use super::header::{FETCH, PRODUCE, RequestHeader, WAITING_FOR_OTHERS};
 use super::output::{Chunk, Output};
+use super::quota::Charged;
 use super::standing::Standing;
 use super::waiting::{ParkedFetch, PendingProduce, PreparedProduce, VerifyingProduce};
-use crate::data_plane::quotas::Charged;
 
 /// Produce requests of one connection that may be unacknowledged at a time.
 const IN_FLIGHT_MAX: usize = 256;

@@ -5,13 +5,18 @@ use std::collections::HashMap;
 use ottla_log::log_dir::PartitionId;
 use ottla_log::verification::Verified;
 use ottla_record::types::Isolation;
+use ottla_record::validate::{ProduceRejection, ValidatedBatch};
 
 use super::admission::PrincipalId;
 use super::fetch_session::Fetch;
 use super::produce::{PartitionResponse, TopicResponse};
-use crate::data_plane::lookups::LookedUp;
-use crate::data_plane::validation::Checked;
 use crate::partition::{Appended, ReadResult};
+
+/// The result of validating a produced batch.
+pub type Checked = Result<ValidatedBatch, ProduceRejection>;
+
+/// The result of a read that had to wait for the disk. The error is a Kafka error code.
+pub type LookedUp = Result<ReadResult, i16>;
 
 /// What every answer needs of its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

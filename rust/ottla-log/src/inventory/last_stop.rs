@@ -10,13 +10,13 @@ use std::io;
 
 use ottla_record::types::TopicPartition;
 
-use super::{CheckpointCell, Inventory, LogDir, parse_dir_name};
+use super::{CheckpointCell, Inventory, parse_dir_name};
 use crate::cache::lock;
 use crate::checkpoint::RECOVERY_POINT;
 use crate::error::{Error, Result};
 
 /// Left by a stop in order.
-pub(super) const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
+pub(crate) const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
 /// The boot of the machine in which every log of the directory was last known to be whole, and on further lines those that
 /// were not: they could not be opened, or had failed. Apache Kafka leaves no such file.
 const BOOT_ID_FILE: &str = ".boot-id";
@@ -36,21 +36,9 @@ pub enum LastStop {
     PowerFailed,
 }
 
-impl LogDir {
-    /// Whether the last stop was clean (nothing needs a scan).
-    pub fn was_clean(&self) -> bool {
-        self.last_stop == LastStop::Clean
-    }
-
-    /// Whether the last run left logs that had failed, or that it could not open.
-    pub fn had_failed_logs(&self) -> bool {
-        self.had_failed_logs
-    }
-}
-
 impl Inventory {
     /// Read how the last run ended, and whether it left failed logs. Remove the marker: it speaks of this start only.
-    pub(super) fn take_last_stop(&self) -> Result<(LastStop, bool)> {
+    pub(crate) fn take_last_stop(&self) -> Result<(LastStop, bool)> {
         let (fs, storage) = (&self.fs, Error::storage);
         let is_clean = match fs.remove_file(&self.path.join(CLEAN_SHUTDOWN_FILE)) {
             Ok(()) => {
@@ -135,7 +123,7 @@ impl Inventory {
     }
 
     /// The system may have dropped what these logs had not synced. A disk that fails may not take the note either.
-    pub(super) fn note_failed(&self, has_failed: impl Fn(&CheckpointCell) -> bool) {
+    pub(crate) fn note_failed(&self, has_failed: impl Fn(&CheckpointCell) -> bool) {
         {
             let state = &mut *lock(&self.state);
             let failed = state.cells.iter().filter(|(_, cell)| has_failed(cell));
@@ -152,7 +140,7 @@ impl Inventory {
     }
 
     /// The caller holds `replacing`.
-    pub(super) fn write_note(&self) -> io::Result<()> {
+    pub(crate) fn write_note(&self) -> io::Result<()> {
         let mut note = self.fs.boot_id()?;
         let state = lock(&self.state);
         if !state.is_same_boot && !state.unopened.is_empty() {

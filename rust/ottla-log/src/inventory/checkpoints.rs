@@ -7,12 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
 
 use ottla_record::types::TopicPartition;
 
-use super::{Inventory, LogDir};
+use super::Inventory;
 use crate::cache::lock;
 use crate::checkpoint::{self, CLEANER_OFFSET, HIGH_WATERMARK, LOG_START_OFFSET, OffsetCheckpoint, RECOVERY_POINT};
 use crate::error::{Error, Result};
 use crate::fs::LogFs;
-use crate::writer::WriteQueue;
 
 const NAMES: [&str; 4] = [RECOVERY_POINT, LOG_START_OFFSET, HIGH_WATERMARK, CLEANER_OFFSET];
 
@@ -103,22 +102,11 @@ impl CheckpointCell {
     }
 }
 
-impl LogDir {
-    /// Write the recovery-point, log-start-offset, replication-offset and cleaner-offset checkpoints that changed. SLOW; call
-    /// every few seconds.
-    ///
-    /// # Errors
-    /// `Storage`; the old checkpoints stay.
-    pub fn write_checkpoints(&self) -> Result<()> {
-        self.inventory.write_checkpoints()
-    }
-}
-
 impl Inventory {
     /// Take in what the files say of the partitions that were found.
-    pub(super) fn read_checkpoints(&self, queue: &WriteQueue) {
+    pub(crate) fn read_checkpoints(&self, warn: &dyn Fn(&str)) {
         for name in NAMES {
-            let rows = read_checkpoint(&*self.fs, &self.path.join(name), queue);
+            let rows = read_checkpoint(&*self.fs, &self.path.join(name), warn);
             let state = &mut *lock(&self.state);
             for (topic_partition, &offset) in rows.iter().filter(|(named, _)| state.found.contains(named)) {
                 let cell = state.cells.entry(topic_partition.clone()).or_default();
@@ -158,7 +146,7 @@ impl Inventory {
         written.map_err(Error::storage("writing a checkpoint"))
     }
 
-    pub(super) fn write_if_changed(&self, name: &'static str) -> io::Result<()> {
+    pub(crate) fn write_if_changed(&self, name: &'static str) -> io::Result<()> {
         let state = lock(&self.state);
         let cells = state.cells.iter();
         let rows: OffsetCheckpoint = cells
@@ -201,17 +189,17 @@ impl Inventory {
 }
 
 /// A checkpoint that is missing or malformed counts as empty: recovery then looks at more, and loses nothing.
-fn read_checkpoint(fs: &dyn LogFs, path: &Path, queue: &WriteQueue) -> OffsetCheckpoint {
+fn read_checkpoint(fs: &dyn LogFs, path: &Path, warn: &dyn Fn(&str)) -> OffsetCheckpoint {
     match fs.read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => OffsetCheckpoint::new(),
         Err(error) => {
-            queue.complain(&format!("{} was not read: {error}", path.display()));
+            warn(&format!("{} was not read: {error}", path.display()));
             OffsetCheckpoint::new()
         }
         // Kafka makes its files empty, and writes into some of them much later
         Ok(content) if content.is_empty() => OffsetCheckpoint::new(),
         Ok(content) => checkpoint::decode_offsets(&String::from_utf8_lossy(&content)).unwrap_or_else(|reason| {
-            queue.complain(&format!(
+            warn(&format!(
                 "{} is malformed and was passed over: {reason}",
                 path.display()
             ));

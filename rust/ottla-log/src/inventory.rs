@@ -2,28 +2,34 @@
 //!
 //! The directory and its writer share it. `checkpoints` writes the offsets; `last_stop` writes which logs are whole.
 
+mod checkpoints;
+mod last_stop;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+pub use checkpoints::CheckpointCell;
+pub(crate) use last_stop::CLEAN_SHUTDOWN_FILE;
+pub use last_stop::LastStop;
 use ottla_record::types::TopicPartition;
 
-use super::CheckpointCell;
 use crate::checkpoint::OffsetCheckpoint;
 use crate::fs::LogFs;
 
+/// The logs of one directory, their checkpointed offsets, and which of them need recovery.
 #[derive(Debug)]
 pub struct Inventory {
-    pub(super) fs: Arc<dyn LogFs>,
-    pub(super) path: PathBuf,
-    pub(super) state: Mutex<DirState>,
+    pub(crate) fs: Arc<dyn LogFs>,
+    pub(crate) path: PathBuf,
+    pub(crate) state: Mutex<DirState>,
     /// Held while small files of the directory are written anew, from when their content is decided: several threads ask
     /// for that, and what one found out earlier must not replace what another found out later.
-    pub(super) replacing: Mutex<()>,
+    pub(crate) replacing: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct DirState {
+pub(crate) struct DirState {
     pub(crate) found: BTreeSet<TopicPartition>,
     /// Found and not opened yet; when none is left, the directory is known to be whole in this boot.
     pub(crate) unopened: BTreeSet<TopicPartition>,
@@ -51,7 +57,7 @@ impl DirState {
 }
 
 impl Inventory {
-    pub(super) fn new(fs: Arc<dyn LogFs>, path: &Path) -> Arc<Self> {
+    pub(crate) fn new(fs: Arc<dyn LogFs>, path: &Path) -> Arc<Self> {
         Arc::new(Self {
             fs,
             path: path.to_owned(),
@@ -59,4 +65,15 @@ impl Inventory {
             replacing: Mutex::default(),
         })
     }
+}
+
+/// `<topic>-<partition>`; directories under any other name are none of ours.
+pub(crate) fn parse_dir_name(name: &str) -> Option<TopicPartition> {
+    let (topic, partition) = name.rsplit_once('-')?;
+    let well_formed = !topic.is_empty() && partition.bytes().all(|byte| byte.is_ascii_digit());
+    let partition = partition.parse().ok().filter(|_| well_formed)?;
+    Some(TopicPartition {
+        topic: topic.into(),
+        partition,
+    })
 }

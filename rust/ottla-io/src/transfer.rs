@@ -1,0 +1,25 @@
+//! The results of non-blocking socket operations, with or without TLS.
+
+use ottla_plane::partition::FileSlice;
+
+/// The result of one attempt to receive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Received {
+    /// The number of bytes received.
+    Bytes(usize),
+    /// No bytes are available now.
+    WouldBlock,
+    /// The peer has closed its side.
+    EndOfInput,
+}
+
+/// Why sending stopped.
+#[derive(Debug)]
+pub enum Sent {
+    /// Everything is sent.
+    All,
+    /// The kernel's buffer is full.
+    WouldBlock,
+    /// This range must be read from the disk first.
+    Cold(FileSlice),
+}
