@@ -51,11 +51,13 @@ impl FetchedBatch {
     }
 
     /// Number of records.
+    #[inline]
     pub fn len(&self) -> usize {
         self.starts.len()
     }
 
     /// Whether it has none.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.starts.is_empty()
     }

@@ -11,6 +11,8 @@
 //! lets go of between two connections. The control plane (Python) hands answers over in an inbox, and takes what it must
 //! know from a queue: one wake-up for however much there is. Without the thread an owner steps the same code with clocks of
 //! his own, as simulations do.
+//!
+//! [`tls_config`] builds the TLS settings of listeners and links. [`loans`] is the client's only socket write in Rust.
 
 pub mod admission;
 mod clock;
@@ -19,10 +21,12 @@ mod handshakes;
 pub mod inbox;
 pub mod link;
 mod listener;
+pub mod loans;
 mod plane;
 pub mod queue;
 pub mod replication;
 mod tls;
+pub mod tls_config;
 mod transfer;
 mod transport;
 mod turn;

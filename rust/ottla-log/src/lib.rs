@@ -14,6 +14,7 @@ pub mod cleaner;
 mod completion;
 pub mod config;
 pub mod damage;
+pub mod directories;
 pub mod epoch_cache;
 pub mod error;
 pub mod fs;

@@ -13,12 +13,14 @@ use ottla_io::Plane;
 use ottla_io::admission::Limits;
 use ottla_io::inbox::Command;
 use ottla_io::replication::ReplicaFetchers;
+use ottla_log::directories::open_log_dirs;
 use ottla_log::error::Error;
 use ottla_log::log_dir::LogDir;
 use ottla_log::platform::Notifier;
 use ottla_plane::data_plane::validation::Validator;
 use ottla_plane::data_plane::{DataPlane as Core, Options, SessionId};
 use ottla_plane::partition::PartitionOptions;
+use ottla_plane::placement::Placement;
 use ottla_record::clock_shift::ClockShift;
 use ottla_record::types::{TopicId, TopicPartition};
 use pyo3::exceptions::{PyIndexError, PyKeyError, PyOSError, PyValueError};
@@ -28,16 +30,14 @@ use pyo3::types::{PyBytes, PyDict, PyList};
 use crate::connections::{
     CachedAnswer, NewsTuple, RefusedTuple, RequestTuple, news_tuple, refused_partition, standing, taken_over,
 };
-use crate::directories::open_log_dirs;
 use crate::errors::into_py;
 use crate::locked::locked;
 use crate::metrics;
 use crate::options::{parse_config, parse_fetcher_options, parse_options};
 use crate::partition::Partition;
 use crate::permissions;
-use crate::placement::Placement;
 use crate::replicated::ReplicatedPlane;
-use crate::simulation::SimulatedDisk;
+use crate::simulation::{SimulatedDisk, file_system};
 use crate::tls::TlsSettings;
 
 /// Threads that check large compressed batches, at most; there is no use in more than the machine has cores.
@@ -79,7 +79,7 @@ impl DataPlane {
         let mut offline_log_dirs = Vec::new();
         let plane = Plane::new(|waker| {
             let (log_dirs, offline) = py
-                .detach(|| open_log_dirs(broker_id, log_dirs, &waker, disk))
+                .detach(|| open_log_dirs(broker_id, log_dirs, &waker, &file_system(disk), has_threads))
                 .map_err(|error| into_py(py, &error))?;
             offline_log_dirs = offline;
             let threads = available_parallelism().map_or(1, usize::from).min(CHECK_THREADS_MAX);

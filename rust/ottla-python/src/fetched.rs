@@ -19,6 +19,12 @@ pub struct Batch {
     pub records: FetchedBatch,
 }
 
+impl AsRef<FetchedBatch> for Batch {
+    fn as_ref(&self) -> &FetchedBatch {
+        &self.records
+    }
+}
+
 #[pyclass(frozen, generic, module = "ottla._native")]
 pub struct ConsumerRecord {
     pub(crate) batch: Arc<Batch>,
@@ -112,7 +118,7 @@ impl ConsumerRecord {
     }
 
     #[getter]
-    pub(crate) fn offset(&self) -> i64 {
+    fn offset(&self) -> i64 {
         self.batch.records.offset(&self.record())
     }
 
@@ -157,7 +163,7 @@ impl ConsumerRecord {
     }
 
     #[getter]
-    pub(crate) fn leader_epoch(&self) -> i32 {
+    fn leader_epoch(&self) -> i32 {
         self.batch.records.partition_leader_epoch
     }
 

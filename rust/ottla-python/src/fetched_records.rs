@@ -1,8 +1,8 @@
 //! `FetchedRecords`: one partition's share of a Fetch response, which the consumer takes in slices.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Mutex;
 
+use ottla_client::cursor::Cursor;
 use ottla_client::fetched::read_fetched;
 use ottla_record::batch::BatchView;
 use ottla_record::compression::EXPANSION_LIMIT_BYTES;
@@ -10,30 +10,17 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyString;
 
+use crate::delivery::lock;
 use crate::fetched::{Batch, ConsumerRecord};
 use crate::record_slice::RecordSlice;
 
-struct Waiting {
-    batches: VecDeque<Arc<Batch>>,
-    /// Of the first batch: what was handed out already.
-    index: usize,
-    position: i64,
-    leader_epoch: i32,
-}
-
 #[pyclass(frozen, module = "ottla._native")]
 pub struct FetchedRecords {
-    waiting: Mutex<Waiting>,
+    cursor: Mutex<Cursor<Batch>>,
     #[pyo3(get)]
     next_offset: i64,
     #[pyo3(get)]
     error: Option<String>,
-}
-
-impl FetchedRecords {
-    fn waiting(&self) -> std::sync::MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 #[pymethods]
@@ -55,21 +42,14 @@ impl FetchedRecords {
         } else {
             py.detach(read)
         };
-        let batch = |records| {
-            Arc::new(Batch {
-                topic: topic.clone_ref(py),
-                partition,
-                records,
-            })
+        let batch = |records| Batch {
+            topic: topic.clone_ref(py),
+            partition,
+            records,
         };
-        let is_empty = fetched.batches.is_empty();
+        let batches = fetched.batches.into_iter().map(batch);
         Self {
-            waiting: Mutex::new(Waiting {
-                batches: fetched.batches.into_iter().map(batch).collect(),
-                index: 0,
-                position: if is_empty { fetched.next_offset } else { fetch_offset },
-                leader_epoch: -1,
-            }),
+            cursor: Mutex::new(Cursor::new(batches, fetch_offset, fetched.next_offset)),
             next_offset: fetched.next_offset,
             error: fetched.error,
         }
@@ -80,45 +60,23 @@ impl FetchedRecords {
     }
 
     fn take_slice(&self, records_max: usize) -> RecordSlice {
-        let mut waiting = self.waiting();
-        let (mut runs, mut left) = (Vec::new(), records_max);
-        while let Some(batch) = waiting.batches.front().cloned() {
-            let end = batch.records.len().min(waiting.index.saturating_add(left));
-            if end > waiting.index {
-                runs.push((Arc::clone(&batch), waiting.index..end));
-            }
-            left -= end - waiting.index;
-            waiting.index = end;
-            if end < batch.records.len() {
-                break;
-            }
-            waiting.batches.pop_front();
-            waiting.index = 0;
-        }
-        if let Some((batch, range)) = runs.last() {
-            let last = ConsumerRecord::at(batch, range.end - 1);
-            waiting.position = last.offset() + 1;
-            waiting.leader_epoch = last.leader_epoch();
-        }
-        if waiting.batches.is_empty() {
-            waiting.position = self.next_offset;
-        }
+        let runs = lock(&self.cursor).take(records_max);
         RecordSlice { runs }
     }
 
     #[getter]
     fn is_empty(&self) -> bool {
-        self.waiting().batches.is_empty()
+        lock(&self.cursor).is_empty()
     }
 
     #[getter]
     fn position(&self) -> i64 {
-        self.waiting().position
+        lock(&self.cursor).position()
     }
 
     #[getter]
     fn leader_epoch(&self) -> i32 {
-        self.waiting().leader_epoch
+        lock(&self.cursor).leader_epoch()
     }
 }
 

@@ -1,16 +1,13 @@
 //! `ottla._native`: converts arguments, calls the other crates, and converts results.
 #![allow(missing_docs)] // the documentation of every item is in python/ottla/_native.pyi
 
-mod allocator;
 mod connections;
 mod data_plane;
 mod delivery;
-mod directories;
 mod errors;
 mod expressions;
 mod fetched;
 mod fetched_records;
-mod loans;
 mod locked;
 mod maintenance;
 mod messages;
@@ -19,7 +16,6 @@ mod moving;
 mod options;
 mod partition;
 mod permissions;
-mod placement;
 mod producing;
 mod quorum;
 mod record_fields;
@@ -37,8 +33,6 @@ mod _native {
     use pyo3::prelude::*;
     use pyo3::types::PyDict;
 
-    #[pymodule_export]
-    use crate::allocator::keep_freed_memory;
     #[pymodule_export]
     use crate::connections::CachedAnswer;
     #[pymodule_export]
@@ -78,6 +72,11 @@ mod _native {
     use crate::source_record::{SourceRecord, murmur3_128, source_records};
     #[pymodule_export]
     use crate::tls::{TlsClientSettings, TlsSession, TlsSettings};
+
+    #[pyfunction]
+    fn keep_freed_memory() -> bool {
+        ottla_log::platform::keep_freed_memory()
+    }
 
     #[pyfunction]
     fn build_info(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {

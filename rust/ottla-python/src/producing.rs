@@ -9,6 +9,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use ottla_client::accumulator::{Accumulator, AccumulatorOptions, ProducerBatch, Refusal};
 use ottla_client::sequences::Sequences;
+use ottla_io::loans::{Loan, write_at_once};
 use ottla_record::builder::{BatchOptions, NewRecord};
 use ottla_record::compression::{Codec, Compression};
 use pyo3::exceptions::{PyTypeError, PyValueError};
@@ -16,7 +17,6 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyIterator, PyString, PyTuple};
 
 use crate::delivery::{Delivery, Outcome, State, lock};
-use crate::loans::{Loan, write_at_once};
 use crate::record_fields::{blob, is_buffer, read_headers};
 
 /// So long a producer goes on without letting other tasks run, in microseconds.
@@ -345,17 +345,14 @@ impl RecordAccumulator {
     }
 
     fn lend(&self, node_id: i32, socket: i32, prefix: &[u8]) {
-        lock(&self.loans).push(Loan {
-            node_id,
-            socket,
-            prefix: prefix.to_vec(),
-            written: None,
-        });
+        // SAFETY: the lender calls `reclaim` before it closes the socket, and needs the GIL for that.
+        let loan = unsafe { Loan::new(node_id, socket, prefix.to_vec()) };
+        lock(&self.loans).push(loan);
     }
 
     fn acknowledge_lent(&self, py: Python<'_>, socket: i32, frame: &[u8]) -> PyResult<Option<f64>> {
         let mut loans = lock(&self.loans);
-        let loan = loans.iter_mut().find(|loan| loan.socket == socket);
+        let loan = loans.iter_mut().find(|loan| loan.socket() == socket);
         let Some((written, (base_offset, log_append_time_ms))) = loan.and_then(|loan| loan.on_response(frame)) else {
             return Ok(None);
         };
@@ -372,7 +369,7 @@ impl RecordAccumulator {
     fn reclaim<'py>(&self, py: Python<'py>, socket: i32) -> Option<(PendingBatch, f64, Bound<'py, PyBytes>)> {
         let written = {
             let mut loans = lock(&self.loans);
-            let index = loans.iter().position(|loan| loan.socket == socket)?;
+            let index = loans.iter().position(|loan| loan.socket() == socket)?;
             loans.swap_remove(index).written?
         };
         let batch = Self::pending(py, vec![written.batch], true).pop()?;

@@ -2,6 +2,7 @@
 //!
 //! `PLAIN_SYSTEM_CALLS=1` in the environment has Linux do as the others, so that the tests of Linux can run on that.
 
+mod allocator;
 #[cfg(target_os = "linux")]
 mod linux;
 
@@ -11,6 +12,8 @@ use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::OnceLock;
+
+pub use allocator::keep_freed_memory;
 
 /// The variable that turns `is_plain` on.
 pub const PLAIN_VARIABLE: &str = "PLAIN_SYSTEM_CALLS";

@@ -1,12 +1,11 @@
-//! Opens log directories.
+//! Opens all log directories of a broker.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use ottla_log::error::Error;
-use ottla_log::log_dir::{LogDir, LogDirOptions};
-
-use crate::simulation::{SimulatedDisk, file_system};
+use crate::error::Error;
+use crate::fs::LogFs;
+use crate::log_dir::{LogDir, LogDirOptions};
 
 /// Descriptors that closed segments of a log directory may hold open.
 const OPEN_FILES_MAX: usize = 256;
@@ -18,7 +17,9 @@ const RESERVED_BYTES: u64 = 16 * 1024 * 1024;
 /// Log directories, and why others could not be opened.
 type Opened = (Vec<Arc<LogDir>>, Vec<(String, String)>);
 
-/// Open directories that are formatted for this broker, in the order given. One that its disk does not give is left out.
+/// Open the directories that are formatted for this broker, in the order given. A directory with an I/O error is left out.
+///
+/// With `threads` false, the caller steps the writers and readers, as simulations do.
 ///
 /// # Errors
 /// As `LogDir::open`; `Storage` only if no directory can be opened.
@@ -26,11 +27,11 @@ pub fn open_log_dirs(
     broker_id: i32,
     paths: Vec<PathBuf>,
     waker: &Arc<dyn Fn() + Send + Sync>,
-    disk: Option<&SimulatedDisk>,
+    fs: &Arc<dyn LogFs>,
+    threads: bool,
 ) -> Result<Opened, Error> {
-    let fs = file_system(disk);
     let open = |path: PathBuf| {
-        let meta = LogDir::read_meta(&*fs, &path)?.ok_or_else(|| Error::MalformedFile {
+        let meta = LogDir::read_meta(&**fs, &path)?.ok_or_else(|| Error::MalformedFile {
             file: path.join("meta.properties").display().to_string(),
             reason: "the directory is not formatted".to_owned(),
         })?;
@@ -42,11 +43,11 @@ pub fn open_log_dirs(
             });
         }
         LogDir::open(&LogDirOptions {
-            fs: Arc::clone(&fs),
+            fs: Arc::clone(fs),
             path,
             meta,
             waker: Arc::clone(waker),
-            threads: disk.is_none(),
+            threads,
             open_files_max: OPEN_FILES_MAX,
             index_cache_bytes: INDEX_CACHE_BYTES,
             reserved_bytes: RESERVED_BYTES,

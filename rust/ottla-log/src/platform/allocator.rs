@@ -1,7 +1,5 @@
 //! What the C library's allocator does with memory that is freed.
 
-use pyo3::prelude::*;
-
 /// Freed memory at the end of the heap from which on it goes back to the system: what receiving and writing take and
 /// free many times a second is less.
 #[cfg(target_env = "gnu")]
@@ -12,7 +10,6 @@ const MAPPED_BYTES_MIN: libc::c_int = 4 << 20;
 
 /// By default glibc gives the end of the heap back as soon as it exceeds twice the largest buffer freed so far: the
 /// kernel then cleared the pages of nearly every receive buffer again.
-#[pyfunction]
 pub fn keep_freed_memory() -> bool {
     #[cfg(target_env = "gnu")]
     // SAFETY: both calls only set parameters, under the allocator's own lock.

@@ -1,6 +1,6 @@
 //! Idle connections that the client thread lends to `send`, which then writes one small request itself.
 //!
-//! Every call here holds the GIL from start to end. So no signal handler can cut a write in two, and the client thread
+//! The caller holds the GIL during every call. So no signal handler can cut a write in two, and the client thread
 //! cannot close a socket while `send` writes to it. See docs/decisions/client-thread.md.
 
 use std::os::fd::{BorrowedFd, RawFd};
@@ -17,16 +17,19 @@ const BATCH_BYTES_MAX: usize = 16 << 10;
 
 /// A connection that may carry one request at a time.
 pub struct Loan<H> {
-    pub node_id: i32,
-    pub socket: RawFd,
+    node_id: i32,
+    socket: RawFd,
     /// The request's header and its fields before the topics.
-    pub prefix: Vec<u8>,
+    prefix: Vec<u8>,
+    /// The request in flight, if any.
     pub written: Option<Written<H>>,
 }
 
 /// The request that a loan has carried.
 pub struct Written<H> {
+    /// The batch in the request.
     pub batch: ProducerBatch<H>,
+    /// When the request was written.
     pub at: Instant,
     /// What the socket did not take.
     pub rest: Vec<u8>,
@@ -57,7 +60,7 @@ pub fn write_at_once<H>(
     };
     let frame = batch.request_frame(&loan.prefix, &options);
     let mut rest = frame.expect("a loan follows a batch that was compressed at the same level");
-    // SAFETY: the lender ends the loan before it closes the socket, and needs the GIL for that.
+    // SAFETY: the caller of `Loan::new` keeps the socket open.
     let socket = unsafe { BorrowedFd::borrow_raw(loan.socket) };
     // After an error the client thread writes the whole request, and meets the error itself.
     rest.drain(..send(socket, &rest, SendFlags::DONTWAIT).unwrap_or(0));
@@ -67,6 +70,24 @@ pub fn write_at_once<H>(
 }
 
 impl<H> Loan<H> {
+    /// Borrows a connection to the broker `node_id`. `prefix` is a Produce request up to its topics.
+    ///
+    /// # Safety
+    /// `socket` must stay open until the loan is dropped.
+    pub unsafe fn new(node_id: i32, socket: RawFd, prefix: Vec<u8>) -> Self {
+        Self {
+            node_id,
+            socket,
+            prefix,
+            written: None,
+        }
+    }
+
+    /// The descriptor of the borrowed connection.
+    pub fn socket(&self) -> RawFd {
+        self.socket
+    }
+
     /// Takes the batch out if `frame` acknowledges it, with its base offset and log append time.
     ///
     /// The loan then goes on with the next correlation id.

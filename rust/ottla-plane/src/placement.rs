@@ -1,11 +1,13 @@
 //! Which log directory a new partition goes to.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use ottla_log::cache::lock;
 use ottla_log::error::Error;
 use ottla_log::log_dir::{LogDir, PartitionId};
-use ottla_plane::partition::{Partition, PartitionOptions};
+
+use crate::partition::{Partition, PartitionOptions};
 
 /// A disk that takes longer than this to make a directory gets no further partitions meanwhile, in ms.
 const HELD_UP_AFTER_MS: i64 = 1000;
@@ -121,8 +123,4 @@ impl Drop for UnderWay<'_> {
     fn drop(&mut self) {
         lock(&self.placement.under_way).retain(|opening| opening.id != self.id);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
