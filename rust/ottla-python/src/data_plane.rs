@@ -67,7 +67,7 @@ impl DataPlane {
         log_dirs: Vec<PathBuf>,
         options: HashMap<String, String>,
         disk: Option<&SimulatedDisk>,
-    ) -> PyResult<(Self, ReplicatedPlane)> {
+    ) -> PyResult<PyClassInitializer<Self>> {
         let core_options = Options {
             broker_id,
             ..parse_options(py, &options)?
@@ -104,7 +104,7 @@ impl DataPlane {
             fetchers,
             has_threads,
         };
-        Ok((data_plane, replicated))
+        Ok(PyClassInitializer::from(replicated).add_subclass(data_plane))
     }
 
     fn start(&self, monotonic_ns: i64) -> PyResult<()> {

@@ -149,8 +149,8 @@ impl RecordSlice {
         let field = Field::new("", columns.data_type().clone(), false).with_metadata(metadata);
         let schema = FFI_ArrowSchema::try_from(&field).map_err(invalid)?;
         Ok((
-            PyCapsule::new(py, schema, Some(c"arrow_schema".to_owned()))?,
-            PyCapsule::new(py, FFI_ArrowArray::new(&columns), Some(c"arrow_array".to_owned()))?,
+            PyCapsule::new_with_value(py, schema, c"arrow_schema")?,
+            PyCapsule::new_with_value(py, FFI_ArrowArray::new(&columns), c"arrow_array")?,
         ))
     }
 }
