@@ -8,6 +8,7 @@ mod errors;
 mod expressions;
 mod fetched;
 mod fetched_records;
+mod hashes;
 mod locked;
 mod maintenance;
 mod messages;
@@ -46,6 +47,8 @@ mod _native {
     #[pymodule_export]
     use crate::fetched_records::FetchedRecords;
     #[pymodule_export]
+    use crate::hashes::{checksum, murmur2, murmur3_128, xxhash};
+    #[pymodule_export]
     use crate::maintenance::LogMaintenance;
     #[pymodule_export]
     use crate::messages::MessageCodec;
@@ -63,13 +66,13 @@ mod _native {
     #[pymodule_export]
     use crate::record_slice::RecordSlice;
     #[pymodule_export]
-    use crate::records::{RecordBatch, build_batch, checksum, decode_batches, find_batch, murmur2};
+    use crate::records::{RecordBatch, build_batch, decode_batches, find_batch};
     #[pymodule_export]
     use crate::replicated::ReplicatedPlane;
     #[pymodule_export]
     use crate::simulation::SimulatedDisk;
     #[pymodule_export]
-    use crate::source_record::{SourceRecord, murmur3_128, source_records};
+    use crate::source_record::{SourceRecord, source_records};
     #[pymodule_export]
     use crate::tls::{TlsClientSettings, TlsSession, TlsSettings};
 

@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use ottla_client::partitioner;
 use ottla_log::damage;
 use ottla_log::fs::{LogFs, OpenMode};
 use ottla_log::real_fs::RealFs;
@@ -206,15 +205,4 @@ pub fn find_batch(py: Python<'_>, path: PathBuf, start: u64, base_offset: i64) -
         damage::find_batch(&*file, start, file.size_bytes()?, base_offset, &|_| ())
     };
     Ok(py.detach(find)?)
-}
-
-#[pyfunction]
-#[pyo3(name = "crc32c")]
-pub fn checksum(data: &[u8]) -> u32 {
-    crc32c::crc32c(data)
-}
-
-#[pyfunction]
-pub fn murmur2(key: &[u8]) -> i32 {
-    partitioner::murmur2(key)
 }

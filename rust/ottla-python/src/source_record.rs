@@ -52,12 +52,3 @@ pub fn source_records<'py>(records: &Bound<'py, PyList>) -> PyResult<Vec<Bound<'
     }
     Ok(runs)
 }
-
-/// The seed of Kafka Streams' `Murmur3`.
-const SEED: u32 = 104_729;
-
-#[pyfunction]
-pub fn murmur3_128<'py>(py: Python<'py>, mut data: &[u8]) -> PyResult<Bound<'py, PyBytes>> {
-    let hash = murmur3::murmur3_x64_128(&mut data, SEED)?;
-    Ok(PyBytes::new(py, &hash.rotate_left(64).to_be_bytes()))
-}
