@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_stops_in_front_of_its_batch() {
+    fn corruption_stops_before_its_batch() {
         let mut data = batch(10, -1, Codec::None);
         data.extend(batch(12, -1, Codec::None));
         *data.last_mut().unwrap() ^= 1;

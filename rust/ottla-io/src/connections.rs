@@ -21,17 +21,17 @@ use crate::clock::Clock;
 use crate::handshakes::Handshakes;
 use crate::inbox::Command;
 use crate::listener::{Accepted, Listener, is_out_of_descriptors};
-use crate::queue::{News, Opened, Queue, Refused};
+use crate::prefetch::Prefetcher;
+use crate::queue::{Notifications, Opened, Queue, Refused};
 use crate::tls::Tls;
 use crate::transport::Transport;
-use crate::warmer::Warmer;
 
 /// Stands for the wake-up. Session ids start at 1, listeners count down from below this.
 pub const WAKEUP: Token = Token(usize::MAX);
 const LISTENERS_MAX: usize = 1000;
 
-/// Connections that are accepted before others have their turn.
-const ACCEPTS_A_TURN: usize = 64;
+/// The most connections accepted in one time slice.
+const ACCEPTS_PER_SLICE: usize = 64;
 /// After an error of the system, nobody is accepted for so long.
 const ACCEPT_BACKOFF_MS: i64 = 100;
 const WHEN_ONE_ENDS: i64 = i64::MAX;
@@ -77,17 +77,17 @@ pub struct Connections {
     /// Who received last.
     pub(crate) last_received: Option<SessionId>,
     pub(crate) send_scratch: Vec<u8>,
-    pub(crate) warmer: Warmer,
+    pub(crate) prefetcher: Prefetcher,
     pub(crate) handshakes: Handshakes,
     pub(crate) clock: Clock,
     stopwatch: Instant,
-    /// Whose turn it is, in the order in which they became ready: who asks first is served first.
+    /// Connections that wait for a time slice, in the order in which they became ready.
     pub(crate) ready: VecDeque<SessionId>,
     /// Connections that are not read because the queue is full.
     pub(crate) held_back: Vec<SessionId>,
     idle_check_ms: i64,
     /// What the control plane must know, until the lock is let go.
-    pub(crate) news: News,
+    pub(crate) notifications: Notifications,
     pub(crate) queue: Arc<Queue>,
     /// Nothing more is taken in: the broker stops.
     pub(crate) is_deaf: bool,
@@ -112,14 +112,14 @@ impl Connections {
             receive_scratch: BytesMut::new(),
             last_received: None,
             send_scratch: Vec::new(),
-            warmer: Warmer::new(Arc::clone(&waker)),
+            prefetcher: Prefetcher::new(Arc::clone(&waker)),
             handshakes: Handshakes::new(waker),
             clock: Clock::Told { now_ms: 0, wall_ms: 0 },
             stopwatch: Instant::now(),
             ready: VecDeque::new(),
             held_back: Vec::new(),
             idle_check_ms: i64::MIN,
-            news: News::default(),
+            notifications: Notifications::default(),
             queue,
             is_deaf: false,
             sleeps_until_ms: i64::MAX,
@@ -216,7 +216,7 @@ impl Connections {
         if self.is_deaf || now.now_ms < self.accept_from_ms || self.queue.is_full() {
             return;
         }
-        let mut left = ACCEPTS_A_TURN;
+        let mut left = ACCEPTS_PER_SLICE;
         for index in 0..self.listeners.len() {
             while self.listeners[index].is_ready && left > 0 {
                 match self.admission.room(now.now_ms) {
@@ -276,7 +276,7 @@ impl Connections {
             connection.listener = Some(Arc::clone(&name));
         }
         self.core.admit(session_id, admission);
-        self.news.opened.push(Opened {
+        self.notifications.opened.push(Opened {
             session_id,
             listener: name,
             peer,
@@ -285,7 +285,7 @@ impl Connections {
     }
 
     fn refuse(&mut self, peer: Option<IpAddr>, reason: String) {
-        self.news.refused.push(Refused { peer, reason });
+        self.notifications.refused.push(Refused { peer, reason });
     }
 
     /// Do what the control plane wants.
@@ -311,8 +311,8 @@ impl Connections {
                     self.core.mute(session_id, until_ms);
                     continue;
                 }
-                Command::LetStand(standing) => {
-                    session.let_stand(standing);
+                Command::CacheResponse(cached_response) => {
+                    session.cache_response(cached_response);
                     continue;
                 }
                 Command::Verified(request_id, refused) => {
@@ -413,7 +413,7 @@ impl Connections {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Give a connection a turn.
+    /// Schedule a time slice for a connection.
     pub(crate) fn come_again(&mut self, session_id: SessionId) {
         if let Some(connection) = self.all.get_mut(&session_id)
             && !connection.is_ready
@@ -426,7 +426,7 @@ impl Connections {
     /// End a connection, and have the control plane know.
     pub(crate) fn end(&mut self, session_id: SessionId) {
         let reason = self.forget(session_id);
-        self.news.closed.push((session_id, reason));
+        self.notifications.closed.push((session_id, reason));
     }
 
     /// End a connection. Returns why this side did, if it did.
@@ -465,9 +465,9 @@ impl Connections {
 
     /// Have the control plane know what there is to know. To be called before the lock is let go.
     pub(crate) fn publish(&mut self) {
-        let mut news = std::mem::take(&mut self.news);
-        news.moved.extend(self.core.take_moved());
-        news.unverified.extend(self.core.take_unverified());
-        self.queue.add(news);
+        let mut notifications = std::mem::take(&mut self.notifications);
+        notifications.moved.extend(self.core.take_moved());
+        notifications.unverified.extend(self.core.take_unverified());
+        self.queue.add(notifications);
     }
 }

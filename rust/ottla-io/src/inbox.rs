@@ -3,7 +3,7 @@
 use std::mem;
 
 use ottla_plane::data_plane::{Refused, SessionId};
-use ottla_plane::session::standing::Standing;
+use ottla_plane::session::cached_response::CachedResponse;
 use parking_lot::Mutex;
 
 /// Something to be done for a connection.
@@ -18,7 +18,7 @@ pub enum Command {
     /// Begin none of its requests until then (monotonic ms).
     Mute(i64),
     /// Give an answer again to all requests that are the same.
-    LetStand(Standing),
+    CacheResponse(CachedResponse),
     /// The transaction coordinator has answered about a Produce request; with the partitions that it refuses.
     Verified(u64, Vec<Refused>),
 }

@@ -23,15 +23,15 @@ pub mod link;
 mod listener;
 pub mod loans;
 mod plane;
+mod prefetch;
 pub mod queue;
 pub mod replication;
+mod time_slice;
 mod tls;
 pub mod tls_config;
 mod transfer;
 mod transport;
-mod turn;
 mod wakeup;
-mod warmer;
 
 pub use connections::Connections;
 pub use plane::Plane;

@@ -17,7 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::clock::Clock;
 use crate::connections::{Connections, WAKEUP};
 use crate::inbox::{Command, Inbox};
-use crate::queue::{News, Queue};
+use crate::queue::{Notifications, Queue};
 use crate::wakeup::Wakeup;
 
 /// Events that are taken from the kernel at a time.
@@ -44,7 +44,7 @@ pub struct Plane {
     is_running: AtomicBool,
     is_stopping: AtomicBool,
     is_paused: AtomicBool,
-    /// Of a thread that must not fail: it goes on where the control plane takes the news.
+    /// A panic of the I/O thread. It resumes when the control plane takes its notifications.
     panic: Mutex<Option<Box<dyn Any + Send>>>,
 }
 
@@ -55,7 +55,7 @@ impl std::fmt::Debug for Plane {
 }
 
 impl Plane {
-    /// One without connections. `make` is given what the core's threads call when they have news, and makes the core.
+    /// Create a plane without connections. `make` builds the data plane, given the waker for its threads.
     ///
     /// # Errors
     /// Those of `make`, and the system's.
@@ -120,16 +120,16 @@ impl Plane {
     }
 
     /// What the control plane must know, with at most so many requests. A panic of another thread goes on here.
-    pub fn take(&self, requests_max: usize) -> News {
+    pub fn take(&self, requests_max: usize) -> Notifications {
         if let Some(panic) = self.panic.lock().take() {
             resume_unwind(panic);
         }
         let was_full = self.queue.is_full();
-        let news = self.queue.take(requests_max);
+        let notifications = self.queue.take(requests_max);
         if was_full && !self.queue.is_full() {
             self.wakeup.wake();
         }
-        news
+        notifications
     }
 
     /// Readable while `take` would return something.
@@ -204,8 +204,8 @@ impl Plane {
             while self.is_paused.load(Ordering::Acquire) && !self.is_stopping.load(Ordering::Acquire) {
                 thread::sleep(ROUND_MAX);
             }
-            let turn = catch_unwind(AssertUnwindSafe(|| self.turn(&poller.events)));
-            wait = turn.unwrap_or_else(|panic| {
+            let iteration = catch_unwind(AssertUnwindSafe(|| self.iterate(&poller.events)));
+            wait = iteration.unwrap_or_else(|panic| {
                 self.keep_panic(panic);
                 Some(ROUND_MAX)
             });
@@ -223,7 +223,7 @@ impl Plane {
         };
         poll.poll(events, Some(Duration::ZERO))?;
         self.lock().clock = Clock::Told { now_ms, wall_ms };
-        let wait = self.turn(events);
+        let wait = self.iterate(events);
         if !self.wakeup.may_sleep() || wait == Some(Duration::ZERO) {
             self.wakeup.ring();
         }
@@ -236,8 +236,8 @@ impl Plane {
     }
 
     /// Serve whoever has something to be done. Returns how long there is nothing to do.
-    fn turn(&self, events: &Events) -> Option<Duration> {
-        self.wakeup.begin_turn();
+    fn iterate(&self, events: &Events) -> Option<Duration> {
+        self.wakeup.begin_iteration();
         let mut connections = self.lock();
         let now = connections.now();
         connections.note(events);
@@ -248,7 +248,7 @@ impl Plane {
         let mut touched = connections.take_touched(now).into_iter();
         let started = Instant::now();
         for session_id in touched.by_ref() {
-            connections.turn(session_id, now);
+            connections.run_slice(session_id, now);
             MutexGuard::bump(&mut connections);
             if started.elapsed() >= ROUND_MAX {
                 break;
@@ -265,7 +265,7 @@ impl Plane {
             if let Some(connection) = connections.all.get_mut(&session_id) {
                 connection.is_ready = false;
             }
-            connections.turn(session_id, now);
+            connections.run_slice(session_id, now);
             MutexGuard::bump(&mut connections);
             if started.elapsed() >= ROUND_MAX {
                 break;
@@ -311,7 +311,7 @@ impl Connections {
     /// Connections for which something happened elsewhere.
     fn take_touched(&mut self, now: ottla_plane::data_plane::Now) -> Vec<SessionId> {
         let mut touched = self.core.poll(now);
-        for (session_id, result) in self.warmer.drain() {
+        for (session_id, result) in self.prefetcher.drain() {
             let Some(connection) = self.all.get_mut(&session_id) else {
                 continue;
             };

@@ -46,7 +46,7 @@ pub struct Refused {
 /// What the control plane must know, to be looked at in the order of the fields: a request must see neither less than its
 /// client was told, nor a connection that is not known yet.
 #[derive(Debug, Default)]
-pub struct News {
+pub struct Notifications {
     /// Watched partitions whose high watermark moved or whose appends failed, with where it is.
     pub moved: HashMap<TopicPartition, i64>,
     /// New connections.
@@ -61,7 +61,7 @@ pub struct News {
     pub refused: Vec<Refused>,
 }
 
-impl News {
+impl Notifications {
     /// Whether there is nothing to say.
     pub fn is_empty(&self) -> bool {
         self.moved.is_empty()
@@ -78,13 +78,13 @@ impl News {
         bodies.sum::<usize>() + entries * ENTRY_BYTES
     }
 
-    fn add(&mut self, news: News) {
-        self.moved.extend(news.moved);
-        self.opened.extend(news.opened);
-        self.requests.extend(news.requests);
-        self.unverified.extend(news.unverified);
-        self.closed.extend(news.closed);
-        self.refused.extend(news.refused);
+    fn add(&mut self, notifications: Notifications) {
+        self.moved.extend(notifications.moved);
+        self.opened.extend(notifications.opened);
+        self.requests.extend(notifications.requests);
+        self.unverified.extend(notifications.unverified);
+        self.closed.extend(notifications.closed);
+        self.refused.extend(notifications.refused);
         self.refused.truncate(REFUSED_MAX);
     }
 }
@@ -92,7 +92,7 @@ impl News {
 /// Filled by the I/O thread and by the writers, emptied by the control plane.
 #[derive(Debug)]
 pub struct Queue {
-    news: Mutex<News>,
+    notifications: Mutex<Notifications>,
     notifier: Notifier,
     size_bytes: AtomicUsize,
 }
@@ -101,36 +101,36 @@ impl Queue {
     /// An empty one.
     pub fn new() -> io::Result<Self> {
         Ok(Self {
-            news: Mutex::default(),
+            notifications: Mutex::default(),
             notifier: Notifier::new()?,
             size_bytes: AtomicUsize::new(0),
         })
     }
 
     /// Have the control plane know of something.
-    pub fn add(&self, news: News) {
-        if news.is_empty() {
+    pub fn add(&self, notifications: Notifications) {
+        if notifications.is_empty() {
             return;
         }
-        self.size_bytes.fetch_add(news.size_bytes(), Ordering::Relaxed);
-        let mut queued = self.news.lock();
+        self.size_bytes.fetch_add(notifications.size_bytes(), Ordering::Relaxed);
+        let mut queued = self.notifications.lock();
         let was_empty = queued.is_empty();
-        queued.add(news);
+        queued.add(notifications);
         drop(queued);
         if was_empty {
             self.notifier.notify();
         }
     }
 
-    /// Make the descriptor readable without news.
+    /// Make the descriptor readable without a notification.
     pub fn notify(&self) {
         self.notifier.notify();
     }
 
     /// Take everything, but of the requests no more than so many: the descriptor stays readable for the others. An end of
     /// a connection waits until all requests were taken.
-    pub fn take(&self, requests_max: usize) -> News {
-        let mut queued = self.news.lock();
+    pub fn take(&self, requests_max: usize) -> Notifications {
+        let mut queued = self.notifications.lock();
         let mut taken = mem::take(&mut *queued);
         if taken.requests.len() > requests_max {
             queued.requests = taken.requests.split_off(requests_max);
@@ -150,7 +150,7 @@ impl Queue {
 }
 
 impl AsFd for Queue {
-    /// Readable while there is news.
+    /// Readable while notifications are queued.
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.notifier.as_fd()
     }

@@ -166,7 +166,7 @@ impl ReplicaFetchers {
         Ok(())
     }
 
-    /// Without threads: give each fetcher one turn. Returns how long none has anything to do unless a leader sends.
+    /// Without threads: step each fetcher once. Returns how long all are idle unless a leader responds.
     pub fn step(&self) -> Option<Duration> {
         let mut state = lock(&self.state);
         state.stepped.iter_mut().filter_map(FetcherThread::step).min()
@@ -244,7 +244,7 @@ impl FetcherThread {
     }
 
     fn run(&mut self) {
-        while let Some(has_more) = self.take_news() {
+        while let Some(has_more) = self.take_updates() {
             let sent = self.send_next(has_more);
             if let Err(error) = sent.and_then(|wait| self.receive(wait)) {
                 self.on_failure(&error);
@@ -254,19 +254,19 @@ impl FetcherThread {
 
     /// One round of `run` that does not wait. Returns how long it would have.
     fn step(&mut self) -> Option<Duration> {
-        let has_more = self.take_news()?;
-        let turn = self.send_next(has_more).and_then(|wait| {
+        let has_more = self.take_updates()?;
+        let stepped = self.send_next(has_more).and_then(|wait| {
             let has_received = self.receive(Some(Duration::ZERO))?;
             Ok(if has_received { Some(Duration::ZERO) } else { wait })
         });
-        turn.unwrap_or_else(|error| {
+        stepped.unwrap_or_else(|error| {
             self.on_failure(&error);
             Some(Duration::ZERO)
         })
     }
 
     /// Empty the inbox. Returns whether there are more partitions to follow; None: the fetcher is to end.
-    fn take_news(&mut self) -> Option<bool> {
+    fn take_updates(&mut self) -> Option<bool> {
         self.shared.signal.clear();
         let (address, followed, link, is_closing) = {
             let mut inbox = lock(&self.shared.inbox);
@@ -296,7 +296,7 @@ impl FetcherThread {
         Some(has_more)
     }
 
-    /// Send what there is to send. Returns how long to wait for an answer or news; None: without an end.
+    /// Send the next request, if any. Returns how long to wait for a response or an update; `None`: indefinitely.
     fn send_next(&mut self, has_more: bool) -> io::Result<Option<Duration>> {
         let (now_ms, broker_epoch) = (self.now_ms(), self.shared.broker_epochs.get(self.fetcher.node_id()));
         if !self.fetcher.is_waiting() && self.connection.as_ref().is_some_and(Link::is_expired) {
@@ -324,7 +324,7 @@ impl FetcherThread {
         Ok(left_ms.map(|left_ms| Duration::from_millis(left_ms.unsigned_abs())))
     }
 
-    /// Wait for the leader, for news, or at most so long, and take in what the leader sent. Returns whether it did.
+    /// Wait for the leader, an update or the timeout, and process what the leader sent. Returns whether it sent any.
     fn receive(&mut self, wait_max: Option<Duration>) -> io::Result<bool> {
         let (true, Some(connection)) = (self.wait(wait_max)?, &mut self.connection) else {
             return Ok(false);
@@ -371,7 +371,7 @@ impl FetcherThread {
         connection.send(request)
     }
 
-    /// Wait for the leader, for news, or at most so long; returns whether the leader sent something.
+    /// Wait for the leader, an update or the timeout. Returns whether the leader sent something.
     fn wait(&self, wait_max: Option<Duration>) -> io::Result<bool> {
         let mut watched = vec![PollFd::new(&self.shared.signal, PollFlags::IN)];
         watched.extend(self.connection.iter().map(|link| PollFd::new(link, PollFlags::IN)));

@@ -17,7 +17,7 @@ use crate::transfer::{Received, Sent};
 
 /// The most that one system call receives or sends.
 const PIECE_BYTES: usize = 128 * 1024;
-/// The most that a handshake receives before others get their turn.
+/// The most that a handshake receives in one time slice.
 const HANDSHAKE_PIECE_BYTES: usize = 8 * 1024;
 /// What is read ahead if a range is not in memory.
 const AHEAD_BYTES: usize = 1024 * 1024;

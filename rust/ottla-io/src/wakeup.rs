@@ -23,7 +23,7 @@ impl Wakeup {
         }
     }
 
-    /// Have the I/O thread take another turn. What it is to find must be there before.
+    /// Request another iteration of the I/O thread. Queue the work before calling this.
     pub fn wake(&self) {
         if self.state.swap(CALLED, Ordering::AcqRel) == ASLEEP {
             self.ring();
@@ -37,7 +37,7 @@ impl Wakeup {
     }
 
     /// For the thread, before it looks at what there is to do.
-    pub fn begin_turn(&self) {
+    pub fn begin_iteration(&self) {
         self.state.swap(AWAKE, Ordering::AcqRel);
     }
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use ottla_io::Plane;
 use ottla_io::admission::Limits;
 use ottla_io::inbox::Command;
-use ottla_io::queue::{News, Refused};
+use ottla_io::queue::{Notifications, Refused};
 use ottla_log::config::LogConfig;
 use ottla_log::log_dir::{LogDir, LogDirMeta, LogDirOptions};
 use ottla_log::sim_fs::SimFs;
@@ -102,11 +102,11 @@ impl Broker {
     }
 
     /// Wait until there is news of which something can be made.
-    fn find<T>(&self, mut look: impl FnMut(News) -> Option<T>) -> T {
+    fn find<T>(&self, mut look: impl FnMut(Notifications) -> Option<T>) -> T {
         let started = Instant::now();
         loop {
             assert!(started.elapsed() < PATIENCE, "no news");
-            if self.has_news(100)
+            if self.has_notifications(100)
                 && let Some(found) = look(self.plane.take(100))
             {
                 return found;
@@ -114,7 +114,7 @@ impl Broker {
         }
     }
 
-    fn has_news(&self, wait_ms: i32) -> bool {
+    fn has_notifications(&self, wait_ms: i32) -> bool {
         let descriptor = self.plane.descriptor();
         let mut wanted = [rustix::event::PollFd::new(&descriptor, rustix::event::PollFlags::IN)];
         let wait = rustix::event::Timespec {
@@ -125,7 +125,7 @@ impl Broker {
     }
 
     fn request(&self) -> (SessionId, ControlRequest) {
-        self.find(|mut news| news.requests.pop())
+        self.find(|mut notifications| notifications.requests.pop())
     }
 
     fn answer(&self, (session_id, request): (SessionId, ControlRequest)) {
@@ -204,10 +204,11 @@ fn who_produces_and_who_consumes_do_not_notice_that_the_control_plane_is_busy() 
     assert_eq!(producer.produce(2), 20);
     assert_eq!(fetch_result(&consumer.receive().1).batches(), [20]);
     // One wake-up for all that there is to know.
-    let news = broker.plane.take(100);
-    assert_eq!(news.opened.len(), 22);
+    let notifications = broker.plane.take(100);
+    assert_eq!(notifications.opened.len(), 22);
     assert!(
-        news.opened
+        notifications
+            .opened
             .iter()
             .all(|opened| &*opened.listener == "PLAINTEXT" && opened.local == broker.address)
     );
@@ -264,9 +265,9 @@ fn a_watermark_is_known_before_the_request_of_whoever_was_told_of_it() {
     for number in 1..100 {
         producer.produce(1);
         other.send(&owed_request(2));
-        let request = broker.find(|mut news| {
-            known = news.moved.values().copied().max().unwrap_or(known);
-            news.requests.pop()
+        let request = broker.find(|mut notifications| {
+            known = notifications.moved.values().copied().max().unwrap_or(known);
+            notifications.requests.pop()
         });
         assert!(known >= number, "{known} of {number}");
         broker.answer(request);
@@ -283,14 +284,17 @@ fn requests_that_are_left_in_the_queue_are_told_of_again() {
     }
     let mut taken = 0;
     while taken < clients.len() {
-        assert!(broker.has_news(20_000));
-        let news = broker.plane.take(3);
-        assert!(news.requests.len() <= 3);
-        taken += news.requests.len();
-        news.requests.into_iter().for_each(|request| broker.answer(request));
+        assert!(broker.has_notifications(20_000));
+        let notifications = broker.plane.take(3);
+        assert!(notifications.requests.len() <= 3);
+        taken += notifications.requests.len();
+        notifications
+            .requests
+            .into_iter()
+            .for_each(|request| broker.answer(request));
     }
     assert!(clients.iter_mut().all(|client| client.receive().0 == 1));
-    assert!(!broker.has_news(50));
+    assert!(!broker.has_notifications(50));
 }
 
 #[test]
@@ -320,7 +324,7 @@ fn nobody_is_accepted_past_a_limit() {
     let mut first = broker.connect();
     first.produce(1);
     assert!(broker.connect().is_over());
-    let refused = broker.find(|mut news| news.refused.pop());
+    let refused = broker.find(|mut notifications| notifications.refused.pop());
     assert_eq!(
         refused,
         Refused {
@@ -383,7 +387,7 @@ fn who_waits_for_nothing_is_closed_after_a_while() {
     });
     broker.plane.wake();
     assert!(idle.is_over());
-    let reason = broker.find(|mut news| news.closed.pop());
+    let reason = broker.find(|mut notifications| notifications.closed.pop());
     assert_eq!(reason.1.as_deref(), Some("idle"));
     broker.answer(request);
     assert_eq!(waiting.receive().0, 1);
@@ -395,7 +399,7 @@ fn nonsense_ends_one_connection_with_a_reason() {
     let (mut client, mut other) = (broker.connect(), broker.connect());
     client.send(b"GET / HTTP/1.1\r\n\r\n");
     assert!(client.is_over());
-    let (_, reason) = broker.find(|mut news| news.closed.pop());
+    let (_, reason) = broker.find(|mut notifications| notifications.closed.pop());
     assert!(reason.expect("our doing").contains("1195725856 bytes"));
     other.produce(1);
 }

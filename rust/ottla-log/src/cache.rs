@@ -140,7 +140,7 @@ impl Cache {
     }
 
     /// Give back half of everything: the process is out of file descriptors.
-    pub(crate) fn relieve(&self) {
+    pub(crate) fn evict_half(&self) {
         let mut clock = lock(&self.clock);
         let limit = clock.total / 2;
         Self::shrink(&mut clock, limit);

@@ -23,7 +23,7 @@ pub enum Error {
         /// The partition whose append was refused.
         topic_partition: TopicPartition,
     },
-    /// The log had an I/O error or is damaged; it serves nothing until it is recovered.
+    /// The log had an I/O error or is corrupt; it serves nothing until it is recovered.
     #[error("the log of {topic_partition} is offline: {reason}")]
     LogOffline {
         /// The partition concerned.
@@ -45,7 +45,7 @@ pub enum Error {
     },
     /// A file holds bytes that cannot be what was written.
     #[error("{file} is damaged at byte {position}: {reason}")]
-    Damaged {
+    Corrupt {
         /// The file, relative to its log directory.
         file: String,
         /// The first bad byte.
@@ -247,7 +247,7 @@ impl Error {
             | Self::LogOffline { .. }
             | Self::LogCut { .. }
             | Self::LogClosed { .. }
-            | Self::Damaged { .. }
+            | Self::Corrupt { .. }
             | Self::MalformedFile { .. }
             | Self::DirectoryLocked { .. }
             | Self::DirectoryMismatch { .. } => 56,

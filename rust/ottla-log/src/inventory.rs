@@ -1,17 +1,17 @@
 //! What a log directory knows of its partitions and writes down for the next start.
 //!
-//! The directory and its writer share it. `checkpoints` writes the offsets; `last_stop` writes which logs are whole.
+//! The directory and its writer share it. `checkpoints` writes the offsets; `last_shutdown` writes which logs are whole.
 
 mod checkpoints;
-mod last_stop;
+mod last_shutdown;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 pub use checkpoints::CheckpointCell;
-pub(crate) use last_stop::CLEAN_SHUTDOWN_FILE;
-pub use last_stop::LastStop;
+pub(crate) use last_shutdown::CLEAN_SHUTDOWN_FILE;
+pub use last_shutdown::LastShutdown;
 use ottla_record::types::TopicPartition;
 
 use crate::checkpoint::OffsetCheckpoint;

@@ -7,20 +7,19 @@
 //! implementation ([`real_fs`]) and a simulated one that injects faults ([`sim_fs`]). [`platform`] wraps the system calls
 //! that only Linux has.
 
-mod ballast;
 pub mod cache;
 pub mod checkpoint;
 pub mod cleaner;
 mod completion;
 pub mod config;
-pub mod damage;
+pub mod corruption;
+mod descriptor_retry;
 pub mod directories;
 pub mod epoch_cache;
 pub mod error;
 pub mod fs;
 pub mod index;
 mod inventory;
-mod leftovers;
 pub mod log;
 pub mod log_dir;
 pub mod meta;
@@ -30,11 +29,12 @@ pub mod producer_state;
 pub mod readers;
 pub mod real_fs;
 pub mod recovery;
-mod relief;
 pub mod repair;
+mod reserve_file;
 pub mod retention;
 pub mod segment;
 pub mod sim_fs;
+mod temp_files;
 pub mod time_index;
 pub mod txn_index;
 pub mod verification;

@@ -12,18 +12,18 @@ use std::thread::JoinHandle;
 
 use ottla_record::types::TopicPartition;
 
-use crate::ballast;
 use crate::cache::{Cache, lock};
 pub use crate::completion::{Completion, Outcome, PartitionId};
+use crate::descriptor_retry::DescriptorRetryFs;
 use crate::error::{Error, Result};
 use crate::fs::LogFs;
 use crate::inventory::{CLEAN_SHUTDOWN_FILE, DirState, Inventory, parse_dir_name};
-pub use crate::inventory::{CheckpointCell, LastStop};
+pub use crate::inventory::{CheckpointCell, LastShutdown};
 pub use crate::meta::LogDirMeta;
 use crate::meta::{self, META_PROPERTIES};
 use crate::readers::Readers;
 use crate::recovery::{Recoveries, Recovering};
-use crate::relief::RelievedFs;
+use crate::reserve_file;
 use crate::segment::Files;
 use crate::writer::{BackgroundJob, Gate, Job, LogIo, PROBE_FILE, Work, WriteQueue};
 
@@ -68,7 +68,7 @@ impl std::fmt::Debug for LogDirOptions {
 pub struct LogDir {
     path: PathBuf,
     meta: LogDirMeta,
-    last_stop: LastStop,
+    last_shutdown: LastShutdown,
     had_failed_logs: bool,
     /// The file system and the caches that all segments share.
     pub files: Arc<Files>,
@@ -105,16 +105,16 @@ fn take_lock(fs: &dyn LogFs, path: &Path) -> Result<Box<dyn Send + Sync>> {
     })
 }
 
-/// See to the ballast, and say where it went if it was given away.
-fn keep_space_back(queue: &WriteQueue, path: &Path, reserved_bytes: u64, is_relieved: bool) {
-    if is_relieved {
-        let (dir, file) = (path.display(), ballast::BALLAST_FILE);
-        queue.complain(&format!(
+/// Schedule the creation of the reserve file, and warn if it had to be released.
+fn keep_space_back(queue: &WriteQueue, path: &Path, reserved_bytes: u64, is_released: bool) {
+    if is_released {
+        let (dir, file) = (path.display(), reserve_file::RESERVE_FILE);
+        queue.warn(&format!(
             "{dir} is full: the space kept back in {file} is used for this start"
         ));
     }
     if reserved_bytes > 0 {
-        queue.background_job(BackgroundJob::TakeBallast);
+        queue.background_job(BackgroundJob::CreateReserveFile);
     }
 }
 
@@ -134,8 +134,8 @@ impl LogDir {
         fs.create_dir_all(path)
             .map_err(Error::storage("creating the log directory"))?;
         let file_lock = take_lock(&**fs, path)?;
-        let is_relieved = options.reserved_bytes > 0
-            && ballast::release_if_full(&**fs, path).map_err(Error::storage("making room on a full disk"))?;
+        let is_released = options.reserved_bytes > 0
+            && reserve_file::release_if_full(&**fs, path).map_err(Error::storage("making room on a full disk"))?;
         let meta = match meta::read(&**fs, path)? {
             Some(found) if found.cluster_id != options.meta.cluster_id || found.node_id != options.meta.node_id => {
                 return Err(Error::DirectoryMismatch {
@@ -158,7 +158,7 @@ impl LogDir {
         };
         let open = Arc::new(Cache::new(options.open_files_max));
         let files = Arc::new(Files {
-            fs: Arc::new(RelievedFs {
+            fs: Arc::new(DescriptorRetryFs {
                 fs: Arc::clone(fs),
                 open: Arc::clone(&open),
             }),
@@ -173,7 +173,7 @@ impl LogDir {
             options.reserved_bytes,
             Arc::clone(&options.waker),
         );
-        keep_space_back(&queue, path, options.reserved_bytes, is_relieved);
+        keep_space_back(&queue, path, options.reserved_bytes, is_released);
         let mut state = DirState::default();
         for entry in fs.read_dir(path).map_err(Error::storage("listing the log directory"))? {
             if entry.is_dir && is_of_deleted(&entry.name) {
@@ -190,12 +190,12 @@ impl LogDir {
         state.unopened.clone_from(&state.found);
         let is_empty = state.found.is_empty();
         *lock(&inventory.state) = state;
-        let (last_stop, had_failed_logs) = inventory.take_last_stop()?;
-        inventory.read_checkpoints(&|warning| queue.complain(warning));
+        let (last_shutdown, had_failed_logs) = inventory.take_last_shutdown()?;
+        inventory.read_checkpoints(&|warning| queue.warn(warning));
         let dir = Arc::new(Self {
             path: path.clone(),
             meta,
-            last_stop,
+            last_shutdown,
             had_failed_logs,
             files,
             queue,
@@ -235,9 +235,9 @@ impl LogDir {
         Ok(())
     }
 
-    /// Whether the last stop was clean (nothing needs a scan).
+    /// Whether the last shutdown was clean, so that no log needs a scan.
     pub fn was_clean(&self) -> bool {
-        self.last_stop == LastStop::Clean
+        self.last_shutdown == LastShutdown::Clean
     }
 
     /// Whether the last run left logs that had failed, or that it could not open.
@@ -270,8 +270,8 @@ impl LogDir {
     }
 
     /// How the last run ended.
-    pub fn last_stop(&self) -> LastStop {
-        self.last_stop
+    pub fn last_shutdown(&self) -> LastShutdown {
+        self.last_shutdown
     }
 
     /// Completions since the last call, in order. QUICK.
@@ -300,7 +300,7 @@ impl LogDir {
         self.queue.step_background_job()
     }
 
-    /// Have the owner look at what there is news of, as the directory's threads do. QUICK.
+    /// Wake the owner to process completions, as the directory's threads do. Does not block.
     pub fn wake(&self) {
         self.queue.wake_owner();
     }
@@ -316,8 +316,8 @@ impl LogDir {
     }
 
     /// Something for `drain_warnings`. QUICK.
-    pub fn complain(&self, complaint: &str) {
-        self.queue.complain(complaint);
+    pub fn warn(&self, warning: &str) {
+        self.queue.warn(warning);
     }
 
     /// The logs that are being recovered, and how far that is. QUICK.
@@ -341,7 +341,7 @@ impl LogDir {
         self.queue.stop();
         for thread in lock(&self.threads).drain(..) {
             if thread.join().is_err() {
-                self.queue.complain("a thread of the log directory panicked");
+                self.queue.warn("a thread of the log directory panicked");
             }
         }
         while self.queue.step() || self.queue.step_background_job() {}

@@ -1,9 +1,9 @@
-//! Opening a partition's directory: leftovers, segments, the end of the log, producers and epochs.
+//! Opens a partition's directory: temporary files, segments, the end of the log, producers and epochs.
 //!
-//! How much is looked at depends on the last stop (see `log_dir`): after a clean one only the end of the last segment is
+//! How much is looked at depends on the last shutdown (see `log_dir`): after a clean one only the end of the last segment is
 //! walked; after the process died, the last segment from its last index entry on, with checksums; after a power failure,
 //! everything from the recovery point on. Bad bytes at the very end are a torn write: cut, and reported. Bad bytes with
-//! whole batches behind them are damage: the partition stays closed, so that nobody decides silently what is lost.
+//! whole batches behind them are corruption: the partition stays closed, so that nobody decides silently what is lost.
 
 mod end_of_log;
 mod progress;
@@ -21,16 +21,16 @@ pub(crate) use progress::Recoveries;
 pub use progress::Recovering;
 
 use crate::config::LogConfig;
-use crate::damage::{self, Verdict};
+use crate::corruption::{self, Verdict};
 use crate::epoch_cache::EpochCache;
 use crate::error::{Error, Result};
 use crate::index::IndexEntry;
-use crate::inventory::LastStop;
-use crate::leftovers;
+use crate::inventory::LastShutdown;
 use crate::log::{ActiveSegment, ClosedSegment, GAPS_FILE, LogParts};
 use crate::offset_index::OffsetEntry;
 use crate::producer_state::ProducerState;
 use crate::segment::{Files, IndexBuilder, Segment, file_name, parse_file_name, remove_if_there};
+use crate::temp_files;
 use crate::time_index::TimeEntry;
 use crate::txn_index::AbortedTxnRow;
 use crate::walk::{Walk, WalkError};
@@ -47,7 +47,7 @@ pub struct LoadContext<'a> {
     /// The topic's configuration.
     pub config: &'a LogConfig,
     /// How the previous run ended.
-    pub last_stop: LastStop,
+    pub last_shutdown: LastShutdown,
     /// From the checkpoints.
     pub log_start_offset: i64,
     /// The offset below which the log is durable, from the checkpoints.
@@ -179,12 +179,12 @@ impl Loader<'_> {
             log_start_offset,
             ..
         } = *self.context;
-        let names = leftovers::clear(files, dir, &mut self.report.notes).map_err(reading)?;
+        let names = temp_files::clear(files, dir, &mut self.report.notes).map_err(reading)?;
         self.has_copied_gaps = names.iter().any(|name| name == GAPS_FILE);
         let mut segments = self.list_segments(&names).map_err(reading)?;
-        let mut is_unsure = self.context.last_stop != LastStop::Clean;
+        let mut is_unsure = self.context.last_shutdown != LastShutdown::Clean;
         let mut tail = None;
-        if self.context.last_stop == LastStop::CleanEarlierBoot {
+        if self.context.last_shutdown == LastShutdown::CleanEarlierBoot {
             // A clean stop syncs everything and leaves the recovery point at the end. If that is where the log ends, the stop
             // is as good as one of this boot; a longer log was not synced, of a shorter one the disk has lost a part.
             tail = self
@@ -194,7 +194,7 @@ impl Loader<'_> {
         }
         // Everything from here on is walked again for producers and transactions.
         let mut checked_from = i64::MAX;
-        self.is_after_power_failure = is_unsure && self.context.last_stop != LastStop::ProcessDied;
+        self.is_after_power_failure = is_unsure && self.context.last_shutdown != LastShutdown::ProcessDied;
         if self.is_after_power_failure {
             checked_from = self.check_from_recovery_point(&mut segments)?;
         }
@@ -396,17 +396,17 @@ impl Loader<'_> {
             }
         };
         self.report.scanned_bytes += size_bytes - position;
-        let after_power_failure = self.context.last_stop != LastStop::ProcessDied;
+        let after_power_failure = self.context.last_shutdown != LastShutdown::ProcessDied;
         let verdict = if after_power_failure && next_offset < self.context.recovery_point {
-            Verdict::Damaged(format!(
+            Verdict::Corrupt(format!(
                 "{reason}; everything below offset {} had been synced",
                 self.context.recovery_point
             ))
         } else if is_whole && !after_power_failure {
             // No write that was interrupted leaves a batch with a good checksum and another one's offset.
-            Verdict::Damaged("its checksum is good".to_owned())
+            Verdict::Corrupt("its checksum is good".to_owned())
         } else {
-            damage::judge(
+            corruption::judge(
                 &*file,
                 bad_at,
                 size_bytes,
@@ -416,8 +416,8 @@ impl Loader<'_> {
             )
             .map_err(reading)?
         };
-        if let Verdict::Damaged(behind) = verdict {
-            return Err(Error::Damaged {
+        if let Verdict::Corrupt(behind) = verdict {
+            return Err(Error::Corrupt {
                 file: format!("{}/{name}", self.context.topic_partition),
                 position: bad_at,
                 reason: format!("{reason}; {behind}"),

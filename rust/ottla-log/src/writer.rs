@@ -19,15 +19,15 @@ pub(crate) use job::{BackgroundJob, Gate, Job, Work};
 use job::{IoState, run_length};
 use queue::Queue;
 
-use crate::ballast::BALLAST_BYTES;
 use crate::cache::lock;
 use crate::completion::{Completion, Outcome};
+use crate::descriptor_retry::is_out_of_files;
 use crate::fs::OpenMode;
 use crate::index::IndexEntry;
 use crate::inventory::Inventory;
-use crate::leftovers;
-use crate::relief::is_out_of_files;
+use crate::reserve_file::RESERVE_FILE_BYTES;
 use crate::segment::{Files, Segment, overwrite, remove_if_there};
+use crate::temp_files;
 use crate::txn_index::AbortedTxnRow;
 
 /// Completions leave at the latest after this many bytes, however long the queue is.
@@ -47,8 +47,8 @@ pub struct WriteQueue {
     reserved_bytes: u64,
     /// What may be written before the room is looked at again.
     unchecked_bytes: AtomicU64,
-    /// There was no room for the ballast.
-    pub(crate) lacks_ballast: AtomicBool,
+    /// There was no free space for the reserve file.
+    pub(crate) lacks_reserve_file: AtomicBool,
     waker: Arc<dyn Fn() + Send + Sync>,
     /// Called in the waker's place by a writer that holds nothing: it may then do itself what it would wake the owner for.
     pub(crate) passes_on: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -90,7 +90,7 @@ impl WriteQueue {
             dir,
             reserved_bytes,
             unchecked_bytes: AtomicU64::new(0),
-            lacks_ballast: AtomicBool::new(false),
+            lacks_reserve_file: AtomicBool::new(false),
             waker,
             passes_on: OnceLock::new(),
             queue: Mutex::default(),
@@ -188,11 +188,11 @@ impl WriteQueue {
         for (log, generation) in std::mem::take(&mut batch.to_sync) {
             self.sync_log(&log, generation, &mut batch);
         }
-        let has_news = self.hand_over(&mut batch);
+        let has_notifications = self.hand_over(&mut batch);
         for gate in batch.gates {
             gate.open();
         }
-        if has_news {
+        if has_notifications {
             self.passes_on
                 .get()
                 .map_or_else(|| self.wake_owner(), |pass_on| pass_on());
@@ -235,7 +235,7 @@ impl WriteQueue {
                 } => self.write_index(segment, suffix, *position, bytes, *closing),
                 Work::Overwrite { path, content } => {
                     if let Err(error) = overwrite(&*self.files.fs, path, content) {
-                        self.complain(&format!("{} was not written: {error}", path.display()));
+                        self.warn(&format!("{} was not written: {error}", path.display()));
                     }
                     Ok(())
                 }
@@ -336,10 +336,10 @@ impl WriteQueue {
         // The less room there is, the closer it is watched.
         let unchecked_bytes = room_bytes.map_or(0, |room| (room / 2).min(ROOM_CHECK_INTERVAL_BYTES));
         self.unchecked_bytes.store(unchecked_bytes, Ordering::Relaxed);
-        if room_bytes.is_some_and(|room| room >= BALLAST_BYTES as u64)
-            && self.lacks_ballast.swap(false, Ordering::Relaxed)
+        if room_bytes.is_some_and(|room| room >= RESERVE_FILE_BYTES as u64)
+            && self.lacks_reserve_file.swap(false, Ordering::Relaxed)
         {
-            self.background_job(BackgroundJob::TakeBallast);
+            self.background_job(BackgroundJob::CreateReserveFile);
         }
         Ok(room_bytes.is_some())
     }
@@ -429,14 +429,14 @@ impl WriteQueue {
     fn fail(&self, log: &Arc<LogIo>, state: &mut IoState, generation: u32, error: &io::Error, batch: &mut Batch) {
         if is_no_space(error) {
             if !self.full.swap(true, Ordering::Relaxed) {
-                self.complain(&format!(
+                self.warn(&format!(
                     "{} is full: records are refused until there is room",
                     self.dir.display()
                 ));
                 self.watch_for_room();
             }
         } else {
-            self.complain(&format!("writing a log in {} failed: {error}", self.dir.display()));
+            self.warn(&format!("writing a log in {} failed: {error}", self.dir.display()));
         }
         // Without a descriptor nothing was written: that passes, like a full disk.
         let no_space = is_no_space(error) || is_out_of_files(error);
@@ -484,7 +484,7 @@ impl WriteQueue {
         let has_room: io::Result<bool> = has_room;
         if has_room.unwrap_or(false) {
             self.full.store(false, Ordering::Relaxed);
-            self.complain(&format!("{} has room again", self.dir.display()));
+            self.warn(&format!("{} has room again", self.dir.display()));
         }
     }
 
@@ -492,11 +492,11 @@ impl WriteQueue {
         let mut retired = Vec::new();
         for path in paths {
             let mut name = path.clone().into_os_string();
-            name.push(leftovers::DELETED);
+            name.push(temp_files::DELETED);
             match self.files.fs.rename(path, std::path::Path::new(&name)) {
                 Ok(()) => retired.push(name.into()),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => self.complain(&format!("{} was not removed: {error}", path.display())),
+                Err(error) => self.warn(&format!("{} was not removed: {error}", path.display())),
             }
         }
         self.background_job(BackgroundJob::RemoveFiles(retired));
@@ -505,17 +505,17 @@ impl WriteQueue {
     fn remove(&self, path: &std::path::Path) {
         match self.files.fs.remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                self.complain(&format!("{} was not removed: {error}", path.display()));
+                self.warn(&format!("{} was not removed: {error}", path.display()));
             }
             _ => {}
         }
     }
 
-    pub(crate) fn complain(&self, complaint: &str) {
+    pub(crate) fn warn(&self, warning: &str) {
         let mut warnings = lock(&self.warnings);
         // Whoever drains them is slow: the first ones tell the story.
         if warnings.len() < 1000 {
-            warnings.push(complaint.to_owned());
+            warnings.push(warning.to_owned());
         }
     }
 }

@@ -108,7 +108,7 @@ impl LogCleaner {
     /// segment comes on top). SLOW.
     ///
     /// # Errors
-    /// `Storage`: the round is given up, to be begun again; the log is as it was. `Damaged`: the log is left alone from
+    /// `Storage`: the round is given up, to be begun again; the log is as it was. `Corrupt`: the log is left alone from
     /// now on, see `uncleanable`.
     pub fn step(&mut self, budget_bytes: u64) -> Result<CleanProgress> {
         let Some((partition, mut job)) = self.current.take() else {
@@ -141,7 +141,7 @@ impl LogCleaner {
                 Ok(CleanProgress::Working { moved_bytes })
             }
             Err(error) => {
-                if let Error::Damaged { .. } = &error {
+                if let Error::Corrupt { .. } = &error {
                     let reason = (partition.topic_id(), error.to_string());
                     self.uncleanable.insert(topic_partition.clone(), reason);
                 }
@@ -170,7 +170,7 @@ impl LogCleaner {
         }
     }
 
-    /// Logs that are not cleaned any more because they are damaged, and why.
+    /// Logs that are not cleaned any more because they are corrupt, and why.
     pub fn uncleanable(&self) -> impl Iterator<Item = (&TopicPartition, &str)> {
         self.uncleanable
             .iter()

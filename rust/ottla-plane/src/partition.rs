@@ -99,8 +99,8 @@ struct State {
     cut: Option<LostTail>,
     /// When records were first seen that `flush.ms` must sync, in monotonic ms.
     unsynced_since_ms: Option<i64>,
-    /// Base offset of a segment and position in it where damage was last told of.
-    reported_damage: Option<(i64, u64)>,
+    /// The segment's base offset and the position of the last reported corruption.
+    reported_corruption: Option<(i64, u64)>,
     /// When idle producers were last looked for, in monotonic ms.
     producers_checked_ms: Option<i64>,
     report: RecoveryReport,

@@ -67,7 +67,7 @@ impl Placement {
                 return Err(error);
             }
             let path = dir.path().display();
-            dir.complain(&format!(
+            dir.warn(&format!(
                 "{topic_partition} is made elsewhere, as {path} does not take it: {error}"
             ));
         }

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::os::fd::{BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 
-use ottla_io::queue::News;
+use ottla_io::queue::Notifications;
 use ottla_plane::data_plane::{Refused, SessionId, Unverified};
+use ottla_plane::session::cached_response::{CacheUse, CachedResponse};
 use ottla_plane::session::pipeline::ControlRequest;
-use ottla_plane::session::standing::{CacheUse, Standing};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -20,7 +20,7 @@ type UnverifiedTuple = (SessionId, u64, i16, String, i64, i16, Vec<(String, i32)
 type Address = (String, u16);
 /// Topic, partition, error code and message.
 pub type RefusedTuple = (String, i32, i16, Option<String>);
-pub type NewsTuple = (
+pub type NotificationsTuple = (
     Vec<(String, i32, i64)>,
     Vec<(SessionId, String, Address, Address)>,
     Vec<(SessionId, RequestTuple)>,
@@ -96,16 +96,16 @@ fn tuple(py: Python<'_>, request: ControlRequest) -> RequestTuple {
     )
 }
 
-/// What there is news of, as `DataPlane.take` returns it.
-pub fn news_tuple(py: Python<'_>, news: News) -> NewsTuple {
-    let News {
+/// The notifications, as `DataPlane.take` returns them.
+pub fn notifications_tuple(py: Python<'_>, notifications: Notifications) -> NotificationsTuple {
+    let Notifications {
         moved,
         opened,
         requests,
         unverified,
         closed,
         refused,
-    } = news;
+    } = notifications;
     let moved = moved
         .into_iter()
         .map(|(at, offset)| (at.topic.to_string(), at.partition, offset));
@@ -133,13 +133,17 @@ pub fn news_tuple(py: Python<'_>, news: News) -> NewsTuple {
     )
 }
 
-/// An answer that is to stand, and what Python keeps of it. Raises: `ValueError` (no response begins like that).
-pub fn standing(py: Python<'_>, request: RequestTuple, response: &[u8]) -> PyResult<(Standing, CachedAnswer)> {
+/// A response to cache, and Python's handle to it. Raises `ValueError` if the response has no correlation id.
+pub fn cached_response(
+    py: Python<'_>,
+    request: RequestTuple,
+    response: &[u8],
+) -> PyResult<(CachedResponse, CachedAnswer)> {
     let (_, api_key, api_version, _, client_id, body) = request;
     let response = response.get(CORRELATION_ID_BYTES..);
     let response = response.ok_or_else(|| PyValueError::new_err("a response begins with a correlation id"))?;
     let state = Arc::new(CacheUse::default());
-    let standing = Standing {
+    let cached_response = CachedResponse {
         api_key,
         api_version,
         client_id,
@@ -147,7 +151,7 @@ pub fn standing(py: Python<'_>, request: RequestTuple, response: &[u8]) -> PyRes
         response: response.to_vec(),
         state: Arc::clone(&state),
     };
-    Ok((standing, CachedAnswer(state)))
+    Ok((cached_response, CachedAnswer(state)))
 }
 
 pub fn refused_partition((topic, partition, code, message): RefusedTuple) -> Refused {

@@ -28,7 +28,8 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
 
 use crate::connections::{
-    CachedAnswer, NewsTuple, RefusedTuple, RequestTuple, news_tuple, refused_partition, standing, taken_over,
+    CachedAnswer, NotificationsTuple, RefusedTuple, RequestTuple, cached_response, notifications_tuple,
+    refused_partition, taken_over,
 };
 use crate::errors::into_py;
 use crate::locked::locked;
@@ -150,8 +151,8 @@ impl DataPlane {
     }
 
     #[pyo3(signature = (requests_max=100))]
-    fn take(&self, py: Python<'_>, requests_max: usize) -> NewsTuple {
-        news_tuple(py, self.plane.take(requests_max))
+    fn take(&self, py: Python<'_>, requests_max: usize) -> NotificationsTuple {
+        notifications_tuple(py, self.plane.take(requests_max))
     }
 
     #[pyo3(signature = (fd, name, *, admission=0, tls=None))]
@@ -281,8 +282,8 @@ impl DataPlane {
         request: RequestTuple,
         response: &[u8],
     ) -> PyResult<CachedAnswer> {
-        let (standing, answer) = standing(py, request, response)?;
-        self.plane.send(session_id, Command::LetStand(standing));
+        let (cached_response, answer) = cached_response(py, request, response)?;
+        self.plane.send(session_id, Command::CacheResponse(cached_response));
         Ok(answer)
     }
 

@@ -14,7 +14,7 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyByteArray, PyBytes, PyDict, PyString, PyTuple, PyType};
 
 /// Structs that are made or written before other Python threads may run: well under a millisecond.
-const STRUCTS_PER_TURN: u32 = 1 << 10;
+const STRUCTS_PER_SLICE: u32 = 1 << 10;
 const MESSAGE_BYTES: usize = 256;
 
 /// `ottla.protocol.schema.FieldShape`.
@@ -139,7 +139,7 @@ impl<'py> Objects<'py> {
     /// A message may be large: let others have their turn, as the interpreter would.
     fn count(&self) {
         self.structs.set(self.structs.get() + 1);
-        if self.structs.get().is_multiple_of(STRUCTS_PER_TURN) {
+        if self.structs.get().is_multiple_of(STRUCTS_PER_SLICE) {
             self.py.detach(|| ());
         }
     }

@@ -23,7 +23,7 @@ fn into_py(error: &QuorumError) -> PyErr {
     let text = error.to_string();
     match error {
         QuorumError::NotLeader { .. } => QuorumNotLeaderError::new_err(text),
-        QuorumError::Damaged { .. } => QuorumDamagedError::new_err(text),
+        QuorumError::Corrupt { .. } => QuorumDamagedError::new_err(text),
         QuorumError::NoSpace { .. } => QuorumNoSpaceError::new_err(text),
         QuorumError::Failed { .. } => QuorumFailedError::new_err(text),
         QuorumError::Storage { source, .. } => match source.raw_os_error() {
@@ -160,7 +160,7 @@ impl PyQuorum {
             QuorumLog {
                 writer: Mutex::new(writer),
             },
-            (report.torn_bytes, report.damaged_snapshots, report.batches_read),
+            (report.torn_bytes, report.corrupt_snapshots, report.batches_read),
         ))
     }
 

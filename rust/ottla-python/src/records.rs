@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use ottla_log::damage;
+use ottla_log::corruption;
 use ottla_log::fs::{LogFs, OpenMode};
 use ottla_log::real_fs::RealFs;
 use ottla_record::batch::{BatchError, BatchView, Batches, TimestampType};
@@ -202,7 +202,7 @@ fn record_tuple<'py>(py: Python<'py>, batch: &BatchView<'_>, record: &Record<'_>
 pub fn find_batch(py: Python<'_>, path: PathBuf, start: u64, base_offset: i64) -> PyResult<Option<u64>> {
     let find = || {
         let file = RealFs.open(&path, OpenMode::Read)?;
-        damage::find_batch(&*file, start, file.size_bytes()?, base_offset, &|_| ())
+        corruption::find_batch(&*file, start, file.size_bytes()?, base_offset, &|_| ())
     };
     Ok(py.detach(find)?)
 }

@@ -42,7 +42,7 @@ pub enum QuorumError {
     },
     /// Synced data is gone or changed. The node must not start: what it acknowledged may be lost.
     #[error("the quorum's {file} is damaged at byte {position}: {reason}")]
-    Damaged {
+    Corrupt {
         /// The file's name.
         file: String,
         /// The first bad byte.

@@ -5,7 +5,7 @@
 //! writer then refuses everything until the directory is recovered anew.
 //!
 //! Beside Kafka's files lies `recovery-point`: the offset below which everything was synced. It is written after each
-//! sync and itself synced only now and then, so it may lag and never leads. What is bad below it is damage, and the node
+//! sync and itself synced only now and then, so it may lag and never leads. What is bad below it is corruption, and the node
 //! must not start; what is bad above it may be the torn tail of a write that nobody was told of, and is cut.
 
 use std::io::IoSlice;
@@ -236,7 +236,7 @@ impl LogWriter {
             return Ok(Arc::clone(file));
         }
         // a later segment must never be durable while an earlier one is not: recovery takes a bad batch in any but the
-        // last segment for damage
+        // last segment for corruption
         self.sync()?;
         let mode = if create { OpenMode::Create } else { OpenMode::ReadWrite };
         let file = self
@@ -288,7 +288,7 @@ impl LogWriter {
         let file = self.open(segment, false)?;
         file.truncate(position)
             .map_err(QuorumError::storage("truncating the log"))?;
-        // before anything is written behind it: new bytes followed by old ones would look like damage
+        // before anything is written behind it: new bytes followed by old ones would look like corruption
         self.unsynced = true;
         self.sync()
     }

@@ -86,7 +86,7 @@ impl Quorum {
     /// [`Quorum::take_work`] already carries the job that makes it leader.
     ///
     /// # Errors
-    /// `InvalidConfig`; `Damaged` if synced data is missing or changed; `Storage`, `NoSpace`.
+    /// `InvalidConfig`; `Corrupt` if synced data is missing or changed; `Storage`, `NoSpace`.
     #[allow(clippy::too_many_lines)] // one field after the other
     pub fn open(
         fs: Arc<dyn LogFs>,
@@ -108,7 +108,7 @@ impl Quorum {
                 ..VoterState::INITIAL
             },
             None => {
-                return Err(QuorumError::Damaged {
+                return Err(QuorumError::Corrupt {
                     file: crate::state::QUORUM_STATE_FILE.to_owned(),
                     position: 0,
                     reason: "it is missing beside a log".to_owned(),

@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use ottla_log::damage::{self, Verdict};
+use ottla_log::corruption::{self, Verdict};
 use ottla_log::fs::{LogFs, OpenMode};
 use ottla_record::batch::BatchView;
 
@@ -36,7 +36,7 @@ pub struct RecoveryReport {
     /// Bytes of a torn tail that were cut off.
     pub torn_bytes: u64,
     /// Snapshots that were unreadable and not needed.
-    pub damaged_snapshots: Vec<String>,
+    pub corrupt_snapshots: Vec<String>,
     /// Batches in the log that was read.
     pub batches_read: usize,
 }
@@ -87,14 +87,14 @@ struct Recovery<'a> {
     report: RecoveryReport,
 }
 
-fn damaged(file: String, position: u64, reason: String) -> QuorumError {
-    QuorumError::Damaged { file, position, reason }
+fn corrupt(file: String, position: u64, reason: String) -> QuorumError {
+    QuorumError::Corrupt { file, position, reason }
 }
 
 /// SLOW. Reads the directory, creating it if absent, and mends what a crash may leave.
 ///
 /// # Errors
-/// `Damaged` for anything a crash cannot leave; `Storage`.
+/// `Corrupt` for anything a crash cannot leave; `Storage`.
 pub(crate) fn recover(fs: &dyn LogFs, dir: &Path, cached_bytes: usize) -> Result<Recovered, QuorumError> {
     let storage = QuorumError::storage;
     fs.create_dir_all(dir).map_err(storage("creating the directory"))?;
@@ -146,7 +146,7 @@ pub(crate) fn recover(fs: &dyn LogFs, dir: &Path, cached_bytes: usize) -> Result
     if let Some((id, error)) = unreadable {
         fs.remove_file(&dir.join(id.file_name()))
             .map_err(storage("removing a damaged snapshot"))?;
-        recovery.report.damaged_snapshots.push(error.to_string());
+        recovery.report.corrupt_snapshots.push(error.to_string());
     }
     let state = VoterState::read(fs, dir)?;
     Ok(Recovered {
@@ -197,7 +197,7 @@ impl Recovery<'_> {
                 }
                 if base_offset > snapshot_end && !self.replacing {
                     let reason = format!("the segment before it ends at offset {}", self.table.end_offset());
-                    return Err(damaged(segment_file_name(base_offset), 0, reason));
+                    return Err(corrupt(segment_file_name(base_offset), 0, reason));
                 }
                 self.drop_log(Base {
                     end_offset: base_offset,
@@ -239,14 +239,14 @@ impl Recovery<'_> {
                 Err(reason) if last && end_offset >= self.synced_end => {
                     let position = position as u64;
                     if self.is_foreign
-                        && let Verdict::Damaged(why) = self.judge(base_offset, &content, position)?
+                        && let Verdict::Corrupt(why) = self.judge(base_offset, &content, position)?
                     {
                         let reason = format!("{reason}; {why}");
-                        return Err(damaged(segment_file_name(base_offset), position, reason));
+                        return Err(corrupt(segment_file_name(base_offset), position, reason));
                     }
                     return self.cut(base_offset, position, content.len() as u64);
                 }
-                Err(reason) => return Err(damaged(segment_file_name(base_offset), position as u64, reason)),
+                Err(reason) => return Err(corrupt(segment_file_name(base_offset), position as u64, reason)),
             };
             // copied: a slice would hold the whole segment's memory for one cached batch
             let batch = Bytes::copy_from_slice(&content[position..position + size]);
@@ -268,11 +268,11 @@ impl Recovery<'_> {
     /// of it was synced, so it has to be shown.
     fn judge(&self, base_offset: i64, content: &Bytes, position: u64) -> Result<Verdict, QuorumError> {
         if BatchView::parse(&content[position as usize..]).is_ok_and(|batch| batch.verify_crc().is_ok()) {
-            return Ok(Verdict::Damaged("its checksum is good".to_owned()));
+            return Ok(Verdict::Corrupt("its checksum is good".to_owned()));
         }
         let next_offset = self.table.end_offset();
         let file = self.fs.open(&self.path(base_offset), OpenMode::Read);
-        file.and_then(|file| damage::judge(&*file, position, content.len() as u64, next_offset, true, &|_| ()))
+        file.and_then(|file| corruption::judge(&*file, position, content.len() as u64, next_offset, true, &|_| ()))
             .map_err(QuorumError::storage("reading the log"))
     }
 
@@ -323,10 +323,10 @@ impl Recovery<'_> {
         if let Some((id, error)) = unreadable
             && self.table.end_offset() < id.end_offset
         {
-            let QuorumError::Damaged { file, position, reason } = error else {
-                return Err(damaged(id.file_name(), 0, error.to_string()));
+            let QuorumError::Corrupt { file, position, reason } = error else {
+                return Err(corrupt(id.file_name(), 0, error.to_string()));
             };
-            return Err(damaged(file.clone(), *position, reason.clone()));
+            return Err(corrupt(file.clone(), *position, reason.clone()));
         }
         match newest {
             Some(meta) => self.join_snapshot(meta)?,
@@ -343,14 +343,14 @@ impl Recovery<'_> {
                 "the log ends at offset {end_offset}, but was synced up to {}",
                 self.synced_end
             );
-            return Err(damaged(file, position, reason));
+            return Err(corrupt(file, position, reason));
         }
         Ok(())
     }
 
     fn gap(&self, from: i64) -> QuorumError {
         let file = segment_file_name(self.table.base.end_offset);
-        damaged(file, 0, format!("nothing holds the records from offset {from} on"))
+        corrupt(file, 0, format!("nothing holds the records from offset {from} on"))
     }
 
     fn join_snapshot(&mut self, meta: &SnapshotMeta) -> Result<(), QuorumError> {
@@ -370,7 +370,7 @@ impl Recovery<'_> {
                 // counted from 0 so far: `count` batches lie between the log's start and the snapshot's end
                 self.table.base.index = meta.index.checked_sub(count).ok_or_else(|| {
                     let reason = format!("index {} in the header, {count} batches before its end", meta.index);
-                    damaged(meta.id.file_name(), 0, reason)
+                    corrupt(meta.id.file_name(), 0, reason)
                 })?;
                 if log_start > 0 {
                     // the epoch of what came before is gone with it; raft needs it, so the first batch takes that place
@@ -385,7 +385,7 @@ impl Recovery<'_> {
                     "the log ({log_start} to {}) does not contain its end",
                     self.table.end_offset()
                 );
-                Err(damaged(meta.id.file_name(), 0, reason))
+                Err(corrupt(meta.id.file_name(), 0, reason))
             }
         }
     }

@@ -161,7 +161,7 @@ pub fn encode(meta: &SnapshotMeta, records: &[Bytes]) -> Bytes {
 /// Reads and checks the bytes of a snapshot file: every checksum, contiguous offsets, header first, footer last.
 ///
 /// # Errors
-/// `Damaged`, naming the byte.
+/// `Corrupt`, naming the byte.
 pub fn decode(id: SnapshotId, bytes: &Bytes) -> Result<(SnapshotMeta, Vec<Bytes>), QuorumError> {
     let mut meta: Option<SnapshotMeta> = None;
     let mut kraft = KraftRecords::default();
@@ -171,7 +171,7 @@ pub fn decode(id: SnapshotId, bytes: &Bytes) -> Result<(SnapshotMeta, Vec<Bytes>
     let mut batches = Batches::new(bytes);
     loop {
         let position = batches.position();
-        let damaged = |reason: String| QuorumError::Damaged {
+        let corrupt = |reason: String| QuorumError::Corrupt {
             file: id.file_name(),
             position: position as u64,
             reason,
@@ -179,10 +179,10 @@ pub fn decode(id: SnapshotId, bytes: &Bytes) -> Result<(SnapshotMeta, Vec<Bytes>
         let Some(batch) = batches.next() else {
             break;
         };
-        let view = batch.map_err(|error| damaged(error.to_string()))?;
-        entry::check(&view).map_err(|error| damaged(error.to_string()))?;
+        let view = batch.map_err(|error| corrupt(error.to_string()))?;
+        entry::check(&view).map_err(|error| corrupt(error.to_string()))?;
         if footer || view.base_offset() != next_offset {
-            return Err(damaged(format!(
+            return Err(corrupt(format!(
                 "batch at offset {} where {next_offset} was expected",
                 view.base_offset()
             )));
@@ -190,25 +190,25 @@ pub fn decode(id: SnapshotId, bytes: &Bytes) -> Result<(SnapshotMeta, Vec<Bytes>
         next_offset = view.next_offset();
         let whole = bytes.slice_ref(view.bytes());
         if !view.is_control() {
-            found.extend(entry::values(&whole).map_err(|error| damaged(error.to_string()))?);
+            found.extend(entry::values(&whole).map_err(|error| corrupt(error.to_string()))?);
             continue;
         }
-        for (kind, value) in entry::control_records(&whole).map_err(|error| damaged(error.to_string()))? {
+        for (kind, value) in entry::control_records(&whole).map_err(|error| corrupt(error.to_string()))? {
             match kind {
                 ControlType::SnapshotHeader if meta.is_none() => {
-                    meta = Some(header(id, &value).map_err(damaged)?);
+                    meta = Some(header(id, &value).map_err(corrupt)?);
                 }
                 ControlType::SnapshotFooter => footer = true,
                 _ => kraft.take_in(kind, &value),
             }
         }
         if meta.is_none() {
-            return Err(damaged("no snapshot header at the start".to_owned()));
+            return Err(corrupt("no snapshot header at the start".to_owned()));
         }
     }
     match meta {
         Some(meta) if footer => Ok((SnapshotMeta { kraft, ..meta }, found)),
-        _ => Err(QuorumError::Damaged {
+        _ => Err(QuorumError::Corrupt {
             file: id.file_name(),
             position: bytes.len() as u64,
             reason: "the snapshot ends without a footer".to_owned(),

@@ -34,25 +34,25 @@ impl VoterState {
     /// Reads the file; None if there is none.
     ///
     /// # Errors
-    /// `Damaged` if it does not follow its format; `Storage`.
+    /// `Corrupt` if it does not follow its format; `Storage`.
     pub fn read(fs: &dyn LogFs, dir: &Path) -> Result<Option<Self>, QuorumError> {
         let text = match fs.read(&dir.join(QUORUM_STATE_FILE)) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(QuorumError::storage("reading quorum-state")(error)),
         };
-        let damaged = |reason: String| QuorumError::Damaged {
+        let corrupt = |reason: String| QuorumError::Corrupt {
             file: QUORUM_STATE_FILE.to_owned(),
             position: 0,
             reason,
         };
-        let parsed: Value = serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
+        let parsed: Value = serde_json::from_slice(&text).map_err(|error| corrupt(error.to_string()))?;
         let field = |name: &str| {
             parsed
                 .get(name)
                 .and_then(Value::as_i64)
                 .and_then(|number| i32::try_from(number).ok())
-                .ok_or_else(|| damaged(format!("no 32-bit number {name}")))
+                .ok_or_else(|| corrupt(format!("no 32-bit number {name}")))
         };
         let state = Self {
             epoch: field("leaderEpoch")?,
@@ -60,7 +60,7 @@ impl VoterState {
             leader_id: field("leaderId")?,
         };
         if state.epoch < 0 {
-            return Err(damaged(format!("negative leaderEpoch {}", state.epoch)));
+            return Err(corrupt(format!("negative leaderEpoch {}", state.epoch)));
         }
         Ok(Some(state))
     }

@@ -185,7 +185,7 @@ fn the_log_behind_snapshots_goes_and_indexes_stay_right() {
 }
 
 #[test]
-fn a_damaged_newest_snapshot_is_replaced_by_the_one_before_and_the_log() {
+fn a_corrupt_newest_snapshot_is_replaced_by_the_previous_one_and_the_log() {
     let dir = Dir::new("snapshot-damage");
     let mut lone = Lone::open(&dir.0);
     let mut ends = Vec::new();
@@ -206,7 +206,7 @@ fn a_damaged_newest_snapshot_is_replaced_by_the_one_before_and_the_log() {
     file(&dir.0, &name).truncate(100).unwrap();
     let lone = Lone::open(&dir.0);
     assert_eq!(lone.records(), ["0", "1"]);
-    assert_eq!(lone.report.damaged_snapshots.len(), 1);
+    assert_eq!(lone.report.corrupt_snapshots.len(), 1);
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn a_torn_tail_is_cut_but_synced_data_must_be_there() {
 }
 
 #[test]
-fn damage_in_the_middle_is_refused_and_named() {
+fn corruption_in_the_middle_is_rejected_and_named() {
     let dir = Dir::new("damage");
     let mut lone = Lone::open(&dir.0);
     lone.propose(&["a"]);

@@ -242,10 +242,10 @@ mod tests {
     fn any_changed_byte_after_the_crc_is_noticed() {
         let bytes = batch(b"payload");
         for at in ATTRIBUTES_AT..bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 0x10;
+            let mut corrupt = bytes.clone();
+            corrupt[at] ^= 0x10;
             assert!(matches!(
-                BatchView::parse(&damaged).unwrap().verify_crc(),
+                BatchView::parse(&corrupt).unwrap().verify_crc(),
                 Err(BatchError::CrcMismatch { .. })
             ));
         }

@@ -138,7 +138,7 @@ impl TransactionMarker {
     }
 }
 
-/// Control records are small; more than this in one batch is damage.
+/// Control records are small; more than this in one batch is corruption.
 const CONTROL_BYTES_MAX: usize = 1 << 20;
 
 /// A leader of the metadata log and who made it leader (Kafka: `LeaderChangeMessage`, version 0).
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn short_markers_are_damage() {
+    fn short_markers_are_corrupt() {
         let options = BatchOptions {
             control: true,
             transactional: true,

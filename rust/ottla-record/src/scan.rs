@@ -338,13 +338,13 @@ mod tests {
         }
 
         #[test]
-        fn damage_is_found_like_by_reading(
+        fn corruption_is_found_as_by_reading(
             (mut payload, count) in payloads(),
             count_change in -1i32..=1,
-            damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
+            corruption in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
             sizes in proptest::collection::vec(1usize..120, 1..6),
         ) {
-            for (at, byte) in damage {
+            for (at, byte) in corruption {
                 if !payload.is_empty() {
                     let at = at.index(payload.len());
                     payload[at] = byte;

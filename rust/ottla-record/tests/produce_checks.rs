@@ -111,7 +111,7 @@ fn our_code(row: &Row) -> &'static str {
         "-1" if name.starts_with("varint of six bytes") => "87",
         // its sum of length and overhead overflows; to us the batch is cut short
         "-1" if name == "length field huge" => "87",
-        // damage that both the codec and the records show: here the codec is looked at first
+        // corruption that both the codec and the records show: here the codec is looked at first
         "87" if name == "gzip: a flipped bit" || name == "zstd: empty payload" => "-1",
         code => code,
     }

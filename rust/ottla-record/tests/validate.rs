@@ -55,12 +55,12 @@ proptest! {
     fn no_bytes_make_it_panic_and_what_passes_is_readable(
         codec in proptest::sample::select(&Codec::ALL[..]),
         topic_codec in proptest::option::of(proptest::sample::select(&Codec::ALL[..])),
-        damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..5),
+        corruption in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..5),
         cut in proptest::option::of(any::<prop::sample::Index>()),
         crc_right in any::<bool>(),
     ) {
         let mut bytes = batch(codec, 5);
-        for (at, byte) in damage {
+        for (at, byte) in corruption {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }

@@ -187,7 +187,7 @@ impl CleanJob {
     /// (`abandon`); the log is as it was.
     ///
     /// # Errors
-    /// `Storage`, `Damaged` (names file and byte).
+    /// `Storage`, `Corrupt` (names file and byte).
     pub fn step(&mut self, files: &Files, budget_bytes: u64) -> Result<JobStep> {
         self.moved_bytes = 0;
         loop {
@@ -252,13 +252,13 @@ impl CleanJob {
                 break;
             };
             self.moved_bytes += stored.size_bytes() as u64;
-            let damaged = |error| damaged(&self.plan.name, &segment, position, &error);
-            let bytes = stored.to_v2(EXPANSION_LIMIT_BYTES).map_err(damaged)?;
-            let batch = view(&bytes).map_err(damaged)?;
+            let corrupt = |error| corrupt(&self.plan.name, &segment, position, &error);
+            let bytes = stored.to_v2(EXPANSION_LIMIT_BYTES).map_err(corrupt)?;
+            let batch = view(&bytes).map_err(corrupt)?;
             if batch.is_control() {
-                self.transactions.on_control_batch(&batch).map_err(damaged)?;
+                self.transactions.on_control_batch(&batch).map_err(corrupt)?;
             } else if !self.transactions.on_batch(*batch) {
-                put_keys(&mut self.map, &batch, start_offset).map_err(damaged)?;
+                put_keys(&mut self.map, &batch, start_offset).map_err(corrupt)?;
             }
             self.latest_offset = self.latest_offset.max(batch.last_offset());
         }
@@ -408,13 +408,13 @@ impl CleanJob {
                     .next_batch()
                     .map_err(|error| broken(&self.plan.name, &segment, error))?;
                 let Some((position, stored)) = next else { break };
-                let damaged = |error| damaged(&self.plan.name, &segment, position, &error);
-                let bytes = stored.to_v2(EXPANSION_LIMIT_BYTES).map_err(damaged)?;
-                let batch = view(&bytes).map_err(damaged)?;
+                let corrupt = |error| corrupt(&self.plan.name, &segment, position, &error);
+                let bytes = stored.to_v2(EXPANSION_LIMIT_BYTES).map_err(corrupt)?;
+                let batch = view(&bytes).map_err(corrupt)?;
                 self.moved_bytes += stored.size_bytes() as u64;
                 self.stats.read_bytes += stored.size_bytes() as u64;
                 self.stats.records_read += batch.record_count().max(0) as u64;
-                let outcome = filter.clean(&batch, &mut self.transactions).map_err(damaged)?;
+                let outcome = filter.clean(&batch, &mut self.transactions).map_err(corrupt)?;
                 if let Some(row) = outcome.row {
                     output.rows.push(row);
                 }
@@ -539,12 +539,12 @@ fn writing(source: io::Error) -> Error {
 fn broken(name: &str, segment: &Segment, error: WalkError) -> Error {
     match error {
         WalkError::Io(source) => reading(source),
-        WalkError::Bad { position, error } => damaged(name, segment, position, &RecordsError::Batch(error)),
+        WalkError::Bad { position, error } => corrupt(name, segment, position, &RecordsError::Batch(error)),
     }
 }
 
-fn damaged(name: &str, segment: &Segment, position: u64, error: &RecordsError) -> Error {
-    Error::Damaged {
+fn corrupt(name: &str, segment: &Segment, position: u64, error: &RecordsError) -> Error {
+    Error::Corrupt {
         file: format!("{name}/{}", file_name(segment.base_offset(), "log")),
         position,
         reason: error.to_string(),

@@ -1,7 +1,7 @@
 //! How a cleaned segment takes the place of those it was made from, so that a crash at any moment leaves one or the other.
 //!
 //! 1. `.cleaned` files are complete and synced. A crash before the end of the next step removes them at the next start.
-//! 2. They are renamed to `.swap`, and the names synced. From here on a start carries the swap to its end (`leftovers`).
+//! 2. They are renamed to `.swap`, and the names synced. From here on a start carries the swap to its end (`temp_files`).
 //! 3. In memory the new segment replaces the old ones. Readers that hold an old one keep its open file, or look again.
 //! 4. The old files are removed, and that is synced: none may come back beside the new segment.
 //! 5. The new files get their names.

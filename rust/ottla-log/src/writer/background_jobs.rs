@@ -7,13 +7,13 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use super::{BackgroundJob, Batch, WriteQueue, is_no_space};
-use crate::ballast;
 use crate::cache::lock;
+use crate::descriptor_retry::is_out_of_files;
 use crate::epoch_cache;
 use crate::fs::OpenMode;
 use crate::index::IndexEntry;
 use crate::offset_index::OffsetEntry;
-use crate::relief::is_out_of_files;
+use crate::reserve_file;
 use crate::segment::Segment;
 use crate::time_index::TimeEntry;
 use crate::txn_index::AbortedTxnRow;
@@ -127,18 +127,19 @@ impl WriteQueue {
             BackgroundJob::RemoveFiles(paths) => paths.iter().for_each(|path| self.remove(path)),
             BackgroundJob::RemoveDir(path) => match self.files.fs.remove_dir_all(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    self.complain(&format!("{} was not removed: {error}", path.display()));
+                    self.warn(&format!("{} was not removed: {error}", path.display()));
                 }
                 _ => {}
             },
-            BackgroundJob::TakeBallast => {
-                let taken = ballast::take(&*self.files.fs, &self.dir, self.reserved_bytes);
+            BackgroundJob::CreateReserveFile => {
+                let taken = reserve_file::take(&*self.files.fs, &self.dir, self.reserved_bytes);
                 if let Err(error) = &taken
                     && !is_no_space(error)
                 {
-                    self.complain(&format!("no space is kept back in {}: {error}", self.dir.display()));
+                    self.warn(&format!("no space is kept back in {}: {error}", self.dir.display()));
                 }
-                self.lacks_ballast.store(!taken.unwrap_or(false), Ordering::Relaxed);
+                self.lacks_reserve_file
+                    .store(!taken.unwrap_or(false), Ordering::Relaxed);
             }
         }
         true

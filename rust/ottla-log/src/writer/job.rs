@@ -144,7 +144,7 @@ pub(crate) enum BackgroundJob {
     /// Remove a directory and all below.
     RemoveDir(PathBuf),
     /// Keep space back for a start on a full disk.
-    TakeBallast,
+    CreateReserveFile,
 }
 
 /// Opens once.

@@ -56,7 +56,7 @@ impl Partition {
         while let Some(batch) = walk.next() {
             let batch = match batch {
                 Ok(batch) => batch,
-                // What is whole before damage is served; a reader that comes to the damage is told.
+                // What is whole before corruption is served; a reader that comes to the corruption is told.
                 Err(_) if !batches.is_empty() => break,
                 Err(error) => {
                     return Err(Error::CorruptBatch {

@@ -207,7 +207,7 @@ impl Partition {
                 None => diverging.end_offset,
             };
             if offset < state.high_watermark.offset {
-                self.dir.complain(&format!(
+                self.dir.warn(&format!(
                     "{} is cut at {offset}, below its high watermark {}: the leader of epoch {leader_epoch} has no more",
                     self.topic_partition, state.high_watermark.offset
                 ));

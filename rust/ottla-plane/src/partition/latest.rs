@@ -23,7 +23,7 @@ impl Partition {
     /// at is always there, so a reader goes on behind it. About `max_bytes`; far more of the log may have been looked at.
     /// SLOW.
     ///
-    /// An answer that comes to damage ends with it, as it is: whoever decodes it can say what is wrong.
+    /// An answer that comes to corruption ends with it, as it is: whoever decodes it can say what is wrong.
     ///
     /// # Errors
     /// `OffsetOutOfRange`, `NotLeader`, `LogOffline`, `CorruptBatch`, `Storage`.

@@ -8,7 +8,7 @@ use ottla_log::cache::lock;
 use ottla_log::config::LogConfig;
 use ottla_log::error::{Error, Result};
 use ottla_log::log::{Log, LogParts, LogPosition};
-use ottla_log::log_dir::{Completion, LastStop, LogDir, Outcome};
+use ottla_log::log_dir::{Completion, LastShutdown, LogDir, Outcome};
 use ottla_log::meta::{self, PARTITION_METADATA};
 use ottla_log::recovery::{self, LoadContext, RecoveryReport};
 use ottla_log::repair;
@@ -32,11 +32,11 @@ impl State {
 }
 
 impl Partition {
-    /// Open the partition's directory below `dir`, creating it if absent and recovering it if the last stop was not
+    /// Open the partition's directory below `dir`, creating it if absent and recovering it if the last shutdown was not
     /// clean. SLOW only when it must recover.
     ///
     /// # Errors
-    /// `Storage`, `Damaged` (fenced off: bad bytes with good ones behind them), `InconsistentTopicId`.
+    /// `Storage`, `Corrupt` (fenced off: bad bytes with good ones behind them), `InconsistentTopicId`.
     pub fn open(dir: &Arc<LogDir>, options: PartitionOptions, wall_ms: i64) -> Result<Arc<Self>> {
         let PartitionOptions {
             id,
@@ -60,10 +60,10 @@ impl Partition {
             dir: &path,
             topic_partition: &topic_partition,
             config: &config,
-            last_stop: if is_suspect {
-                LastStop::PowerFailed
+            last_shutdown: if is_suspect {
+                LastShutdown::PowerFailed
             } else {
-                dir.last_stop()
+                dir.last_shutdown()
             },
             log_start_offset: io.cell.log_start_offset.load(Ordering::Relaxed),
             recovery_point: io.cell.recovery_point(),
@@ -78,7 +78,7 @@ impl Partition {
             load_found(dir, &context, &io).inspect_err(|error| refuse(dir, &context, error))?
         };
         for line in report.lines() {
-            dir.complain(&format!("{topic_partition}: {line}"));
+            dir.warn(&format!("{topic_partition}: {line}"));
         }
         lower_recovery_point(dir, &io, parts.next_offset)?;
         dir.inventory.note_opened(&topic_partition)?;
@@ -118,7 +118,7 @@ impl Partition {
             unreported_failure: false,
             cut: None,
             unsynced_since_ms: None,
-            reported_damage: None,
+            reported_corruption: None,
             producers_checked_ms: None,
             report,
         };
@@ -164,7 +164,7 @@ impl Partition {
     /// records off too.
     ///
     /// # Errors
-    /// `Storage`, `Damaged` and `LogOffline`: it stays offline. `LogClosed`.
+    /// `Storage`, `Corrupt` and `LogOffline`: it stays offline. `LogClosed`.
     pub fn reopen(&self, must_be_whole: bool, wall_ms: i64) -> Result<()> {
         let _maintenance = lock(&self.maintenance);
         let (io, config, log_start_offset) = {
@@ -191,7 +191,7 @@ impl Partition {
         io.cell.has_sync_failed.store(false, Ordering::Release);
         repair::rewrite_unsynced(&self.dir.files, &self.path, io.cell.recovery_point())?;
         self.go_online_after(|| {
-            let recovered = self.recover(&io, &config, log_start_offset, LastStop::PowerFailed, wall_ms)?;
+            let recovered = self.recover(&io, &config, log_start_offset, LastShutdown::PowerFailed, wall_ms)?;
             if must_be_whole {
                 self.check_whole(recovered.0.next_offset)?;
             }
@@ -297,7 +297,7 @@ impl Partition {
         log_start_offset: i64,
         wall_ms: i64,
     ) -> Result<()> {
-        let recovered = self.recover(io, config, log_start_offset, LastStop::ProcessDied, wall_ms)?;
+        let recovered = self.recover(io, config, log_start_offset, LastShutdown::ProcessDied, wall_ms)?;
         // `reopen` compares the files with what this life of the log has acknowledged, so that must stay known.
         lock(&self.state).check_synced()?;
         if lock(&self.state).cutting_at.is_none() {
@@ -313,7 +313,7 @@ impl Partition {
         io: &LogIo,
         config: &LogConfig,
         log_start_offset: i64,
-        last_stop: LastStop,
+        last_shutdown: LastShutdown,
         wall_ms: i64,
     ) -> Result<(LogParts, RecoveryReport)> {
         // Recovery carries a swap to its end by the names of the files.
@@ -323,7 +323,7 @@ impl Partition {
             dir: &self.path,
             topic_partition: &self.topic_partition,
             config,
-            last_stop,
+            last_shutdown,
             log_start_offset,
             recovery_point: io.cell.recovery_point(),
             may_have_gaps: false,
@@ -331,7 +331,7 @@ impl Partition {
             recoveries: &self.dir.recoveries,
         })?;
         for line in report.lines() {
-            self.dir.complain(&format!("{}: {line}", self.topic_partition));
+            self.dir.warn(&format!("{}: {line}", self.topic_partition));
         }
         lower_recovery_point(&self.dir, io, parts.next_offset)?;
         Ok((parts, report))

@@ -196,7 +196,7 @@ impl LogMove {
         let cell = self.target.move_in(name, &self.future, original, end_offset)?;
         match source.move_out(name) {
             Err(error) if source.contains(name) => return Err(error),
-            Err(error) => source.complain(&format!("{name} has moved, and its old files stay: {error}")),
+            Err(error) => source.warn(&format!("{name} has moved, and its old files stay: {error}")),
             Ok(()) => {}
         }
         Ok(cell)

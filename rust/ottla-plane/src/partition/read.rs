@@ -219,15 +219,15 @@ impl Partition {
     fn tell_of_gap(&self, from: i64, next_base_offset: i64) {
         let mut state = lock(&self.state);
         let place = (next_base_offset, 0);
-        if !state.log.config.cleanup_policy.compact && state.reported_damage.replace(place) != Some(place) {
+        if !state.log.config.cleanup_policy.compact && state.reported_corruption.replace(place) != Some(place) {
             let (topic_partition, last) = (&self.topic_partition, next_base_offset - 1);
-            self.dir.complain(&format!(
+            self.dir.warn(&format!(
                 "no segment of {topic_partition} holds the offsets {from} to {last}"
             ));
         }
     }
 
-    /// What a failed look into a segment is called. Bytes that are no batch are damage: a client that waited for them to
+    /// What a failed look into a segment is called. Bytes that are no batch are corruption: a client that waited for them to
     /// get better would wait for ever. It is told of once a place.
     pub(super) fn read_error(&self, segment: &Segment, doing: &'static str, source: io::Error) -> Error {
         let Some(bad) = source.get_ref().and_then(|cause| cause.downcast_ref::<BadBatch>()) else {
@@ -239,8 +239,8 @@ impl Partition {
             position,
             reason: bad.error.to_string(),
         };
-        if lock(&self.state).reported_damage.replace((base_offset, position)) != Some((base_offset, position)) {
-            self.dir.complain(&error.to_string());
+        if lock(&self.state).reported_corruption.replace((base_offset, position)) != Some((base_offset, position)) {
+            self.dir.warn(&error.to_string());
         }
         error
     }
@@ -471,7 +471,7 @@ fn first_batches(
         match walk.next_header() {
             Ok(Some(_)) => {}
             Ok(None) => break,
-            // What is whole before damage is served; a reader that comes to the damage is told.
+            // What is whole before corruption is served; a reader that comes to the corruption is told.
             Err(WalkError::Bad { .. }) if len > 0 => break,
             Err(error) => return Err(error),
         }
@@ -487,7 +487,7 @@ fn first_batches(
     Ok(len)
 }
 
-/// The base offset of the batch that starts there; `None` if it is damaged.
+/// The base offset of the batch that starts there; `None` if it is corrupt.
 fn base_offset_at(reach: Reach, file: &dyn LogFile, position: u64, end: u64) -> io::Result<Option<i64>> {
     match Walk::within(reach, file, position, end).next_header() {
         Ok(found) => Ok(found.map(|(_, header)| header.base_offset())),

@@ -408,7 +408,7 @@ fn take_in(
             let place = partition.topic_partition();
             partition
                 .log_dir()
-                .complain(&format!("{place} is not replicated at the moment: {error}"));
+                .warn(&format!("{place} is not replicated at the moment: {error}"));
         }
         Refused
     };

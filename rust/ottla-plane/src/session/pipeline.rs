@@ -13,11 +13,11 @@ use bytes::BytesMut;
 use ottla_record::wire::Reader;
 
 use super::admission::{Admission, PrincipalId};
+use super::cached_response::CachedResponse;
 use super::frame::FrameReader;
 use super::header::{FETCH, PRODUCE, RequestHeader, WAITING_FOR_OTHERS};
 use super::output::{Chunk, Output};
 use super::quota::Charged;
-use super::standing::Standing;
 use super::waiting::{ParkedFetch, PendingProduce, PreparedProduce, VerifyingProduce};
 
 /// Produce requests of one connection that may be unacknowledged at a time.
@@ -70,7 +70,7 @@ pub enum Step {
     AwaitingPython(ControlRequest),
     /// Serve this.
     Native(NativeRequest),
-    /// A request of this API is answered already, by the standing answer.
+    /// A request of this API was served from the cached response.
     Answered {
         /// Which API.
         api_key: i16,
@@ -139,7 +139,7 @@ pub struct Session {
     /// served after the peer's SASL session has expired.
     pub(crate) principal: Option<PrincipalId>,
     /// The answer that is given without asking anybody.
-    standing: Option<Box<Standing>>,
+    cached_response: Option<Box<CachedResponse>>,
     /// The last request was Produce or Fetch.
     is_served_here: bool,
     /// The request that Python owes waits for other clients.
@@ -166,7 +166,7 @@ impl Session {
             muted_until_ms: None,
             admission: Admission::default(),
             principal: None,
-            standing: None,
+            cached_response: None,
             is_served_here: false,
             waits_for_others: false,
             close_reason: None,
@@ -341,8 +341,8 @@ impl Session {
                 body_position,
             })));
         }
-        let standing = self.standing.as_ref();
-        if let Some(answer) = standing.and_then(|it| it.answer(&header, &frame[body_position..], now_ms)) {
+        let cached_response = self.cached_response.as_ref();
+        if let Some(answer) = cached_response.and_then(|it| it.answer(&header, &frame[body_position..], now_ms)) {
             let slot_id = self.place(Slot::AwaitingPython, frame.len());
             self.complete(slot_id, vec![Chunk::Bytes(answer)]);
             return Ok(Some(Step::Answered { api_key }));
@@ -363,8 +363,8 @@ impl Session {
     }
 
     /// Give an answer again to all requests that are the same, until it is withdrawn or another one takes its place.
-    pub fn let_stand(&mut self, standing: Standing) {
-        self.standing = Some(Box::new(standing));
+    pub fn cache_response(&mut self, cached_response: CachedResponse) {
+        self.cached_response = Some(Box::new(cached_response));
     }
 
     /// Keep a request until there is room for its records, or permission.

@@ -91,12 +91,12 @@ fn prepared() -> (SimFs, BTreeMap<Vec<u8>, Vec<u8>>) {
 fn check(fs: &SimFs, expected: &BTreeMap<Vec<u8>, Vec<u8>>, what: &str) {
     let dir = open_dir(fs).unwrap();
     let partition = try_open(&dir, "t", config()).unwrap_or_else(|error| panic!("{what}: {error}; {:?}", fs.paths()));
-    let leftovers: Vec<_> = fs
+    let temp_files: Vec<_> = fs
         .paths()
         .into_iter()
         .filter(|path| path.extension().is_some_and(|end| end == "cleaned" || end == "swap"))
         .collect();
-    assert!(leftovers.is_empty(), "{what}: {leftovers:?}");
+    assert!(temp_files.is_empty(), "{what}: {temp_files:?}");
     assert_eq!(&final_state(&committed_records(&partition)), expected, "{what}");
     while dir.step_background() {}
     // and cleaning goes on where it was

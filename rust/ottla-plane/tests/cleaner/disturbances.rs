@@ -1,4 +1,4 @@
-//! Readers, damage and unfinished business around compaction.
+//! Readers, corruption and unfinished business around compaction.
 
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ fn a_round_given_up_leaves_nothing() {
 }
 
 #[test]
-fn a_damaged_log_is_left_alone() {
+fn a_corrupt_log_is_left_alone() {
     let mut bench = Bench::new("damaged", compacted());
     bench.put(&[("a", Some("1")), ("a", Some("2"))]);
     bench.fill();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ottla_log::config::LogConfig;
-use ottla_log::log_dir::{LastStop, LogDir};
+use ottla_log::log_dir::{LastShutdown, LogDir};
 use ottla_log::real_fs::RealFs;
 use ottla_plane::partition::{AppendState, EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, MAX_TIMESTAMP};
 use ottla_record::types::Isolation;
@@ -24,7 +24,7 @@ fn small_segments() -> LogConfig {
 fn what_is_written_is_read_again_also_after_a_clean_restart() {
     let scratch = Scratch::new("restart");
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
-    assert_eq!(dir.last_stop(), LastStop::PowerFailed);
+    assert_eq!(dir.last_shutdown(), LastShutdown::PowerFailed);
     let partition = open(&dir, "t", small_segments());
     let mut expected = Vec::new();
     for number in 0..40_i64 {
@@ -43,7 +43,7 @@ fn what_is_written_is_read_again_also_after_a_clean_restart() {
     dir.close().unwrap();
 
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
-    assert_eq!(dir.last_stop(), LastStop::Clean);
+    assert_eq!(dir.last_shutdown(), LastShutdown::Clean);
     assert_eq!(dir.partitions(), [topic_partition("t", 0)]);
     let partition = open(&dir, "t", small_segments());
     assert_eq!(partition.recovery_report().scanned_bytes, 0);

@@ -179,7 +179,7 @@ fn a_log_goes_offline_before_the_note_of_its_failed_sync_is_written() {
 }
 
 #[test]
-fn a_damaged_log_is_not_written_again_with_each_try() {
+fn a_corrupt_log_is_not_rewritten_on_each_attempt() {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
     let partition = open(&dir, "t", LogConfig::default());
@@ -193,7 +193,7 @@ fn a_damaged_log_is_not_written_again_with_each_try() {
         let dir = open_dir(&fs);
         for _ in 0..3 {
             let refusal = try_open(&dir, "t", LogConfig::default()).unwrap_err();
-            assert!(matches!(refusal, Error::Damaged { .. }), "{refusal}");
+            assert!(matches!(refusal, Error::Corrupt { .. }), "{refusal}");
             fs.inject(fault(".log", Operation::Write, Effect::Fails(libc::EIO)));
         }
         fs.heal();

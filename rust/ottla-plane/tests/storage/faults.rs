@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ottla_log::config::LogConfig;
 use ottla_log::error::Error;
 use ottla_log::fs::LogFs;
-use ottla_log::log_dir::{LastStop, LogDir};
+use ottla_log::log_dir::{LastShutdown, LogDir};
 use ottla_log::sim_fs::{Crash, Effect, Fault, Operation, SimFs};
 use ottla_plane::partition::{AppendState, LogEnd, Partition};
 use ottla_record::types::Isolation;
@@ -132,7 +132,7 @@ fn a_full_disk_refuses_appends_and_heals_without_a_restart() {
         partition.close().unwrap();
         dir.close().unwrap();
         let dir = open_dir(&fs);
-        assert_eq!(dir.last_stop(), LastStop::Clean);
+        assert_eq!(dir.last_shutdown(), LastShutdown::Clean);
         let partition = open(&dir, "t", small_segments());
         assert_eq!(partition.offsets().high_watermark, end + 20);
         check_prefix(&partition);
@@ -364,7 +364,7 @@ fn a_torn_tail_is_cut_and_reported() {
         let size_bytes = file.size_bytes().unwrap();
         file.truncate(size_bytes - cut).unwrap();
         let dir = open_dir(&fs);
-        assert_eq!(dir.last_stop(), LastStop::ProcessDied);
+        assert_eq!(dir.last_shutdown(), LastShutdown::ProcessDied);
         let partition = open(&dir, "t", small_segments());
         assert_eq!(partition.offsets().log_end_offset, 29);
         let report = partition.recovery_report();
@@ -378,7 +378,7 @@ fn a_torn_tail_is_cut_and_reported() {
 }
 
 #[test]
-fn damage_with_good_batches_behind_it_fences_the_partition_off() {
+fn corruption_followed_by_valid_batches_fences_the_partition() {
     let whole = SimFs::new(1);
     crashed(&whole);
     let path = last_log(&whole);
@@ -396,7 +396,7 @@ fn damage_with_good_batches_behind_it_fences_the_partition_off() {
             fs.flip_bit(&path, position, 3).unwrap();
             let dir = open_dir(&fs);
             match try_open(&dir, "t", small_segments()) {
-                Err(Error::Damaged {
+                Err(Error::Corrupt {
                     file, position: found, ..
                 }) => {
                     assert!(file.starts_with("t-0/"), "{file}");
@@ -443,7 +443,7 @@ fn a_lost_sync_is_found_out_after_a_power_failure_at_the_latest() {
         let dir = open_dir(&fs);
         // A disk that lies cannot be helped; but it is never served as if nothing had happened.
         match try_open(&dir, "t", config) {
-            Err(Error::Damaged { .. }) => {}
+            Err(Error::Corrupt { .. }) => {}
             Err(error) => panic!("{error}"),
             Ok(partition) => {
                 let end = partition.offsets().log_end_offset;

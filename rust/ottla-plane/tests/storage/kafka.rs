@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ottla_log::config::LogConfig;
 use ottla_log::log_dir::PartitionId;
-use ottla_log::log_dir::{LastStop, LogDir, LogDirOptions};
+use ottla_log::log_dir::{LastShutdown, LogDir, LogDirOptions};
 use ottla_log::producer_state::ProducerState;
 use ottla_log::real_fs::RealFs;
 use ottla_plane::partition::PartitionOptions;
@@ -142,7 +142,7 @@ fn a_directory_that_kafka_closed_needs_no_scan_and_serves_its_records() {
         meta().cluster_id
     );
     let dir = LogDir::open(&options).unwrap();
-    assert_eq!(dir.last_stop(), LastStop::CleanEarlierBoot);
+    assert_eq!(dir.last_shutdown(), LastShutdown::CleanEarlierBoot);
     assert_eq!(dir.partitions(), [topic_partition("golden", 0)]);
     let partition = open(&dir);
     assert_eq!(partition.recovery_report().scanned_bytes, 0);
@@ -197,7 +197,7 @@ fn a_directory_that_kafka_did_not_close_is_recovered() {
     }
     fs::remove_file(dir.join(format!("{:020}.snapshot", 363))).unwrap();
     let log_dir = LogDir::open(&options).unwrap();
-    assert_eq!(log_dir.last_stop(), LastStop::PowerFailed);
+    assert_eq!(log_dir.last_shutdown(), LastShutdown::PowerFailed);
     let partition = open(&log_dir);
     assert!(partition.recovery_report().scanned_bytes > 0);
     assert_eq!(partition.recovery_report().cut, []);

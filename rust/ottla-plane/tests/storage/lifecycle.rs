@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ottla_log::config::LogConfig;
 use ottla_log::error::Error;
 use ottla_log::fs::{LogFs, OpenMode};
-use ottla_log::log_dir::{LastStop, LogDir, PartitionId};
+use ottla_log::log_dir::{LastShutdown, LogDir, PartitionId};
 use ottla_log::real_fs::RealFs;
 use ottla_log::sim_fs::{Crash, Effect, Fault, Operation, SimFs};
 use ottla_plane::partition::{Partition, PartitionOptions};
@@ -46,7 +46,7 @@ fn a_deleted_partition_leaves_nothing_and_may_come_again() {
     assert_eq!(dir.partitions(), []);
     while dir.step_background() {}
     assert_eq!(left(&fs), 0);
-    assert_eq!(dir.last_stop(), LastStop::ProcessDied);
+    assert_eq!(dir.last_shutdown(), LastShutdown::ProcessDied);
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn cut_file(fs: &SimFs, size_bytes: usize) {
 fn a_clean_stop_in_an_earlier_boot_counts_only_if_the_log_ends_where_it_was_synced() {
     let fs = stopped_before_a_boot(3);
     let dir = open_dir(&fs);
-    assert_eq!(dir.last_stop(), LastStop::CleanEarlierBoot);
+    assert_eq!(dir.last_shutdown(), LastShutdown::CleanEarlierBoot);
     let partition = open(&dir, "t", LogConfig::default());
     assert_eq!(partition.recovery_report().scanned_bytes, 0, "nothing is missing");
     // Where the disk has lost the end, what it kept is not taken at its word either.
@@ -227,7 +227,7 @@ fn a_clean_stop_in_an_earlier_boot_counts_only_if_the_log_ends_where_it_was_sync
     cut_file(&fs, 2 * BATCH_BYTES);
     fs.flip_bit(Path::new(FIRST_SEGMENT), BATCH_BYTES - 1, 0).unwrap();
     let error = try_open(&open_dir(&fs), "t", LogConfig::default()).unwrap_err();
-    assert!(matches!(error, Error::Damaged { position: 0, .. }), "{error}");
+    assert!(matches!(error, Error::Corrupt { position: 0, .. }), "{error}");
 }
 
 #[test]
@@ -247,19 +247,19 @@ fn what_is_written_in_place_of_lost_records_does_not_count_as_synced() {
 }
 
 #[test]
-fn a_damaged_partition_is_refused_by_every_start_until_it_is_mended() {
+fn every_startup_rejects_a_corrupt_partition_until_it_is_repaired() {
     let fs = SimFs::new(1);
     let config = LogConfig {
         segment_bytes: 4 * BATCH_BYTES as u32,
         ..LogConfig::default()
     };
     let dir = open_dir(&fs);
-    let (damaged, whole) = (open(&dir, "t", config.clone()), open(&dir, "u", config.clone()));
+    let (corrupt, whole) = (open(&dir, "t", config.clone()), open(&dir, "u", config.clone()));
     for number in 0..10 {
-        append(&damaged, &[b"v"], WALL_MS + number);
+        append(&corrupt, &[b"v"], WALL_MS + number);
         append(&whole, &[b"v"], WALL_MS + number);
     }
-    settle(&dir, &[&damaged, &whole]);
+    settle(&dir, &[&corrupt, &whole]);
     fs.sync_all(Path::new("/log")).unwrap();
     fs.restart(Crash::PowerFails);
     let middle = BATCH_BYTES + BATCH_BYTES / 2;
@@ -268,7 +268,7 @@ fn a_damaged_partition_is_refused_by_every_start_until_it_is_mended() {
     for _ in 0..3 {
         let dir = open_dir(&fs);
         let error = try_open(&dir, "t", config.clone()).unwrap_err();
-        assert!(matches!(error, Error::Damaged { .. }), "{error}");
+        assert!(matches!(error, Error::Corrupt { .. }), "{error}");
         scanned.push(open(&dir, "u", config.clone()).recovery_report().scanned_bytes);
         fs.restart(Crash::ProcessDies);
     }

@@ -7,8 +7,8 @@
 
 mod aborted_transactions;
 mod basics;
+mod corruption;
 mod crashes;
-mod damage;
 mod deleted_records;
 mod details;
 mod failed_syncs;

@@ -194,7 +194,7 @@ fn every_record_is_kept_found_by_time_and_appended_behind() {
     }
     let warnings = dir.drain_warnings();
     for format in ["messages of format v0", "messages of format v1"] {
-        let named = warnings.iter().filter(|complaint| complaint.contains(format));
+        let named = warnings.iter().filter(|warning| warning.contains(format));
         assert_eq!(named.count(), 1, "{warnings:?}");
     }
     check_lookups(&partition);
@@ -255,12 +255,12 @@ fn a_torn_old_message_is_cut_and_nothing_else() {
 }
 
 #[test]
-fn damage_with_old_messages_behind_it_is_no_torn_write() {
+fn corruption_followed_by_legacy_messages_is_not_a_torn_write() {
     let mut bytes = segment();
     bytes[20] ^= 1;
     let (fs, _dir, partition) = planted(&bytes, LogConfig::default());
     assert!(
-        matches!(partition, Err(Error::Damaged { position: 0, .. })),
+        matches!(partition, Err(Error::Corrupt { position: 0, .. })),
         "{partition:?}"
     );
     assert_eq!(fs.read(Path::new(LOG)).unwrap(), bytes);

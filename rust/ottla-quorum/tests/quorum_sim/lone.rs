@@ -150,7 +150,7 @@ pub fn flip_everywhere() -> (u64, u64) {
                     assert_eq!(lone.records, records, "{} byte {position}", path.display());
                     harmless += 1;
                 }
-                Err(QuorumError::Damaged { file, reason, .. }) => {
+                Err(QuorumError::Corrupt { file, reason, .. }) => {
                     // no checksum covers a batch's epoch: only the batch after it shows that it is too high
                     let named = path.file_name().unwrap().to_str() == Some(&*file);
                     assert!(

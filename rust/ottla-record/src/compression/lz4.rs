@@ -247,10 +247,10 @@ mod tests {
             encoder.write_all(&payload).unwrap();
             let packed = encoder.finish().unwrap();
             assert!(decompress(Codec::Lz4, &packed, usize::MAX).unwrap() == payload);
-            let mut damaged = packed.clone();
+            let mut corrupt = packed.clone();
             let middle = packed.len() / 2;
-            damaged[middle] ^= 1;
-            assert!(decompress(Codec::Lz4, &damaged, usize::MAX).is_err());
+            corrupt[middle] ^= 1;
+            assert!(decompress(Codec::Lz4, &corrupt, usize::MAX).is_err());
         }
     }
 }

@@ -83,7 +83,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Why compressed bytes could not be expanded, or bytes not be compressed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CompressionError {
-    /// Not a stream of this codec, or a damaged or cut one.
+    /// Not a stream of this codec, or a corrupt or cut one.
     #[error("corrupt {codec} data: {what}", codec = codec.name())]
     Corrupt {
         /// The codec.
@@ -325,7 +325,7 @@ mod tests {
         }
 
         #[test]
-        fn damage_is_an_error_or_other_bytes_but_never_a_panic(
+        fn corruption_is_an_error_or_other_bytes_but_never_a_panic(
             payload in proptest::collection::vec(0u8..4, 0..5000),
             flips in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
             cut in any::<prop::sample::Index>(),

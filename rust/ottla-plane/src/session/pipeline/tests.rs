@@ -189,8 +189,8 @@ fn only_what_waits_for_other_clients_is_given_up_at_the_end_of_input() {
     }
 }
 
-fn standing(correlation_free: &[u8]) -> Standing {
-    Standing {
+fn cached_response(correlation_free: &[u8]) -> CachedResponse {
+    CachedResponse {
         api_key: API_VERSIONS,
         api_version: 0,
         client_id: Some("c".to_owned()),
@@ -201,9 +201,9 @@ fn standing(correlation_free: &[u8]) -> Standing {
 }
 
 #[test]
-fn a_standing_answer_is_given_with_the_correlation_id_of_each_request() {
+fn a_cached_response_has_the_correlation_id_of_each_request() {
     let mut session = session_with(&[request(API_VERSIONS, 7), request(API_VERSIONS, 8)]);
-    session.let_stand(standing(&[0xaa, 0xbb]));
+    session.cache_response(cached_response(&[0xaa, 0xbb]));
     for _ in 0..2 {
         assert!(matches!(
             session.next_step(5),
@@ -222,7 +222,7 @@ fn a_standing_answer_is_given_with_the_correlation_id_of_each_request() {
 }
 
 #[test]
-fn a_standing_answer_is_for_the_same_request_only() {
+fn a_cached_response_is_for_the_same_request_only() {
     let mut other_body = request(API_VERSIONS, 1);
     other_body.push(0);
     other_body[3] += 1;
@@ -232,21 +232,21 @@ fn a_standing_answer_is_for_the_same_request_only() {
     *other_client.last_mut().expect("the client id") = b'd';
     for other in [request(19, 1), other_body, other_version, other_client] {
         let mut session = session_with(&[other]);
-        session.let_stand(standing(&[]));
+        session.cache_response(cached_response(&[]));
         owed(&mut session);
     }
 }
 
 #[test]
-fn a_standing_answer_that_was_withdrawn_is_not_given_and_who_withdraws_it_knows_when_it_last_was() {
+fn withdrawing_a_cached_response_stops_it_and_returns_its_last_use() {
     let mut session = session_with(&[
         request(API_VERSIONS, 1),
         request(API_VERSIONS, 2),
         request(API_VERSIONS, 3),
     ]);
-    let answer = standing(&[]);
+    let answer = cached_response(&[]);
     let state = Arc::clone(&answer.state);
-    session.let_stand(answer);
+    session.cache_response(answer);
     assert_eq!(state.take_given(), None);
     assert!(matches!(session.next_step(7), Some(Step::Answered { .. })));
     assert_eq!((state.take_given(), state.take_given()), (Some(7), None));
@@ -271,9 +271,9 @@ fn who_must_say_who_he_is_first_has_nothing_served_here_before() {
 }
 
 #[test]
-fn a_standing_answer_waits_for_the_answers_before_it() {
+fn a_cached_response_waits_for_earlier_responses() {
     let mut session = session_with(&[request(PRODUCE, 1), request(API_VERSIONS, 2)]);
-    session.let_stand(standing(&[]));
+    session.cache_response(cached_response(&[]));
     let produce = native(&mut session);
     assert!(session.next_step(5).is_none());
     session.complete(produce, vec![Chunk::Bytes(vec![0, 0, 0, 1])]);

@@ -1,4 +1,4 @@
-//! A file system that closes files of its own when the process or the system has no descriptor left, and tries again.
+//! A file system that closes cached files and retries when the process or the system is out of descriptors.
 
 use std::io;
 use std::path::Path;
@@ -9,7 +9,7 @@ use crate::fs::{DirEntry, LogFile, LogFs, OpenMode};
 
 /// Any file system, with a cache of open files that can be made smaller.
 #[derive(Debug)]
-pub(crate) struct RelievedFs {
+pub(crate) struct DescriptorRetryFs {
     pub fs: Arc<dyn LogFs>,
     pub open: Arc<Cache>,
 }
@@ -19,11 +19,11 @@ pub(crate) fn is_out_of_files(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM))
 }
 
-impl RelievedFs {
+impl DescriptorRetryFs {
     fn patiently<T>(&self, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match call() {
             Err(error) if is_out_of_files(&error) => {
-                self.open.relieve();
+                self.open.evict_half();
                 call()
             }
             result => result,
@@ -31,7 +31,7 @@ impl RelievedFs {
     }
 }
 
-impl LogFs for RelievedFs {
+impl LogFs for DescriptorRetryFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn LogFile>> {
         self.patiently(|| self.fs.open(path, mode))
     }

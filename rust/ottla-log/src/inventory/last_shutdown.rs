@@ -1,4 +1,4 @@
-//! How the last run of a log directory ended, and so what a start must check.
+//! How the last run of a log directory ended, which determines what startup must check.
 //!
 //! `.kafka_cleanshutdown` (removed at start): nothing. The same boot of the machine: every completed write is there, only
 //! the unwritten tail of each log can be torn. Another boot: only what was synced is sure, and each log is checked from its
@@ -25,7 +25,7 @@ const FOREIGN: &str = "foreign ";
 
 /// How the last run ended, and so what a start must check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LastStop {
+pub enum LastShutdown {
     /// In order, in this boot of the machine: nothing needs a look.
     Clean,
     /// In order, before the machine restarted: what was not synced may be missing all the same.
@@ -38,7 +38,7 @@ pub enum LastStop {
 
 impl Inventory {
     /// Read how the last run ended, and whether it left failed logs. Remove the marker: it speaks of this start only.
-    pub(crate) fn take_last_stop(&self) -> Result<(LastStop, bool)> {
+    pub(crate) fn take_last_shutdown(&self) -> Result<(LastShutdown, bool)> {
         let (fs, storage) = (&self.fs, Error::storage);
         let is_clean = match fs.remove_file(&self.path.join(CLEAN_SHUTDOWN_FILE)) {
             Ok(()) => {
@@ -70,13 +70,13 @@ impl Inventory {
         state.suspect = state.refused.iter().map(|named| (named.clone(), false)).collect();
         state.foreign = &state.found & if is_ours { &foreign } else { &state.found };
         state.noted_foreign = is_ours.then_some(foreign);
-        let last_stop = match (is_clean, is_same_boot) {
-            (true, true) => LastStop::Clean,
-            (true, false) => LastStop::CleanEarlierBoot,
-            (false, true) => LastStop::ProcessDied,
-            (false, false) => LastStop::PowerFailed,
+        let last_shutdown = match (is_clean, is_same_boot) {
+            (true, true) => LastShutdown::Clean,
+            (true, false) => LastShutdown::CleanEarlierBoot,
+            (false, true) => LastShutdown::ProcessDied,
+            (false, false) => LastShutdown::PowerFailed,
         };
-        Ok((last_stop, !failed.is_empty()))
+        Ok((last_shutdown, !failed.is_empty()))
     }
 
     /// Whether the log is to be looked at in full: an earlier run in this boot refused it, or its disk has failed an opening.
@@ -84,7 +84,7 @@ impl Inventory {
         lock(&self.state).suspect.contains_key(topic_partition)
     }
 
-    /// Whether a suspect log's tail is still to be written again. A damaged log is tried every few seconds; once is enough.
+    /// Whether a suspect log's tail is still to be written again. A corrupt log is tried every few seconds; once is enough.
     pub fn needs_rewrite(&self, topic_partition: &TopicPartition) -> bool {
         lock(&self.state).suspect.get(topic_partition) == Some(&false)
     }
@@ -111,7 +111,7 @@ impl Inventory {
         if is_due { self.note() } else { Ok(()) }
     }
 
-    /// A partition is damaged or has failed: the others need not be looked at again for its sake. A disk that fails may not
+    /// A partition is corrupt or has failed: the others need not be looked at again for its sake. A disk that fails may not
     /// take the note.
     pub fn note_refused(&self, topic_partition: &TopicPartition) {
         {

@@ -1,4 +1,4 @@
-//! Space that a log directory keeps in a file, to be given away when a start finds none.
+//! Disk space that a log directory reserves in a file, and releases when startup finds the disk full.
 //!
 //! A running broker stops taking records while there is still room for all else (`reserved_bytes`). Others may fill the
 //! disk to its last byte, though, and a start must write a little before it can serve what it has: the quorum's state,
@@ -9,16 +9,16 @@ use std::path::Path;
 
 use crate::fs::{LogFs, OpenMode};
 
-pub(crate) const BALLAST_FILE: &str = ".ballast";
-pub(crate) const BALLAST_BYTES: usize = 4 << 20;
+pub(crate) const RESERVE_FILE: &str = ".ballast";
+pub(crate) const RESERVE_FILE_BYTES: usize = 4 << 20;
 const PIECE_BYTES: usize = 64 << 10;
 
 /// Give the space away if there is none left. True: so it was.
 pub(crate) fn release_if_full(fs: &dyn LogFs, dir: &Path) -> io::Result<bool> {
-    if fs.available_bytes(dir)? >= BALLAST_BYTES as u64 {
+    if fs.available_bytes(dir)? >= RESERVE_FILE_BYTES as u64 {
         return Ok(false);
     }
-    match fs.remove_file(&dir.join(BALLAST_FILE)) {
+    match fs.remove_file(&dir.join(RESERVE_FILE)) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
@@ -27,18 +27,20 @@ pub(crate) fn release_if_full(fs: &dyn LogFs, dir: &Path) -> io::Result<bool> {
 
 /// Take the space, if it is not taken and there is so much beside `reserved_bytes`. False: there is not.
 pub(crate) fn take(fs: &dyn LogFs, dir: &Path, reserved_bytes: u64) -> io::Result<bool> {
-    let path = dir.join(BALLAST_FILE);
-    let is_taken = fs.file_size_bytes(&path).is_ok_and(|size| size == BALLAST_BYTES as u64);
+    let path = dir.join(RESERVE_FILE);
+    let is_taken = fs
+        .file_size_bytes(&path)
+        .is_ok_and(|size| size == RESERVE_FILE_BYTES as u64);
     if is_taken {
         return Ok(true);
     }
-    if fs.available_bytes(dir)? < reserved_bytes + BALLAST_BYTES as u64 {
+    if fs.available_bytes(dir)? < reserved_bytes + RESERVE_FILE_BYTES as u64 {
         return Ok(false);
     }
     let file = fs.open(&path, OpenMode::Create)?;
     let mut state = 1_u64;
     let mut piece = vec![0; PIECE_BYTES];
-    for position in (0..BALLAST_BYTES).step_by(PIECE_BYTES) {
+    for position in (0..RESERVE_FILE_BYTES).step_by(PIECE_BYTES) {
         // Of bytes that could be compressed a file system may keep little.
         for byte in piece.chunks_exact_mut(8) {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -72,10 +74,10 @@ mod tests {
         let fs = disk(16 << 20);
         for _ in 0..2 {
             assert!(take(&fs, dir, RESERVED_BYTES).expect("room"));
-            assert_eq!(fs.used_bytes(), BALLAST_BYTES as u64);
+            assert_eq!(fs.used_bytes(), RESERVE_FILE_BYTES as u64);
         }
         assert!(!release_if_full(&fs, dir).expect("works"), "there is room");
-        fs.set_capacity(Some(BALLAST_BYTES as u64));
+        fs.set_capacity(Some(RESERVE_FILE_BYTES as u64));
         assert!(release_if_full(&fs, dir).expect("works"));
         assert_eq!(fs.used_bytes(), 0);
         assert!(!release_if_full(&fs, dir).expect("works"), "it is gone");
@@ -84,7 +86,7 @@ mod tests {
     #[test]
     fn it_leaves_what_is_reserved_and_nothing_of_itself_where_it_does_not_fit() {
         let dir = Path::new("/d");
-        let fs = disk(BALLAST_BYTES as u64 + RESERVED_BYTES - 1);
+        let fs = disk(RESERVE_FILE_BYTES as u64 + RESERVED_BYTES - 1);
         assert!(!take(&fs, dir, RESERVED_BYTES).expect("nothing to do"));
         assert!(fs.paths().is_empty());
     }

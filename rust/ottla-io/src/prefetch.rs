@@ -12,12 +12,12 @@ const READ_BYTES: usize = 128 * 1024;
 type Done = Vec<(SessionId, io::Result<()>)>;
 
 /// Has ranges read by the readers of their log directories.
-pub struct Warmer {
+pub struct Prefetcher {
     done: Arc<Mutex<Done>>,
     waker: Arc<dyn Fn() + Send + Sync>,
 }
 
-impl std::fmt::Debug for Warmer {
+impl std::fmt::Debug for Prefetcher {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Warmer").finish_non_exhaustive()
     }
@@ -28,7 +28,7 @@ fn lock(done: &Mutex<Done>) -> MutexGuard<'_, Done> {
     done.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Warmer {
+impl Prefetcher {
     /// `waker` is called when a range is in memory.
     pub fn new(waker: Arc<dyn Fn() + Send + Sync>) -> Self {
         Self {

@@ -18,7 +18,7 @@ const BATCH_BYTES: usize = 69;
 const FIRST_SEGMENT: &str = "/log/t-0/00000000000000000000.log";
 
 /// A log of several segments whose first batches are no longer in memory, with a byte of the first segment gone bad.
-fn damaged(position: usize, bit: u8) -> (Arc<LogDir>, Arc<Partition>) {
+fn corrupt(position: usize, bit: u8) -> (Arc<LogDir>, Arc<Partition>) {
     let fs = SimFs::new(1);
     let config = LogConfig {
         segment_bytes: 20 * BATCH_BYTES as u32,
@@ -63,7 +63,7 @@ fn a_reader_at_a_batch_whose_length_went_bad_is_told_so() {
     for batch in [0, 1, 7] {
         // The highest byte of the length, and its sign.
         for bit in [0, 7] {
-            let (dir, partition) = damaged(batch * BATCH_BYTES + 8, bit);
+            let (dir, partition) = corrupt(batch * BATCH_BYTES + 8, bit);
             for _ in 0..3 {
                 assert_corrupt_at(read(&partition, batch as i64), batch);
             }
@@ -79,16 +79,16 @@ fn a_reader_at_a_batch_whose_length_went_bad_is_told_so() {
 }
 
 #[test]
-fn a_reader_behind_damage_is_served_where_an_index_entry_leads_past_it() {
-    let (_dir, partition) = damaged(BATCH_BYTES + 8, 0);
+fn a_read_after_corruption_is_served_if_an_index_entry_leads_past_it() {
+    let (_dir, partition) = corrupt(BATCH_BYTES + 8, 0);
     assert_corrupt_at(read(&partition, 2), 1);
     let found = records_of(&read(&partition, 15).unwrap());
     assert!(found.contains(&(15, b"v".to_vec())), "{found:?}");
 }
 
 #[test]
-fn a_lookup_by_time_in_damaged_bytes_is_told_so() {
-    let (_dir, partition) = damaged(BATCH_BYTES + 8, 0);
+fn a_lookup_by_time_reports_corrupt_bytes() {
+    let (_dir, partition) = corrupt(BATCH_BYTES + 8, 0);
     assert_corrupt_at(
         partition.list_offset(WALL_MS + 2, Some(Isolation::ReadUncommitted), -1),
         1,
@@ -98,8 +98,8 @@ fn a_lookup_by_time_in_damaged_bytes_is_told_so() {
 }
 
 #[test]
-fn what_is_whole_before_damage_is_served() {
-    let (_dir, partition) = damaged(2 * BATCH_BYTES + 8, 0);
+fn intact_batches_before_corruption_are_served() {
+    let (_dir, partition) = corrupt(2 * BATCH_BYTES + 8, 0);
     let found = partition.read(0, 4 * BATCH_BYTES, Isolation::ReadUncommitted, true, -1, -1);
     assert!(found.unwrap().slices[0].len >= 2 * BATCH_BYTES);
     let bytes_max = 2 * BATCH_BYTES + 10;

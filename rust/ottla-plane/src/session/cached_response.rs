@@ -1,8 +1,7 @@
-//! Answers that stand: what somebody else answered once is given again to every request that is the same, until whoever
-//! answered takes it back.
+//! A cached response: the session repeats it for identical requests until the control plane withdraws it.
 //!
-//! Most requests of a group's member say over and over that it is still there, in the same bytes, and are answered so
-//! until something happens to its group. Whoever has to know when a member was last heard of asks for it.
+//! Most heartbeats of a group member consist of the same bytes, and get the same response until the group changes. The
+//! coordinator queries when the response was last used to learn when the member was last alive.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -12,8 +11,8 @@ use super::header::RequestHeader;
 const NOT_GIVEN: i64 = i64::MIN;
 const WITHDRAWN: i64 = i64::MIN + 1;
 
-/// What the session that gives an answer shares with whoever may take it back. Neither waits for the other: an answer that
-/// was withdrawn is not given any more, and one that was given is known to whoever withdraws it.
+/// The last use of a cached response, shared by the session and the control plane without a lock. A withdrawn response is
+/// never sent again, and withdrawing it reports every earlier use.
 #[derive(Debug)]
 pub struct CacheUse(AtomicI64);
 
@@ -24,12 +23,12 @@ impl Default for CacheUse {
 }
 
 impl CacheUse {
-    /// When the answer was last given (monotonic ms) since that was asked for; None: not at all, or it was withdrawn.
+    /// The last use (monotonic ms) since the previous call. `None` if there was none, or the response is withdrawn.
     pub fn take_given(&self) -> Option<i64> {
         self.update(NOT_GIVEN).filter(|before| *before != NOT_GIVEN)
     }
 
-    /// Have the answer given no more. Returns as `take_given` does.
+    /// Stop sending the response. Returns the same as `take_given`.
     pub fn withdraw(&self) -> Option<i64> {
         let before = self.0.swap(WITHDRAWN, Ordering::AcqRel);
         (before > WITHDRAWN).then_some(before)
@@ -42,25 +41,25 @@ impl CacheUse {
     }
 }
 
-/// An answer to one request.
+/// The response to one exact request.
 #[derive(Debug)]
-pub struct Standing {
+pub struct CachedResponse {
     /// Which API.
     pub api_key: i16,
     /// Version of the request.
     pub api_version: i16,
-    /// What the client calls itself.
+    /// The client id in the request header.
     pub client_id: Option<String>,
-    /// The request behind its header.
+    /// The request after its header.
     pub body: Vec<u8>,
-    /// The response behind its correlation id.
+    /// The response after its correlation id.
     pub response: Vec<u8>,
-    /// Shared with whoever answered.
+    /// Shared with the control plane.
     pub state: Arc<CacheUse>,
 }
 
-impl Standing {
-    /// The answer to a request as a frame, size included. None: it is another request, or the answer was withdrawn.
+impl CachedResponse {
+    /// The response as a frame, including its size. `None` if the request differs or the response is withdrawn.
     pub fn answer(&self, header: &RequestHeader<'_>, body: &[u8], now_ms: i64) -> Option<Vec<u8>> {
         let is_for = self.api_key == header.api_key
             && self.api_version == header.api_version

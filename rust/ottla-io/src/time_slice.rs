@@ -1,4 +1,4 @@
-//! A connection's turn: receive, have the core handle it, send.
+//! One time slice of a connection: receive, run the data plane, send.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,9 +9,9 @@ use ottla_plane::data_plane::{Now, SessionId};
 use crate::connections::Connections;
 use crate::transfer::{Received, Sent};
 
-/// What one connection may take in before others get their turn.
-const TURN_BYTES_MAX: usize = 1024 * 1024;
-const TURN_MAX: Duration = Duration::from_micros(200);
+/// The most that one connection may receive in one time slice.
+const SLICE_BYTES_MAX: usize = 1024 * 1024;
+const SLICE_DURATION_MAX: Duration = Duration::from_micros(200);
 /// Requests that are handled between two looks at the clock.
 const REQUESTS_A_STEP: usize = 8;
 /// Size of the buffer that all connections receive into.
@@ -20,12 +20,12 @@ const SCRATCH_BYTES: usize = 256 * 1024;
 /// not wait in front of more.
 const BUFFERED_BYTES_MAX: usize = 64 * 1024;
 
-/// Where a turn ended.
+/// Why a time slice ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Turn {
+enum SliceEnd {
     /// Nothing is left to do before something happens.
     Done,
-    /// The turn's time was used up.
+    /// The slice's time is used up.
     Again,
     /// The kernel takes no more output for now. A client that takes no answers is not listened to either.
     WaitsToSend,
@@ -34,66 +34,66 @@ enum Turn {
 }
 
 impl Connections {
-    /// One turn of a connection. A bug that foreign bytes can reach must end one connection, not the broker.
-    pub(crate) fn turn(&mut self, session_id: SessionId, now: Now) {
+    /// Run one time slice. A panic that a peer's bytes can cause must end one connection, not the broker.
+    pub(crate) fn run_slice(&mut self, session_id: SessionId, now: Now) {
         if !self.all.contains_key(&session_id) {
             return;
         }
         let started = self.core.has_quotas().then(Instant::now);
-        let turn = catch_unwind(AssertUnwindSafe(|| self.exchange(session_id, now))).unwrap_or_else(|_| {
+        let end_of_slice = catch_unwind(AssertUnwindSafe(|| self.exchange(session_id, now))).unwrap_or_else(|_| {
             self.abort(session_id, "internal error while serving a request".to_owned());
-            Turn::Over
+            SliceEnd::Over
         });
         if let Some(started) = started {
             self.core.on_worked(session_id, started.elapsed().as_micros() as usize);
         }
-        match turn {
-            Turn::Done | Turn::WaitsToSend => {}
-            Turn::Again => self.come_again(session_id),
-            Turn::Over => self.end(session_id),
+        match end_of_slice {
+            SliceEnd::Done | SliceEnd::WaitsToSend => {}
+            SliceEnd::Again => self.come_again(session_id),
+            SliceEnd::Over => self.end(session_id),
         }
     }
 
-    /// Send what is ready, and leave the rest to a turn. Returns whether there is no rest.
+    /// Send what is ready, and leave the rest to a time slice. Returns whether nothing is left.
     pub(crate) fn send_alone(&mut self, session_id: SessionId, now: Now) -> bool {
-        let turn = self.send(session_id, now);
+        let end_of_slice = self.send(session_id, now);
         let session = self.core.session(session_id);
         let has_more = session.is_some_and(|session| session.can_step()) || self.may_receive(session_id);
-        let is_done = turn != Turn::Over && !(turn == Turn::Done && has_more);
+        let is_done = end_of_slice != SliceEnd::Over && !(end_of_slice == SliceEnd::Done && has_more);
         if !is_done {
             self.come_again(session_id);
         }
         is_done
     }
 
-    /// What was left over from the last turn comes first: it may have been all that kept input out.
-    fn exchange(&mut self, session_id: SessionId, now: Now) -> Turn {
-        if let Some(turn) = self.shake_hands(session_id) {
-            return turn;
+    /// Work left from the previous slice comes first: it may have been all that blocked input.
+    fn exchange(&mut self, session_id: SessionId, now: Now) -> SliceEnd {
+        if let Some(end_of_slice) = self.shake_hands(session_id) {
+            return end_of_slice;
         }
         let (started, mut received_bytes) = (Instant::now(), 0);
         loop {
-            let turn = self.serve(session_id, now, started);
-            if turn != Turn::Done || !self.may_receive(session_id) {
-                return turn;
+            let end_of_slice = self.serve(session_id, now, started);
+            if end_of_slice != SliceEnd::Done || !self.may_receive(session_id) {
+                return end_of_slice;
             }
-            if received_bytes >= TURN_BYTES_MAX || started.elapsed() >= TURN_MAX {
-                return Turn::Again;
+            if received_bytes >= SLICE_BYTES_MAX || started.elapsed() >= SLICE_DURATION_MAX {
+                return SliceEnd::Again;
             }
             match self.receive(session_id, now) {
                 Ok(Received::Bytes(bytes)) => received_bytes += bytes,
-                Ok(Received::WouldBlock) => return Turn::Done,
+                Ok(Received::WouldBlock) => return SliceEnd::Done,
                 Ok(Received::EndOfInput) => self.core.on_end_of_input(session_id),
                 Err(error) => {
                     self.abort(session_id, format!("receiving failed: {error}"));
-                    return Turn::Over;
+                    return SliceEnd::Over;
                 }
             }
         }
     }
 
     /// Have a handshake thread continue the connection's TLS handshake; None: no handshake is under way.
-    fn shake_hands(&mut self, session_id: SessionId) -> Option<Turn> {
+    fn shake_hands(&mut self, session_id: SessionId) -> Option<SliceEnd> {
         let connection = self.all.get_mut(&session_id)?;
         if !connection.transport.is_handshaking() {
             return None;
@@ -103,14 +103,14 @@ impl Connections {
             .session(session_id)
             .is_none_or(|session| session.is_finished())
         {
-            return Some(Turn::Over);
+            return Some(SliceEnd::Over);
         }
         let can_go_on = connection.is_readable || (connection.is_writable && connection.transport.has_unsent());
         if can_go_on && let Some((socket, tls)) = connection.transport.lend() {
             (connection.is_readable, connection.is_writable) = (false, false);
             self.handshakes.submit(session_id, socket, tls);
         }
-        Some(Turn::Done)
+        Some(SliceEnd::Done)
     }
 
     /// Take connections back from the handshake threads.
@@ -135,22 +135,22 @@ impl Connections {
     }
 
     /// Handle what is buffered, a few requests at a time, and send.
-    fn serve(&mut self, session_id: SessionId, now: Now, started: Instant) -> Turn {
+    fn serve(&mut self, session_id: SessionId, now: Now, started: Instant) -> SliceEnd {
         let mut owed = Vec::new();
         loop {
             self.core.advance(session_id, REQUESTS_A_STEP, now, &mut owed);
             let requests = owed.drain(..).map(|request| (session_id, request));
-            self.news.requests.extend(requests);
+            self.notifications.requests.extend(requests);
             if !self.wants_input(session_id) {
                 self.core.hurry(session_id, now);
             }
-            let turn = self.send(session_id, now);
+            let end_of_slice = self.send(session_id, now);
             let can_step = self.core.session(session_id).is_some_and(|session| session.can_step());
-            if turn != Turn::Done || !can_step {
-                return turn;
+            if end_of_slice != SliceEnd::Done || !can_step {
+                return end_of_slice;
             }
-            if started.elapsed() >= TURN_MAX {
-                return Turn::Again;
+            if started.elapsed() >= SLICE_DURATION_MAX {
+                return SliceEnd::Again;
             }
         }
     }
@@ -175,7 +175,7 @@ impl Connections {
         let frames = session.frames();
         let missing_bytes = frames.missing_bytes();
         let goes_on = frames.goes_on_in(&self.receive_scratch);
-        let received = if !goes_on && let Some(spare) = frames.spare(TURN_BYTES_MAX) {
+        let received = if !goes_on && let Some(spare) = frames.spare(SLICE_BYTES_MAX) {
             connection.transport.receive(spare, missing_bytes)?
         } else {
             let room = if goes_on { missing_bytes } else { SCRATCH_BYTES };
@@ -201,14 +201,14 @@ impl Connections {
     }
 
     /// Send what can be sent.
-    fn send(&mut self, session_id: SessionId, now: Now) -> Turn {
+    fn send(&mut self, session_id: SessionId, now: Now) -> SliceEnd {
         let (Some(connection), Some(session)) = (self.all.get_mut(&session_id), self.core.session(session_id)) else {
-            return Turn::Over;
+            return SliceEnd::Over;
         };
         let has_output = !session.output().is_empty() || connection.transport.has_unsent();
         if has_output && connection.warming.is_none() {
             if !connection.is_writable {
-                return Turn::WaitsToSend;
+                return SliceEnd::WaitsToSend;
             }
             let before_bytes = session.output().left_bytes();
             let is_warm = std::mem::take(&mut connection.is_warm);
@@ -222,19 +222,23 @@ impl Connections {
                 Ok(Sent::All) => {}
                 Ok(Sent::WouldBlock) => {
                     connection.is_writable = false;
-                    return Turn::WaitsToSend;
+                    return SliceEnd::WaitsToSend;
                 }
-                Ok(Sent::Cold(slice)) => connection.warming = Some(self.warmer.submit(session_id, slice)),
+                Ok(Sent::Cold(slice)) => connection.warming = Some(self.prefetcher.submit(session_id, slice)),
                 Err(error) => {
                     // Who had ended its side before is gone, as most are: nothing went wrong.
                     if !session.input_ended() {
                         session.abort(format!("sending failed: {error}"));
                     }
-                    return Turn::Over;
+                    return SliceEnd::Over;
                 }
             }
         }
-        if session.is_finished() { Turn::Over } else { Turn::Done }
+        if session.is_finished() {
+            SliceEnd::Over
+        } else {
+            SliceEnd::Done
+        }
     }
 
     fn wants_input(&mut self, session_id: SessionId) -> bool {

@@ -1,4 +1,4 @@
-//! Telling a torn write from damage, and from what a later version wrote.
+//! Distinguishes a torn write from corruption, and from data in a newer format.
 //!
 //! A write that a crash interrupted leaves bad bytes with nothing behind them; after a power failure also sectors of zeros
 //! (sectors that never reached the disk, in a file that only grows) with later ones behind them. Anything else was whole
@@ -26,8 +26,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub enum Verdict {
     /// A write that did not end: to be cut off.
     Torn,
-    /// Damage; the text says why.
-    Damaged(String),
+    /// Corruption; the text says why.
+    Corrupt(String),
 }
 
 /// Judge the bad bytes that begin at `bad_at`, where a batch at or above `next_offset` should begin. `on_reached` is told
@@ -44,7 +44,7 @@ pub fn judge(
     let read = file.read_at(&mut head, bad_at)?;
     // No write of ours that was interrupted leaves the beginning of another format, be it cut itself.
     if let Some(magic) = later_magic(&head[..read], next_offset) {
-        return Ok(Verdict::Damaged(format!(
+        return Ok(Verdict::Corrupt(format!(
             "this looks like format v{magic}, which a later version writes, and is left as it is"
         )));
     }
@@ -59,7 +59,7 @@ pub fn judge(
             return Ok(Verdict::Torn);
         }
     }
-    Ok(Verdict::Damaged(format!("a whole batch follows at byte {behind}")))
+    Ok(Verdict::Corrupt(format!("a whole batch follows at byte {behind}")))
 }
 
 /// The first position in `from..end` at which a whole batch, in any format, with a good checksum and a possible offset begins.

@@ -22,14 +22,14 @@ pub(crate) fn clear(files: &Files, dir: &Arc<Path>, notes: &mut Vec<String>) -> 
     let first_cleaned = names.iter().filter_map(|name| base_of(name, CLEANED)).min();
     let mut swaps = Vec::new();
     for name in names.clone() {
-        let is_leftover = [CLEANED, DELETED, TEMPORARY]
+        let is_temporary = [CLEANED, DELETED, TEMPORARY]
             .iter()
             .any(|suffix| name.ends_with(suffix));
         // A split of one segment into several was interrupted: none of its parts counts (KAFKA-6264).
         let is_partial = base_of(&name, SWAP)
             .zip(first_cleaned)
             .is_some_and(|(base, first)| base >= first);
-        if is_leftover || is_partial {
+        if is_temporary || is_partial {
             remove(&name)?;
             names.remove(&name);
             notes.push(format!("{name} was left over and removed"));
