@@ -42,7 +42,7 @@ fuzz_target!(|data: &[u8]| {
         session.frames().push(BytesMut::from(piece));
         while let Some(step) = session.next_step(0) {
             match step {
-                Step::AwaitingPython(owed) | Step::Write(owed) => {
+                Step::AwaitingPython(owed) => {
                     session.reply(owed.request_id, Some(b"answer"));
                 }
                 Step::Native(native) => read(&native.frame),
