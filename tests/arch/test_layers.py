@@ -13,7 +13,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "python" / "ottla"
-NATIVE_USERS = {"_common", "_protocol", "broker", "client", "offline", "streams", "testing"}
+NATIVE_USERS = {"_common", "_protocol", "broker", "client", "connect", "offline", "streams", "testing"}
 """Subpackages that may import `ottla._native`."""
 
 

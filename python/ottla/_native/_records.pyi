@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Generic, final
+from typing import Any, Generic, Literal, final
 
 from typing_extensions import TypeVar
 
@@ -237,3 +237,6 @@ def source_records(records: list[ConsumerRecord]) -> list[list[SourceRecord]]:
 
 def murmur3_128(data: bytes) -> bytes:
     """QUICK. The 16 bytes by which Kafka Streams' foreign-key joins know a value."""
+
+def xxhash(data: bytes, algorithm: Literal["xxh64", "xxh3_64"]) -> int:
+    """Return the unsigned 64-bit xxHash of `data`, with seed 0. Non-blocking."""

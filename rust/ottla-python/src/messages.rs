@@ -17,7 +17,7 @@ use pyo3::types::{PyByteArray, PyBytes, PyDict, PyString, PyTuple, PyType};
 const STRUCTS_PER_SLICE: u32 = 1 << 10;
 const MESSAGE_BYTES: usize = 256;
 
-/// `ottla.protocol.schema.FieldShape`.
+/// `ottla._protocol.schema.FieldShape`.
 #[derive(FromPyObject)]
 struct FieldShape<'py> {
     name: Bound<'py, PyString>,
@@ -28,7 +28,7 @@ struct FieldShape<'py> {
     tag: Option<u32>,
 }
 
-/// `ottla.protocol.schema.StructShape`.
+/// `ottla._protocol.schema.StructShape`.
 #[derive(FromPyObject)]
 struct StructShape<'py> {
     target: Bound<'py, PyType>,
@@ -178,6 +178,15 @@ fn uuid_class(py: Python<'_>) -> PyResult<&Bound<'_, PyType>> {
     UUID.import(py, "uuid", "UUID")
 }
 
+/// Sets a slot of a new instance, as `object.__setattr__` does. Message classes are frozen, so `setattr` would raise.
+fn init_slot(instance: &Bound<'_, PyAny>, name: &Py<PyString>, value: &Bound<'_, PyAny>) -> PyResult<()> {
+    // Safety: all three pointers are live references, and this thread is attached to the interpreter.
+    match unsafe { ffi::PyObject_GenericSetAttr(instance.as_ptr(), name.as_ptr(), value.as_ptr()) } {
+        0 => Ok(()),
+        _ => Err(PyErr::fetch(instance.py())),
+    }
+}
+
 impl<'py> Build for Objects<'py> {
     type Class = Class;
     type Value = Bound<'py, PyAny>;
@@ -185,20 +194,20 @@ impl<'py> Build for Objects<'py> {
 
     fn begin(&self, class: &Class) -> Result<Self::Value, Failure> {
         self.count();
-        // Safety: the class is a Python class without a `__new__` of its own, of which `object.__new__` would ask for the
-        // same; its slots are set one by one below and by `set`, as its `__init__` would set them.
+        // Safety: an instance is a garbage-collected object with nothing but slots, which start out empty. They are
+        // filled below and by `set`, before Python code sees the instance.
         let made = unsafe {
             let made = ffi::PyType_GenericAlloc(class.target.as_ptr().cast(), 0);
             Bound::from_owned_ptr_or_err(self.py, made)?
         };
         for (name, default) in &class.optional {
-            made.setattr(name.bind(self.py), default.bind(self.py))?;
+            init_slot(&made, name, default.bind(self.py))?;
         }
         Ok(made)
     }
 
     fn set(&self, of: &Self::Value, class: &Class, place: usize, value: Self::Value) -> Result<(), Failure> {
-        Ok(of.setattr(class.fields[place].0.bind(self.py), value)?)
+        Ok(init_slot(of, &class.fields[place].0, &value)?)
     }
 
     fn atom(&self, atom: Atom<'_>) -> Result<Self::Value, Failure> {
@@ -307,7 +316,7 @@ impl MessageCodec {
         read(&self.shape, reader, &Objects::new(py)?).map_err(|failure| match failure {
             Failure::Python(error) => error,
             Failure::Message(error) => MALFORMED
-                .import(py, "ottla.protocol.errors", "MalformedMessage")
+                .import(py, "ottla._protocol.errors", "MalformedMessage")
                 .and_then(|class| class.call1((format!("{}: {error}", self.what),)))
                 .map_or_else(|error| error, PyErr::from_value),
         })

@@ -10,8 +10,7 @@ import json
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
-import xxhash
-
+from ottla._native import xxhash
 from ottla.connect.worker.codec import TaskId
 
 
@@ -44,7 +43,7 @@ def share(items: Iterable[str | TaskId], workers: Collection[str]) -> dict[str |
     found: dict[str | TaskId, str] = {}
     for item in ordered:
         for worker in sorted(
-            workers, key=lambda worker: xxhash.xxh64_intdigest(f"{item}\n{worker}".encode("utf-8", "surrogatepass"))
+            workers, key=lambda worker: xxhash(f"{item}\n{worker}".encode("utf-8", "surrogatepass"), "xxh64")
         ):
             if loads[worker] < least or (loads[worker] == least and larger > 0):
                 larger -= loads[worker] == least

@@ -2,7 +2,7 @@
 //!
 //! Python knows which quota a client has, and with whom it shares it. It is asked as for permissions, when a connection's
 //! first request comes, when its client id changes, and when a quota does. What goes beyond a quota is served; the answer
-//! says how long the client is to wait, and its connection is mute for as long (KIP-219). `ottla.security.quotas` counts
+//! says how long the client is to wait, and its connection is mute for as long (KIP-219). `ottla.broker.security.core.quotas` counts
 //! in the same way what Python answers.
 
 use std::collections::{HashMap, HashSet, VecDeque};

@@ -14,8 +14,7 @@ import uuid
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-import xxhash
-
+from ottla._native import xxhash
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, BrokerRegistration, MetadataImage, TopicImage
 
 _INT: Final = struct.Struct("<i")
@@ -115,7 +114,7 @@ def _racks(brokers: Mapping[int, BrokerRegistration]) -> dict[int, str]:
 
 
 def _hash(data: bytes) -> int:
-    value = xxhash.xxh3_64_intdigest(data)
+    value = xxhash(data, "xxh3_64")
     return value - 2**64 if value >= 2**63 else value
 
 
