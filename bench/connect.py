@@ -21,8 +21,7 @@ from pathlib import Path
 import psutil
 
 from bench.servers import Ottla, free_port
-from ottla.client import NewTopic, TopicPartition
-from ottla.client._admin.offsets import LATEST
+from ottla.client import LATEST, NewTopic, TopicPartition
 from ottla.client.sync import Admin
 
 KAFKA = "org.apache.kafka.connect."

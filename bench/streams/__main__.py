@@ -21,8 +21,7 @@ from statistics import median
 import psutil
 
 from bench.servers import Ottla
-from ottla.client import NewTopic, TopicPartition
-from ottla.client._admin.offsets import LATEST
+from ottla.client import LATEST, NewTopic, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
 
 HERE = Path(__file__).parent

@@ -42,6 +42,8 @@ def test_planted_violations_are_noticed(copied_tree: Path) -> None:
         "errors.py": "from ottla._protocol import codec",
         "_common/planted.py": "import ottla._protocol.versions",
         "_protocol/planted.py": "import time\nimport trio",
+        "streams/planted.py": "import ottla.client._network.network\nimport ottla.client._records",
+        "connect/planted.py": "import ottla.broker.command_line",
     }
     for module, source in planted.items():
         with (copied_tree / "ottla" / module).open("a") as file:
@@ -53,6 +55,9 @@ def test_planted_violations_are_noticed(copied_tree: Path) -> None:
         "ottla._common.planted -> ottla._protocol.versions",
         "ottla._protocol.planted -> time",
         "ottla._protocol.planted -> trio",
+        "ottla.streams.planted -> ottla.client._network.network",
+        "ottla.streams.planted -> ottla.client._records",
+        "ottla.connect.planted -> ottla.broker.command_line",
     ):
         assert found in result.stdout
 

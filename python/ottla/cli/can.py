@@ -11,8 +11,7 @@ from ottla.cli.acls import Host, OperationName, Resource, User, operation_of, pr
 from ottla.cli.clients import open_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_done, run
-from ottla.client import Admin
-from ottla.client._admin.configs import ResourceType
+from ottla.client import Admin, ResourceType
 from ottla.errors import ErrorCode, KafkaError
 
 app = typer.Typer(add_completion=False, help="Say whether a user may do something, and by which ACL.")

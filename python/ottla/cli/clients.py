@@ -8,10 +8,10 @@ from contextlib import asynccontextmanager
 
 import anyio
 
-from ottla.client import Admin
-from ottla.client._network.connection import ConnectionLost
-from ottla.client._network.network import Network, parse_servers
+from ottla.client import Admin, ConnectionLost
+from ottla.client._network.network import parse_servers
 from ottla.client._network.protocol_detection import stranger_at
+from ottla.client.lowlevel import Network
 from ottla.errors import ErrorCode, KafkaError
 
 REACH_TIMEOUT_MS = 3_000
@@ -110,7 +110,7 @@ async def find_topic(network: Network, topic: str, *, auto_create: bool) -> None
 
 async def _creates_topics(network: Network) -> bool:
     """Whether brokers create what is asked for; one that does not tell is taken to do so."""
-    from ottla.client._admin.configs import ConfigsClient, ResourceType
+    from ottla.client import ConfigsClient, ResourceType
 
     broker = str(next(iter(network.view.brokers), -1))
     try:

@@ -11,9 +11,8 @@ from ottla.cli.clients import open_admin
 from ottla.cli.completion import complete_groups, complete_topics
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_done, print_json, print_rows, run
-from ottla.client import Admin, OffsetAndMetadata, TopicPartition
+from ottla.client import EARLIEST, LATEST, Admin, OffsetAndMetadata, TopicPartition
 from ottla.client._admin.group_descriptions import CLASSIC, CONSUMER
-from ottla.client._admin.offsets import EARLIEST, LATEST
 from ottla.errors import ErrorCode, KafkaError
 
 app = typer.Typer(

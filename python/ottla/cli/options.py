@@ -14,8 +14,9 @@ BOOTSTRAP_DEFAULT_HELP = "OTTLA_BOOTSTRAP_SERVER, bootstrap.servers in OTTLA_CLI
 
 def resolve_servers(value: str) -> str:
     """Return the brokers that an option names, or the environment's. Raises: typer.BadParameter, OSError."""
+    from ottla.client import InvalidServers
     from ottla.client._environment import default_servers
-    from ottla.client._network.network import InvalidServers, parse_servers
+    from ottla.client._network.network import parse_servers
 
     servers = default_servers() if value == BOOTSTRAP_DEFAULT else value
     try:

@@ -24,9 +24,8 @@ from ottla.cli.interruption import Interruption
 from ottla.cli.lines import LineCutter, LineParser, UnusableLine
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap, key_values
 from ottla.cli.output import print_json, run
-from ottla.client import Delivery, Producer
-from ottla.client._network.network import Network
-from ottla.client._producer.producer import Compression
+from ottla.client import Compression, Delivery, Producer
+from ottla.client.lowlevel import Network
 from ottla.errors import ErrorCode, KafkaError
 
 app = typer.Typer(add_completion=False)

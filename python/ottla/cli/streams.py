@@ -17,9 +17,7 @@ from ottla._common.topic_partition import TopicPartition
 from ottla.cli.clients import open_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_done, print_json, run
-from ottla.client._admin.admin import Admin
-from ottla.client._admin.offsets import EARLIEST, LATEST
-from ottla.client._records import OffsetAndMetadata
+from ottla.client import EARLIEST, LATEST, Admin, OffsetAndMetadata
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:

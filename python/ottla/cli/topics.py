@@ -100,8 +100,7 @@ def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_jso
 
     Example: ottla topics describe clicks
     """
-    from ottla.client import TopicPartition
-    from ottla.client._admin.offsets import EARLIEST, LATEST
+    from ottla.client import EARLIEST, LATEST, TopicPartition
 
     async def main() -> list[dict[str, Any]]:
         async with open_admin(bootstrap_server, topics=[name]) as admin:

@@ -14,8 +14,7 @@ from ottla.cli.clients import open_admin
 from ottla.cli.completion import complete_topics, complete_transactional_ids
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_json, print_rows, run
-from ottla.client._admin.admin import Admin
-from ottla.client._admin.transactions import ProducerState
+from ottla.client import Admin, ProducerState
 from ottla.errors import ErrorCode, KafkaError
 
 HANGING_AFTER_MINUTES = 15

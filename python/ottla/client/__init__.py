@@ -1,76 +1,86 @@
-"""Ottla's Kafka client, for asyncio and trio alike (anyio): producer, consumer, administration.
+"""Ottla's Kafka client for asyncio and Trio: `Producer`, `Consumer`, `ShareConsumer` and `Admin`.
 
-What is here is imported when it is used: a command needs a part of it, and importing all takes longer than it does.
+Every type that a public method takes or returns is exported here. `ottla.client.sync` has the blocking clients,
+`ottla.client.serializers` the serializers, and `ottla.client.lowlevel` the building blocks for frameworks.
+Names are imported on first use, which keeps the startup of a command short.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
+
+from ottla._common.lazy import lazy_exports
+
+__all__ = [
+    "AccessClient", "Acl", "AclOperation", "AclPattern", "AclPermission", "AclResource", "Admin", "AlterOperation",
+    "Batches", "Broker", "ClientStatistics", "ClosedClient", "ClusterClient", "ClusterDescription", "Compression",
+    "ConfigEntry", "ConfigSource", "ConfigsClient", "ConnectionLost", "Consumer", "ConsumerRecord", "CreatedTopic",
+    "DecodeError", "DelegationToken", "Deliveries", "Delivery", "EARLIEST", "Feature", "ForkedClient",
+    "GroupDescription", "GroupListing", "GroupMember", "GroupsClient", "Headers", "InvalidServers", "LATEST",
+    "ListedOffset", "LogDirDescription", "MAX_TIMESTAMP", "NewTopic", "OffsetAndMetadata", "OffsetsClient",
+    "PartitionLag", "PartitionView", "Producer", "ProducerRecord", "ProducerState", "QuorumDescription",
+    "QuorumReplica", "Reassignment", "RecordMetadata", "RecordSlice", "ReplicaLogDir", "ReplicasClient", "ResourceType",
+    "Retry", "SecuritySettings", "ShareConsumer", "TokensClient", "TopicPartition", "TopicView", "TopicsClient",
+    "Transaction", "TransactionDescription", "TransactionListing", "TransactionsClient",
+]  # fmt: skip
 
 if TYPE_CHECKING:
     from ottla._common.topic_partition import TopicPartition
     from ottla._native import ConsumerRecord, Delivery, RecordSlice
-    from ottla.client._admin.admin import Admin
-    from ottla.client._admin.configs import AlterOperation, ConfigEntry, ResourceType
-    from ottla.client._admin.topics import NewTopic
-    from ottla.client._consumer.consumer import Consumer
+    from ottla.client._admin.access import AccessClient, Acl, AclOperation, AclPattern, AclPermission, AclResource
+    from ottla.client._admin.admin import Admin, ClusterDescription, LogDirDescription
+    from ottla.client._admin.cluster import ClusterClient, Feature, QuorumDescription, QuorumReplica
+    from ottla.client._admin.configs import AlterOperation, ConfigEntry, ConfigsClient, ConfigSource, ResourceType
+    from ottla.client._admin.group_descriptions import GroupDescription, GroupMember
+    from ottla.client._admin.groups import GroupListing, GroupsClient, PartitionLag
+    from ottla.client._admin.offsets import EARLIEST, LATEST, MAX_TIMESTAMP, ListedOffset, OffsetsClient
+    from ottla.client._admin.replicas import Reassignment, ReplicaLogDir, ReplicasClient
+    from ottla.client._admin.tokens import DelegationToken, TokensClient
+    from ottla.client._admin.topics import CreatedTopic, NewTopic, TopicsClient
+    from ottla.client._admin.transactions import (
+        ProducerState,
+        TransactionDescription,
+        TransactionListing,
+        TransactionsClient,
+    )
+    from ottla.client._consumer.consumer import Batches, Consumer
     from ottla.client._consumer.decoding import DecodeError
     from ottla.client._consumer.running import Retry
     from ottla.client._consumer.share_consumer import ShareConsumer
+    from ottla.client._network.connection import ConnectionLost
+    from ottla.client._network.core.cluster import Broker, PartitionView, TopicView
     from ottla.client._network.forks import ForkedClient
-    from ottla.client._network.network import ClosedClient
+    from ottla.client._network.network import ClientStatistics, ClosedClient, InvalidServers
     from ottla.client._producer.deliveries import Deliveries
-    from ottla.client._producer.producer import Producer
-    from ottla.client._records import OffsetAndMetadata, ProducerRecord, RecordMetadata
-
-_MODULES = {
-    "Admin": "ottla.client._admin.admin",
-    "AlterOperation": "ottla.client._admin.configs",
-    "ConfigEntry": "ottla.client._admin.configs",
-    "Consumer": "ottla.client._consumer.consumer",
-    "ConsumerRecord": "ottla._native",
-    "Deliveries": "ottla.client._producer.deliveries",
-    "Delivery": "ottla._native",
-    "NewTopic": "ottla.client._admin.topics",
-    "OffsetAndMetadata": "ottla.client._records",
-    "Producer": "ottla.client._producer.producer",
-    "ProducerRecord": "ottla.client._records",
-    "RecordMetadata": "ottla.client._records",
-    "ResourceType": "ottla.client._admin.configs",
-    "Retry": "ottla.client._consumer.running",
-    "ShareConsumer": "ottla.client._consumer.share_consumer",
-    "DecodeError": "ottla.client._consumer.decoding",
-    "ClosedClient": "ottla.client._network.network",
-    "ForkedClient": "ottla.client._network.forks",
-    "RecordSlice": "ottla._native",
-    "TopicPartition": "ottla._common.topic_partition",
-}
-
-__all__ = [
-    "Admin",
-    "AlterOperation",
-    "ConfigEntry",
-    "Consumer",
-    "ConsumerRecord",
-    "Deliveries",
-    "Delivery",
-    "NewTopic",
-    "OffsetAndMetadata",
-    "Producer",
-    "ProducerRecord",
-    "RecordMetadata",
-    "ResourceType",
-    "Retry",
-    "ShareConsumer",
-    "DecodeError",
-    "ClosedClient",
-    "ForkedClient",
-    "RecordSlice",
-    "TopicPartition",
-]
-
-
-def __getattr__(name: str) -> Any:
-    if name not in _MODULES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = globals()[name] = getattr(import_module(_MODULES[name]), name)
-    return value
+    from ottla.client._producer.producer import Compression, Producer, Transaction
+    from ottla.client._records import Headers, OffsetAndMetadata, ProducerRecord, RecordMetadata
+    from ottla.client._security_settings import SecuritySettings
+else:
+    __getattr__, __dir__ = lazy_exports(
+        globals(),
+        {
+            "ottla._common.topic_partition": "TopicPartition",
+            "ottla._native": "ConsumerRecord Delivery RecordSlice",
+            "ottla.client._admin.access": "AccessClient Acl AclOperation AclPattern AclPermission AclResource",
+            "ottla.client._admin.admin": "Admin ClusterDescription LogDirDescription",
+            "ottla.client._admin.cluster": "ClusterClient Feature QuorumDescription QuorumReplica",
+            "ottla.client._admin.configs": "AlterOperation ConfigEntry ConfigsClient ConfigSource ResourceType",
+            "ottla.client._admin.group_descriptions": "GroupDescription GroupMember",
+            "ottla.client._admin.groups": "GroupListing GroupsClient PartitionLag",
+            "ottla.client._admin.offsets": "EARLIEST LATEST MAX_TIMESTAMP ListedOffset OffsetsClient",
+            "ottla.client._admin.replicas": "Reassignment ReplicaLogDir ReplicasClient",
+            "ottla.client._admin.tokens": "DelegationToken TokensClient",
+            "ottla.client._admin.topics": "CreatedTopic NewTopic TopicsClient",
+            "ottla.client._admin.transactions": "ProducerState TransactionDescription TransactionListing TransactionsClient",
+            "ottla.client._consumer.consumer": "Batches Consumer",
+            "ottla.client._consumer.decoding": "DecodeError",
+            "ottla.client._consumer.running": "Retry",
+            "ottla.client._consumer.share_consumer": "ShareConsumer",
+            "ottla.client._network.connection": "ConnectionLost",
+            "ottla.client._network.core.cluster": "Broker PartitionView TopicView",
+            "ottla.client._network.forks": "ForkedClient",
+            "ottla.client._network.network": "ClientStatistics ClosedClient InvalidServers",
+            "ottla.client._producer.deliveries": "Deliveries",
+            "ottla.client._producer.producer": "Compression Producer Transaction",
+            "ottla.client._records": "Headers OffsetAndMetadata ProducerRecord RecordMetadata",
+            "ottla.client._security_settings": "SecuritySettings",
+        },
+    )

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
 
-from ottla.client._configuration import CONSUMER, PRODUCER, Table
+from ottla.client.lowlevel import CONSUMER, PRODUCER, Table
 from ottla.connect.access import ALLOWED_PATHS, Access, is_below
 from ottla.connect.settings import ConfigError, InvalidConfig, Setting, read_config
 

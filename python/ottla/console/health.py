@@ -10,7 +10,7 @@ from typing import Final
 from ottla._common.member_events import MemberChange
 from ottla._common.topic_partition import TopicPartition
 from ottla._protocol.messages.describe_groups import MemberEvent
-from ottla.client._admin.group_descriptions import SHARE, GroupDescription
+from ottla.client import GroupDescription
 from ottla.console.picture import SEVERITIES, Finding, GroupState, OpenTransaction, Picture, Severity
 from ottla.console.words import counted, duration, number, printable, size, some
 from ottla.errors import ErrorCode
@@ -212,7 +212,7 @@ def _of_membership(group: GroupState, description: GroupDescription, now_ms: int
         why = f"It waits for {some(late) or 'all members'} to take the new assignment."
         yield Finding("warning", f"Group {name} is rebalancing", why, "A busy member can take max.poll.interval.ms.")
     idle = [member.client_id for member in members if not member.assignment]
-    if idle and description.state == "Stable" and 0 < len(group.lags) < len(members) and group.kind != SHARE:
+    if idle and description.state == "Stable" and 0 < len(group.lags) < len(members) and group.kind != "share":
         why = f"It has {len(members)} members for {counted(len(group.lags), 'partition')}."
         yield Finding("note", f"Group {name} has idle members: {some(idle)}", why, "Add partitions, or stop them.")
 
@@ -268,6 +268,6 @@ def _of_slow_readers(
             picture.topics[t].rate.last for t in {lag.partition.topic for lag in lags} & picture.topics.keys()
         )
         why = f"Producers write {number(written)} records a second, and it reads {number(max(0, written - trend))}."
-        has_room = len(lags) > len(description.members) or group.kind == SHARE
+        has_room = len(lags) > len(description.members) or group.kind == "share"
         remedy = "Add consumers." if has_room else "Every partition has a consumer: add partitions, or handle faster."
         yield Finding("warning", behind, why, remedy)

@@ -15,8 +15,7 @@ import anyio
 
 from ottla._common.topic_partition import TopicPartition
 from ottla.client import ConsumerRecord
-from ottla.client._network.network import Network
-from ottla.client._network.peek import fetch, records_of
+from ottla.client.lowlevel import Network, fetch, records_of
 from ottla.console.filters import Filter
 
 SEARCH_S: Final = 3.0

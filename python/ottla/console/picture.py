@@ -11,12 +11,16 @@ from ottla._common.member_events import MemberChange
 from ottla._common.topic_partition import TopicPartition
 from ottla._protocol.messages.describe_groups import MemberEvent
 from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsResult
-from ottla.client._admin.cluster import QuorumDescription
-from ottla.client._admin.group_descriptions import GroupDescription
-from ottla.client._admin.groups import PartitionLag
-from ottla.client._admin.replicas import Reassignment
-from ottla.client._admin.transactions import ProducerState, TransactionDescription
-from ottla.client._network.core.cluster import Broker, TopicView
+from ottla.client import (
+    Broker,
+    GroupDescription,
+    PartitionLag,
+    ProducerState,
+    QuorumDescription,
+    Reassignment,
+    TopicView,
+    TransactionDescription,
+)
 from ottla.console.history import Series
 
 EVENTS_MAX: Final = 200

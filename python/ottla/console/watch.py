@@ -20,10 +20,8 @@ from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
 from ottla._protocol.messages.describe_log_dirs import DescribeLogDirsRequest
 from ottla._protocol.messages.fetch import FetchRequest
 from ottla._protocol.versions import ApiKey
-from ottla.client import Admin
-from ottla.client._admin.offsets import EARLIEST, LATEST, MAX_TIMESTAMP
-from ottla.client._admin.transactions import ProducerState
-from ottla.client._network.peek import FETCH_VERSION_MAX, fetch, list_offsets
+from ottla.client import EARLIEST, LATEST, MAX_TIMESTAMP, Admin, ProducerState
+from ottla.client.lowlevel import FETCH_VERSION_MAX, fetch, list_offsets
 from ottla.console import health
 from ottla.console.history import Series
 from ottla.console.picture import GroupState, OpenTransaction, Picture, TopicState

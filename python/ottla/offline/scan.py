@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import FetchedRecords, RecordSlice
-from ottla.client._admin.offsets import EARLIEST, LATEST
+from ottla.client import EARLIEST, LATEST
 from ottla.client._consumer.arrow import BATCH_RECORDS, load_pyarrow, record_batch
 from ottla.errors import ErrorCode, KafkaError
 from ottla.offline.index_files import (

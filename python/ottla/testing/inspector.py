@@ -17,7 +17,7 @@ from ottla.testing.expected import Expected, as_lines
 
 if TYPE_CHECKING:
     from ottla._native import ConsumerRecord
-    from ottla.client._admin.group_descriptions import GroupDescription
+    from ottla.client import GroupDescription
     from ottla.client.sync import Admin
 
 TIMEOUT_S: Final = 5.0
@@ -57,7 +57,7 @@ class Inspector:
         self, name: str | None = None, *, partitions: int = 1, configs: Mapping[str, str] | None = None
     ) -> str:
         """Create a topic and return its name. None: one that no other test has. Raises: KafkaError."""
-        from ottla.client._admin.topics import NewTopic
+        from ottla.client import NewTopic
 
         name = name or f"topic-{uuid.uuid4().hex[:12]}"
         self.admin.topics.create([NewTopic(name=name, partitions=partitions, configs=dict(configs or {}))])
@@ -65,7 +65,7 @@ class Inspector:
 
     def records(self, topic: str, *, read_committed: bool = False) -> list[ConsumerRecord]:
         """All records that a topic has now, partition by partition. Raises: KafkaError (there is no such topic)."""
-        from ottla.client._admin.offsets import EARLIEST, LATEST
+        from ottla.client import EARLIEST, LATEST
         from ottla.client.sync import Consumer
 
         (view,) = self.admin.topics.describe(topic)

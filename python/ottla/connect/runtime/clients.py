@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from ottla.client import Admin
-from ottla.client._configuration import ADMIN
+from ottla.client.lowlevel import ADMIN
 
 
 def open_admin(settings: Mapping[str, str]) -> Admin:

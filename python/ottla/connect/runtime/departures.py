@@ -12,7 +12,7 @@ import trio
 from ottla._protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from ottla._protocol.messages.leave_group import LeaveGroupRequest, MemberIdentity
 from ottla._protocol.versions import ApiKey
-from ottla.client._network.network import Network
+from ottla.client.lowlevel import Network
 from ottla.connect.runtime.clients import open_admin
 from ottla.errors import KafkaError
 

@@ -17,8 +17,7 @@ from typing import Final
 
 import anyio
 
-from ottla.client import Admin, Consumer, NewTopic, Producer, ResourceType, TopicPartition
-from ottla.client._admin.offsets import LATEST
+from ottla.client import LATEST, Admin, Consumer, NewTopic, Producer, ResourceType, TopicPartition
 from ottla.connect.runtime.clients import open_admin
 from ottla.connect.worker.codec import JournalRecord
 from ottla.connect.worker.configs import Configs

@@ -12,9 +12,7 @@ import trio
 
 from ottla._protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
 from ottla._protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse
-from ottla.client._consumer.core.membership import Membership, MemberState, Outcome
-from ottla.client._consumer.member import ClassicMember, now_ms
-from ottla.client._network.network import Network
+from ottla.client.lowlevel import ClassicMember, Membership, MemberState, Network, Outcome, now_ms
 from ottla.connect.worker.assignment import Members, decode_members
 from ottla.errors import ErrorCode, KafkaError
 

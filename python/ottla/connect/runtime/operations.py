@@ -8,8 +8,7 @@ from typing import Any, Final
 
 import trio
 
-from ottla.client import TopicPartition
-from ottla.client._records import OffsetAndMetadata
+from ottla.client import OffsetAndMetadata, TopicPartition
 from ottla.connect.errors import RestError, bad_request, not_found
 from ottla.connect.plugins import UnknownPlugin
 from ottla.connect.runtime.clients import open_admin

@@ -10,9 +10,8 @@ from typing import Any, Final
 
 import trio
 
-from ottla.client import Consumer, Producer, TopicPartition
-from ottla.client._admin.offsets import LATEST
-from ottla.client._records import OffsetAndMetadata, known_timestamp
+from ottla.client import LATEST, Consumer, OffsetAndMetadata, Producer, TopicPartition
+from ottla.client.lowlevel import known_timestamp
 from ottla.connect.api import ConnectError, Header, SinkRecord, SourceRecord
 from ottla.connect.convert.json import JsonConfig, JsonConverter
 from ottla.connect.convert.text import parse_header

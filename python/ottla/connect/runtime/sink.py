@@ -9,8 +9,7 @@ from typing import Any, Protocol
 
 import trio
 
-from ottla.client import Consumer, TopicPartition
-from ottla.client._records import OffsetAndMetadata
+from ottla.client import Consumer, OffsetAndMetadata, TopicPartition
 from ottla.connect.api import SinkRecord, SinkTask
 from ottla.connect.pipeline import Converters, StageError, Transforms
 from ottla.connect.runtime.calls import Calls, Retries, stop_task

@@ -13,9 +13,8 @@ from typing import Any, Protocol
 
 import trio
 
-from ottla.client import Delivery, Producer
-from ottla.client._network.signal import Event
-from ottla.client._producer.deliveries import Deliveries
+from ottla.client import Deliveries, Delivery, Producer
+from ottla.client.lowlevel import Event
 from ottla.connect.api import Json, SourceRecord, SourceTask, SourceValues
 from ottla.connect.pipeline import Converters, Produced, StageError, Transforms
 from ottla.connect.runtime.calls import Calls, Retries, is_overridden, stop_task

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from ottla.client import NewTopic, Producer, ProducerRecord
-from ottla.client._records import known_timestamp
+from ottla.client.lowlevel import known_timestamp
 from ottla.connect.api import ConnectError, SourceRecord
 from ottla.connect.pipeline import StageError
 from ottla.connect.runtime.clients import open_admin

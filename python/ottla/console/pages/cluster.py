@@ -8,7 +8,7 @@ from typing import Any, Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ottla.client._admin.configs import ResourceType
+from ottla.client import ResourceType
 from ottla.console import health
 from ottla.console.site import Handler, PageError, Site, integer, matching, paged
 from ottla.console.watch import now_ms

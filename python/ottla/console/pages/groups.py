@@ -10,8 +10,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ottla._common.topic_partition import TopicPartition
-from ottla.client._admin.groups import PartitionLag
-from ottla.client._records import OffsetAndMetadata
+from ottla.client import OffsetAndMetadata, PartitionLag
 from ottla.console.drawing import timeline
 from ottla.console.filters import BadInput, parse_time
 from ottla.console.picture import SEVERITIES, GroupState

@@ -13,9 +13,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ottla._common.topic_partition import TopicPartition
-from ottla.client import ConsumerRecord
-from ottla.client._admin.offsets import EARLIEST, LATEST
-from ottla.client._network.peek import list_offsets
+from ottla.client import EARLIEST, LATEST, ConsumerRecord
+from ottla.client.lowlevel import list_offsets
 from ottla.console.filters import BadInput, parse_filter, parse_time
 from ottla.console.markup import text_of
 from ottla.console.messages import search

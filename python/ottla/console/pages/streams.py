@@ -15,7 +15,7 @@ from starlette.responses import Response
 from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
 from ottla._protocol.messages.streams_group_describe import StreamsGroupDescribeRequest
 from ottla._protocol.versions import ApiKey
-from ottla.client._consumer.core.consumer_protocol import MalformedSubscription, decode_subscription
+from ottla.client.lowlevel import MalformedSubscription, decode_subscription
 from ottla.console.site import Handler, PageError, Site, matching, name_of, paged
 from ottla.console.topology import Application
 

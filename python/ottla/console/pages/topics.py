@@ -9,8 +9,7 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ottla.client._admin.configs import ResourceType
-from ottla.client._admin.topics import NewTopic
+from ottla.client import NewTopic, ResourceType
 from ottla.console import health
 from ottla.console.picture import TopicState
 from ottla.console.site import Handler, PageError, Site, integer, matching, name_of, paged, pairs, segment

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
-from ottla.client._producer.partitioner import partition_for
+from ottla.client.lowlevel import partition_for
 from ottla.streams.dsl.common import Flow, Place, choose_store
 from ottla.streams.dsl.joins import join_streams, join_table
 from ottla.streams.dsl.plan import Custom, PlanNode, Repartition, Step

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from typing import Any, cast
 
-from ottla.client.sync import event_loop
+from ottla.client.lowlevel import event_loop
 from ottla.streams.operators.batched import Result
 
 

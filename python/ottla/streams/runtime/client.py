@@ -15,12 +15,20 @@ import anyio
 
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import source_records
-from ottla.client import Consumer, ConsumerRecord, NewTopic, OffsetAndMetadata
-from ottla.client._admin.configs import ConfigsClient, ResourceType
-from ottla.client._admin.offsets import EARLIEST, LATEST, OffsetsClient
-from ottla.client._admin.topics import TopicsClient
-from ottla.client._admin.transactions import TransactionsClient
-from ottla.client._consumer.member import now_ms
+from ottla.client import (
+    EARLIEST,
+    LATEST,
+    ConfigsClient,
+    Consumer,
+    ConsumerRecord,
+    NewTopic,
+    OffsetAndMetadata,
+    OffsetsClient,
+    ResourceType,
+    TopicsClient,
+    TransactionsClient,
+)
+from ottla.client.lowlevel import now_ms
 from ottla.errors import ErrorCode, KafkaError
 from ottla.streams.queues import Source
 from ottla.streams.runtime.settings import RuntimeSettings

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from ottla.client import TopicPartition
-from ottla.client.sync import event_loop
+from ottla.client.lowlevel import event_loop
 from ottla.errors import KafkaError
 from ottla.streams.errors import StreamsError
 from ottla.streams.runtime.client import ThreadClient

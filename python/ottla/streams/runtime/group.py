@@ -11,9 +11,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import anyio
 
 from ottla.client import TopicPartition
-from ottla.client._consumer.core.assignors import Assignor, Subscriptions
-from ottla.client._consumer.core.membership import Membership
-from ottla.client._consumer.member import ClassicMember
+from ottla.client.lowlevel import Assignor, ClassicMember, Membership, Subscriptions
 from ottla.errors import ErrorCode
 from ottla.streams.runtime.assignment import (
     PROTOCOL,

@@ -18,7 +18,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Final
 from urllib.parse import parse_qs, quote, unquote, urlsplit
 
-from ottla.client._producer.partitioner import partition_for
+from ottla.client.lowlevel import partition_for
 from ottla.streams.errors import StreamsError
 from ottla.streams.queries import (
     KeyQuery,

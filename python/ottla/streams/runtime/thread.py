@@ -19,7 +19,8 @@ from functools import partial
 from typing import Any, Final, Literal, TypeAlias, TypeVar
 
 from ottla.client import OffsetAndMetadata, TopicPartition
-from ottla.client.sync import Producer, event_loop
+from ottla.client.lowlevel import event_loop
+from ottla.client.sync import Producer
 from ottla.errors import ErrorCode, KafkaError
 from ottla.streams.errors import StreamsError, TaskCorruptedError
 from ottla.streams.queries import Query, Row

@@ -7,9 +7,8 @@ from collections.abc import Collection, Mapping
 from contextlib import AsyncExitStack
 from typing import Final, NamedTuple
 
-from ottla.client import Admin, Consumer, NewTopic, OffsetAndMetadata, ResourceType, TopicPartition
-from ottla.client._admin.offsets import EARLIEST, LATEST
-from ottla.client._configuration import ADMIN, CONSUMER
+from ottla.client import EARLIEST, LATEST, Admin, Consumer, NewTopic, OffsetAndMetadata, ResourceType, TopicPartition
+from ottla.client.lowlevel import ADMIN, CONSUMER
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.mirror.config import MirrorConfig, matches
 from ottla.connect.connectors.mirror.offsets import OffsetMap

@@ -8,9 +8,8 @@ from typing import Final
 
 import anyio
 
-from ottla.client import Producer, TopicPartition
-from ottla.client._admin.offsets import EARLIEST, LATEST
-from ottla.client._configuration import PRODUCER
+from ottla.client import EARLIEST, LATEST, Producer, TopicPartition
+from ottla.client.lowlevel import PRODUCER
 from ottla.connect.api import ConnectError
 from ottla.connect.connectors.mirror.clusters import Clusters, offsets_of
 from ottla.errors import ErrorCode, KafkaError

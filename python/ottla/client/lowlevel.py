@@ -1,0 +1,55 @@
+"""Building blocks for frameworks on top of the client, such as Ottla Streams and Ottla Connect.
+
+Applications need only `ottla.client`. This module adds:
+
+- Requests: `Network` (the `network` attribute of an open client) sends any Kafka request. `fetch`, `records_of`,
+  `list_offsets` and `FETCH_VERSION_MAX` read a partition without a consumer.
+- Custom group protocols: `ClassicMember` drives the state machine `Membership` (with `MemberState`, `Outcome` and
+  the clock `now_ms`). `Assignor`, `Subscriptions`, `decode_subscription` and `MalformedSubscription` cover the
+  embedded consumer protocol.
+- Records: `partition_for` is the default partitioner, and `known_timestamp` maps "no timestamp" to `None`.
+- Threads: `event_loop` is a portal to the client thread, and `Event` can be set from any thread.
+- Settings: `ADMIN`, `CONSUMER` and `PRODUCER` are the `Table`s of the Kafka properties that each client accepts.
+
+Names are imported on first use.
+"""
+
+from typing import TYPE_CHECKING
+
+from ottla._common.lazy import lazy_exports
+
+__all__ = [
+    "ADMIN", "Assignor", "CONSUMER", "ClassicMember", "Event", "FETCH_VERSION_MAX", "MalformedSubscription",
+    "MemberState", "Membership", "Network", "Outcome", "PRODUCER", "Subscriptions", "Table", "decode_subscription",
+    "event_loop", "fetch", "known_timestamp", "list_offsets", "now_ms", "partition_for", "records_of",
+]  # fmt: skip
+
+if TYPE_CHECKING:
+    from ottla.client._configuration import ADMIN, CONSUMER, PRODUCER, Table
+    from ottla.client._consumer.core.assignors import Assignor, Subscriptions
+    from ottla.client._consumer.core.consumer_protocol import MalformedSubscription, decode_subscription
+    from ottla.client._consumer.core.membership import Membership, MemberState, Outcome
+    from ottla.client._consumer.member import ClassicMember, now_ms
+    from ottla.client._network.network import Network
+    from ottla.client._network.peek import FETCH_VERSION_MAX, fetch, list_offsets, records_of
+    from ottla.client._network.signal import Event
+    from ottla.client._producer.partitioner import partition_for
+    from ottla.client._records import known_timestamp
+    from ottla.client.sync import event_loop
+else:
+    __getattr__, __dir__ = lazy_exports(
+        globals(),
+        {
+            "ottla.client._configuration": "ADMIN CONSUMER PRODUCER Table",
+            "ottla.client._consumer.core.assignors": "Assignor Subscriptions",
+            "ottla.client._consumer.core.consumer_protocol": "MalformedSubscription decode_subscription",
+            "ottla.client._consumer.core.membership": "Membership MemberState Outcome",
+            "ottla.client._consumer.member": "ClassicMember now_ms",
+            "ottla.client._network.network": "Network",
+            "ottla.client._network.peek": "FETCH_VERSION_MAX fetch list_offsets records_of",
+            "ottla.client._network.signal": "Event",
+            "ottla.client._producer.partitioner": "partition_for",
+            "ottla.client._records": "known_timestamp",
+            "ottla.client.sync": "event_loop",
+        },
+    )
