@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, Typ
 
 import trio
 
+from ottla._common.backoff import backoff
 from ottla.broker.batching import Together
 from ottla.broker.clock import instant, trio_time
 from ottla.broker.coordinator.core.replaying import to_replay
@@ -247,7 +248,7 @@ class CoordinatorRuntime(Generic[M]):
 
     async def _load(self, served: _Served[M]) -> None:
         where: dict[str, Any] = {"topic": self._topic, "partition": served.partition}
-        retry_s = LOAD_RETRY_S
+        delays_s = backoff(LOAD_RETRY_S, LOAD_RETRY_MAX_S)
         with served.scope:
             while True:
                 try:
@@ -264,8 +265,7 @@ class CoordinatorRuntime(Generic[M]):
                     if isinstance(error, ValueError):
                         break  # damage stays: the partition needs to be repaired first
                     served.settled.set()
-                    await trio.sleep(retry_s)
-                    retry_s = min(2 * retry_s, LOAD_RETRY_MAX_S)
+                    await trio.sleep(next(delays_s))
                     served.shard = self._new_shard()
                 else:
                     served.is_broken = False

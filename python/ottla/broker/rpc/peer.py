@@ -10,6 +10,7 @@ from typing import Any, Final
 import trio
 
 from ottla._auth import sasl
+from ottla._common.backoff import backoff
 from ottla._protocol.errors import MalformedMessage
 from ottla._protocol.header import decode_response_frame, encode_request_frame
 from ottla._protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
@@ -176,7 +177,7 @@ class Peer:
 
     async def run(self) -> None:
         """Connect, and connect again, until cancelled."""
-        pause_s = BACKOFF_S_MIN
+        delays_s = backoff(2 * BACKOFF_S_MIN, BACKOFF_S_MAX)
         while True:
             if not self._keeps_connected:
                 await self._wanted.wait()
@@ -184,8 +185,9 @@ class Peer:
             was_up = await self._connect_and_serve()
             self._failures += not was_up
             self._tell()
-            pause_s = BACKOFF_S_MIN if was_up else min(2 * pause_s, BACKOFF_S_MAX)
-            await trio.sleep(pause_s)
+            if was_up:
+                delays_s = backoff(BACKOFF_S_MIN, BACKOFF_S_MAX)
+            await trio.sleep(next(delays_s))
 
     async def _connect_and_serve(self) -> bool:
         """Returns when the connection has ended, or could not be made: whether it was in use."""

@@ -11,6 +11,7 @@ import trio
 
 from ottla._auth.scram import AuthenticationFailed
 from ottla._auth.tls import urlopen
+from ottla._common.backoff import backoff
 from ottla.broker.config import BrokerConfig
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.security.core.oauth import Bearer, TokenRules, check_token, read_keys
@@ -66,16 +67,16 @@ class IdentityProvider:
 
     async def run(self) -> None:
         """Keep the keys new until cancelled."""
-        retry_s = self._retry_s
+        delays_s = backoff(self._retry_s, self._retry_max_s)
         while True:
             self._is_wanted = trio.Event()
             try:
                 data = await in_thread(partial(self._fetch))
                 self._keys = read_keys(data)
-                wait_s, retry_s = self._refresh_s, self._retry_s
+                wait_s, delays_s = self._refresh_s, backoff(self._retry_s, self._retry_max_s)
             except Exception as error:  # whatever the provider answers, the broker goes on
                 log.warning("keys_not_fetched", listener=self._name, reason=str(error))
-                wait_s, retry_s = retry_s, min(retry_s * 2, self._retry_max_s)
+                wait_s = next(delays_s)
             self.has_tried.set()
             with trio.move_on_after(wait_s):
                 await trio.sleep(min(_PAUSE_S, wait_s))

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
+from ottla._common.backoff import backoff
 from ottla._native import build_batch, decode_batches
 from ottla._protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
 from ottla.broker.clock import wall_ms
@@ -89,7 +90,7 @@ class DeadLetters:
         """
         source = Source(led.topic, led.key.partition, led.key.group_id)
         runs: list[Run] = []
-        reason, retry_s = "", RETRY_MIN_S
+        reason, delays_s = "", backoff(RETRY_MIN_S, RETRY_MAX_S)
         while led.error is None:
             # What could not be written is not forgotten with the beginning of the log.
             runs = runs or _first(led.machine.dead_letters())
@@ -104,15 +105,14 @@ class DeadLetters:
                     reason = str(error)
                     held = sum(run.size for run in led.machine.dead_letters())
                     log.warning("dead_letters_not_written", **source._asdict(), held_records=held, reason=reason)
-                with trio.move_on_after(retry_s):
+                with trio.move_on_after(next(delays_s)):
                     await changed.wait()
-                retry_s = min(retry_s * 2, RETRY_MAX_S)
                 continue
             if reason:
                 log.info("dead_letters_written_again", **source._asdict())
             led.machine.on_dead_letters(runs)
             on_done()
-            runs, reason, retry_s = [], "", RETRY_MIN_S
+            runs, reason, delays_s = [], "", backoff(RETRY_MIN_S, RETRY_MAX_S)
 
     async def _write(self, led: LedSharePartition, source: Source, runs: Sequence[Run]) -> None:
         """Write the dead letters of some runs. Raises: KafkaError, OSError."""

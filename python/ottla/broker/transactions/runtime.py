@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import trio
 
+from ottla._common.backoff import backoff
 from ottla._common.topics import TRANSACTION_STATE
 from ottla._native import DataPlane
 from ottla._protocol.messages.create_topics import CreateTopicsRequest, CreateTopicsResponse
@@ -255,7 +256,7 @@ class TransactionCoordinator:
         """
         left = set(ending.partitions)
         told: Mapping[TopicPartition, ErrorCode] = {}
-        pause_ms = RETRY_MS_MIN
+        delays_ms = backoff(RETRY_MS_MIN, RETRY_MS_MAX)
         while left:
             if self.topic.leader_epoch(partition) != epoch:
                 return False
@@ -274,8 +275,7 @@ class TransactionCoordinator:
                     log.warning("marker_not_written", reason=error.name, is_open=at in left, **about)
             told = results
             if left:
-                await trio.sleep(pause_ms / 1000)
-                pause_ms = min(2 * pause_ms, RETRY_MS_MAX)
+                await trio.sleep(next(delays_ms) / 1000)
         return True
 
     def _is_settled(self, at: TopicPartition, error: ErrorCode, ending: Ending) -> bool:

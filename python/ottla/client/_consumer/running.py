@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, get_args
 import anyio
 import anyio.abc
 
+from ottla._common.backoff import backoff
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import ConsumerRecord
 from ottla.client._consumer.core.progress import Progress
@@ -173,7 +174,7 @@ class Runner:
 
     async def _handle(self, record: ConsumerRecord) -> None:
         """Raises: what the handler raises the last time, unless there is a topic for dead letters."""
-        left, backoff_ms = self._retry.attempts, self._retry.backoff_ms
+        left, delays_ms = self._retry.attempts, backoff(self._retry.backoff_ms, self._retry.backoff_max_ms)
         while True:
             try:
                 with handling(record):
@@ -190,8 +191,7 @@ class Runner:
                     return
                 log.warning("the record of %s is handled again: %r", where, error)
             left -= 1
-            await anyio.sleep(backoff_ms / 1000)
-            backoff_ms = min(2 * backoff_ms, self._retry.backoff_max_ms)
+            await anyio.sleep(next(delays_ms) / 1000)
 
     async def _commit_regularly(self) -> None:
         while True:

@@ -14,6 +14,7 @@ from typing import Any, Final, Generic, Literal, NamedTuple, Self, Unpack
 
 import anyio
 
+from ottla._common.backoff import backoff
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import ConsumerRecord, FetchedRecords
 from ottla._protocol.messages.share_acknowledge import ShareAcknowledgeResponse
@@ -34,7 +35,7 @@ from ottla.client._security_settings import SecuritySettings
 from ottla.errors import ErrorCode, KafkaError
 
 CLOSE_TIMEOUT_S: Final = 5.0
-EAGER_MS: Final = 50
+UNASSIGNED_HEARTBEAT_MS: Final = 100.0
 """Until the first look for an assignment, then twice as long each time."""
 TOLD_S: Final = 1.0
 """How long acknowledgements may wait for a fetch that takes them along."""
@@ -445,7 +446,7 @@ class ShareConsumer(Client, Generic[K, V]):
 
     async def _keep_membership(self, network: Network) -> None:
         """Send heartbeats, from the first subscription to the end."""
-        membership, eager_ms = self._membership, EAGER_MS
+        membership, delays_ms = self._membership, backoff(UNASSIGNED_HEARTBEAT_MS)
         while True:
             if not membership.topics:
                 await self._subscribed.wait()
@@ -470,8 +471,10 @@ class ShareConsumer(Client, Generic[K, V]):
                 continue
             self._news.notify()
             # Partitions that nobody has read yet are assigned a moment after the first member has come.
-            eager_ms = min(2 * eager_ms, membership.interval_ms) if not membership.assignment else EAGER_MS
-            with anyio.move_on_after((membership.interval_ms if membership.assignment else eager_ms) / 1000):
+            if membership.assignment:
+                delays_ms = backoff(UNASSIGNED_HEARTBEAT_MS)
+            delay_ms = math.inf if membership.assignment else next(delays_ms)
+            with anyio.move_on_after(min(delay_ms, membership.interval_ms) / 1000):
                 await self._subscribed.wait()
 
     async def _learn_names(self, network: Network) -> None:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import anyio
 
+from ottla._common.backoff import backoff
 from ottla._protocol.messages.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
 from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from ottla._protocol.versions import ApiKey
@@ -285,7 +286,7 @@ class Network:
         limit_ms = self.request_timeout_ms if timeout_ms is None else timeout_ms
         last: KafkaError | None = None
         with anyio.move_on_after(limit_ms / 1000):
-            backoff_ms = RETRY_BACKOFF_MIN_MS
+            delays_ms = backoff(RETRY_BACKOFF_MIN_MS, RETRY_BACKOFF_MAX_MS)
             while True:
                 try:
                     if isinstance(last, ConnectionLost) and self._lost_nodes and not self._is_refreshing_after_loss:
@@ -295,8 +296,7 @@ class Network:
                     if not error.retriable:
                         raise
                     last = error
-                await anyio.sleep(backoff_ms / 1000)
-                backoff_ms = min(backoff_ms * 2, RETRY_BACKOFF_MAX_MS)
+                await anyio.sleep(next(delays_ms) / 1000)
         silent = silent or ", ".join(f"{host}:{port}" for host, port in self._servers) + ": "
         raise last or self.trouble or ConnectionLost(f"{silent}no answer came within {limit_ms} ms")
 

@@ -10,6 +10,7 @@ from typing import Any, Final, TypeVar
 
 import trio
 
+from ottla._common.backoff import backoff
 from ottla.connect.api import RetriableError, SinkTask, SourceTask
 from ottla.connect.pipeline import StageError
 
@@ -64,20 +65,21 @@ class Retries:
         self._timeout_ms, self._delay_ms_max = timeout_ms, delay_ms_max
 
     async def __call__(self, call: Callable[[], Awaitable[Any]], pause: Pause) -> Any:
-        delay_ms = RETRY_FIRST_MS
+        delays_ms = backoff(RETRY_FIRST_MS, self._delay_ms_max)
         while True:
+            delay_ms = next(delays_ms)
             try:
                 return await call()
             except RetriableError as error:
                 log.warning("trying again in %g s: %s", delay_ms / 1000, error)
             await pause(delay_ms / 1000)
-            delay_ms = min(delay_ms * 2, self._delay_ms_max)
 
     async def convert(self, convert: Callable[[], T], pause: Pause) -> T:
         """Raises StageError."""
         deadline: float | None = None
-        delay_ms = RETRY_FIRST_MS
+        delays_ms = backoff(RETRY_FIRST_MS, self._delay_ms_max)
         while True:
+            delay_ms = next(delays_ms)
             try:
                 return convert()
             except StageError as error:
@@ -87,7 +89,6 @@ class Retries:
                 if self._timeout_ms >= 0 and trio.current_time() + delay_ms / 1000 > deadline:
                     raise
             await pause(delay_ms / 1000)
-            delay_ms = min(delay_ms * 2, self._delay_ms_max)
 
 
 def described(error: BaseException) -> str:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final
+
+from ottla._common.backoff import backoff
 
 HEALTHY_AFTER_MS: Final = 60_000
 """Whoever has worked for so long begins anew with short pauses."""
@@ -31,7 +34,8 @@ class Restarts:
         if self._count >= self.restarts_max:
             return None
         self._count += 1
-        return int(min(self.delay_ms * 2 ** (self._count - 1), self.delay_ms_max))
+        delays_ms = backoff(min(self.delay_ms, self.delay_ms_max), self.delay_ms_max)
+        return int(next(islice(delays_ms, self._count - 1, None)))
 
     def forget(self) -> None:
         """Somebody restarts the task by hand."""

@@ -11,6 +11,7 @@ import anyio
 import httpx
 
 from ottla._auth.tls import client_context
+from ottla._common.backoff import backoff
 from ottla.connect.api import (
     ConfigError,
     ConnectError,
@@ -124,9 +125,10 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
             log.warning("%s is left out: %s", place, error)
 
     async def _send(self, batch: Sequence[Action]) -> None:
+        delays_ms = backoff(self.config.retry_backoff_ms)
         for attempt in range(self.config.max_retries + 1):
             if attempt:
-                await anyio.sleep(self.config.retry_backoff_ms * 2 ** (attempt - 1) / 1000)
+                await anyio.sleep(next(delays_ms) / 1000)
             try:
                 answer = await self._post(batch)
             except RetriableError:
