@@ -15,10 +15,9 @@ import pytest
 from kafka import KafkaConsumer, KafkaProducer
 from kafka.errors import TopicAuthorizationFailedError
 
-from ottla._auth.acl import NO_ID, Operation, PatternType, Permission, ResourceType
+from ottla._auth.acl import Acl, Operation, PatternType, Permission, ResourceType
 from ottla._auth.jaas import parse_login
 from ottla._config.properties import parse_properties
-from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
 from ottla.broker.security.secured import ADMIN, secure
 from ottla.client import Admin
 from ottla.client._environment import CONFIG_VARIABLE
@@ -57,17 +56,16 @@ async def _prepare(bootstrap: str) -> None:
     async with Admin(bootstrap) as admin:
         for mechanism in MECHANISMS[1:]:
             await admin.access.set_password(ALICE, PASSWORD, mechanism=mechanism)
-        await admin.acls.create(
+        await admin.access.create_acls(
             [
-                AccessControlEntryRecord(
-                    id=NO_ID,
-                    resource_type=kind,
-                    resource_name="open",
-                    pattern_type=PatternType.PREFIXED,
+                Acl(
+                    resource=kind,
+                    name="open",
+                    pattern=PatternType.PREFIXED,
                     principal=f"User:{ALICE}",
                     host="*",
                     operation=Operation.ALL,
-                    permission_type=Permission.ALLOW,
+                    permission=Permission.ALLOW,
                 )
                 for kind in (ResourceType.TOPIC, ResourceType.GROUP)
             ]

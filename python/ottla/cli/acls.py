@@ -8,18 +8,16 @@ import typer
 
 from ottla._auth.acl import (
     CLUSTER_NAME,
-    NO_ID,
     WILDCARD,
+    Acl,
     AclFilter,
     Operation,
     PatternType,
     Permission,
     ResourceType,
     describe_acl,
-    name_of,
 )
 from ottla._auth.principals import USER
-from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
 from ottla.cli.clients import open_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
 from ottla.cli.output import print_done, print_rows, run
@@ -78,16 +76,13 @@ def list_acls(
 
     Example: ottla acls list --resource topic:clicks
     """
-    meant = AclFilter(principal=None if user is None else principal_of(user))
-    if resource is not None:
-        kind, _, name = resource_of(resource)
-        meant = AclFilter(
-            principal=meant.principal, resource_type=kind, resource_name=name, pattern_type=PatternType.MATCH
-        )
+    principal = None if user is None else principal_of(user)
+    kind, _, name = (None, None, None) if resource is None else resource_of(resource)
+    pattern = None if resource is None else PatternType.MATCH
 
-    async def main() -> list[AccessControlEntryRecord]:
+    async def main() -> list[Acl]:
         async with open_admin(bootstrap_server) as admin:
-            return await admin.acls.describe(meant)
+            return await admin.access.acls(resource=kind, name=name, pattern=pattern, principal=principal)
 
     rows = [_row(acl) for acl in run(main)]
     rows.sort(key=lambda row: [str(value) for value in row.values()])
@@ -95,13 +90,13 @@ def list_acls(
     print_rows(rows, columns, as_json=as_json, empty="There are no ACLs.")
 
 
-def _row(acl: AccessControlEntryRecord) -> dict[str, Any]:
-    name = acl.resource_name + (WILDCARD if acl.pattern_type == PatternType.PREFIXED else "")
+def _row(acl: Acl) -> dict[str, Any]:
+    name = acl.name + (WILDCARD if acl.pattern == PatternType.PREFIXED else "")
     return {
         "user": acl.principal.removeprefix(f"{USER}:"),
-        "permission": name_of(Permission, acl.permission_type).lower(),
-        "operation": name_of(Operation, acl.operation).lower().replace("_", "-"),
-        "resource": f"{name_of(ResourceType, acl.resource_type).lower().replace('_', '-')}:{name}",
+        "permission": acl.permission.name.lower(),
+        "operation": acl.operation.name.lower().replace("_", "-"),
+        "resource": f"{acl.resource.name.lower().replace('_', '-')}:{name}",
         "host": acl.host,
     }
 
@@ -121,20 +116,19 @@ def add(
     Example: ottla acls add alice read topic:clicks
     """
     kind, pattern, name = resource_of(resource)
-    acl = AccessControlEntryRecord(
-        id=NO_ID,
-        resource_type=kind,
-        resource_name=name,
-        pattern_type=pattern,
+    acl = Acl(
+        resource=kind,
+        name=name,
+        pattern=pattern,
         principal=principal_of(user),
         host=host,
         operation=operation_of(operation),
-        permission_type=Permission.DENY if deny else Permission.ALLOW,
+        permission=Permission.DENY if deny else Permission.ALLOW,
     )
 
     async def main() -> None:
         async with open_admin(bootstrap_server) as admin:
-            await admin.acls.create([acl])
+            await admin.access.create_acls([acl])
 
     run(main)
     print_done(f"An ACL {describe_acl(acl)}.", as_json=as_json, **_row(acl))
@@ -163,7 +157,7 @@ def remove(
 
     async def main() -> int:
         async with open_admin(bootstrap_server) as admin:
-            return await admin.acls.delete(meant)
+            return await admin.access.delete_acls([meant])
 
     count = run(main)
     if not count:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import typer
 
-from ottla._auth.acl import WILDCARD, AclFilter, Authorizer, Decision, PatternType
+from ottla._auth.acl import WILDCARD, PatternType
 from ottla.broker.config import AUTHORIZER_KEYS
 from ottla.broker.config.protection import allows_without_acl, super_users
+from ottla.broker.security.core.authorizer import Authorizer, Decision
 from ottla.cli.acls import Host, OperationName, Resource, User, operation_of, principal_of, resource_of
 from ottla.cli.clients import open_admin
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, Bootstrap
@@ -51,8 +52,8 @@ def can(
 
     async def main() -> tuple[Decision, list[str]]:
         async with open_admin(bootstrap_server) as admin:
-            meant = AclFilter(resource_type=kind, resource_name=name, pattern_type=PatternType.MATCH)
-            acls, settings = await admin.acls.describe(meant), await _authorizer_settings(admin)
+            acls = await admin.access.acls(resource=kind, name=name, pattern=PatternType.MATCH)
+            settings = await _authorizer_settings(admin)
         known = {key: value for key, value in settings.items() if value is not None}
         authorizer = Authorizer(
             acls, super_users=super_users(known), allow_everyone_if_no_acl_found=allows_without_acl(known)

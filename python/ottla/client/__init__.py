@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 from ottla._common.lazy import lazy_exports
 
 __all__ = [
-    "AccessClient", "Acl", "AclOperation", "AclPattern", "AclPermission", "AclResource", "Admin", "AlterOperation",
-    "Batches", "Broker", "ClientStatistics", "ClosedClient", "ClusterClient", "ClusterDescription", "Compression",
-    "ConfigEntry", "ConfigSource", "ConfigsClient", "ConnectionLost", "Consumer", "ConsumerRecord", "CreatedTopic",
-    "DecodeError", "DelegationToken", "Deliveries", "Delivery", "EARLIEST", "Feature", "ForkedClient",
+    "AccessClient", "Acl", "AclFilter", "AclOperation", "AclPattern", "AclPermission", "AclResource", "Admin",
+    "AlterOperation", "Batches", "Broker", "ClientStatistics", "ClosedClient", "ClusterClient", "ClusterDescription",
+    "Compression", "ConfigEntry", "ConfigSource", "ConfigsClient", "ConnectionLost", "Consumer", "ConsumerRecord",
+    "CreatedTopic", "DecodeError", "DelegationToken", "Deliveries", "Delivery", "EARLIEST", "Feature", "ForkedClient",
     "GroupDescription", "GroupListing", "GroupMember", "GroupsClient", "Headers", "InvalidServers", "LATEST",
     "ListedOffset", "LogDirDescription", "MAX_TIMESTAMP", "NewTopic", "OffsetAndMetadata", "OffsetsClient",
     "PartitionLag", "PartitionView", "Producer", "ProducerRecord", "ProducerState", "QuorumDescription",
@@ -23,9 +23,10 @@ __all__ = [
 ]  # fmt: skip
 
 if TYPE_CHECKING:
+    from ottla._auth.acl import Acl, AclFilter
     from ottla._common.topic_partition import TopicPartition
     from ottla._native import ConsumerRecord, Delivery, RecordSlice
-    from ottla.client._admin.access import AccessClient, Acl, AclOperation, AclPattern, AclPermission, AclResource
+    from ottla.client._admin.access import AccessClient, AclOperation, AclPattern, AclPermission, AclResource
     from ottla.client._admin.admin import Admin, ClusterDescription, LogDirDescription
     from ottla.client._admin.cluster import ClusterClient, Feature, QuorumDescription, QuorumReplica
     from ottla.client._admin.configs import AlterOperation, ConfigEntry, ConfigsClient, ConfigSource, ResourceType
@@ -57,9 +58,10 @@ else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
+            "ottla._auth.acl": "Acl AclFilter",
             "ottla._common.topic_partition": "TopicPartition",
             "ottla._native": "ConsumerRecord Delivery RecordSlice",
-            "ottla.client._admin.access": "AccessClient Acl AclOperation AclPattern AclPermission AclResource",
+            "ottla.client._admin.access": "AccessClient AclOperation AclPattern AclPermission AclResource",
             "ottla.client._admin.admin": "Admin ClusterDescription LogDirDescription",
             "ottla.client._admin.cluster": "ClusterClient Feature QuorumDescription QuorumReplica",
             "ottla.client._admin.configs": "AlterOperation ConfigEntry ConfigsClient ConfigSource ResourceType",
@@ -69,7 +71,9 @@ else:
             "ottla.client._admin.replicas": "Reassignment ReplicaLogDir ReplicasClient",
             "ottla.client._admin.tokens": "DelegationToken TokensClient",
             "ottla.client._admin.topics": "CreatedTopic NewTopic TopicsClient",
-            "ottla.client._admin.transactions": "ProducerState TransactionDescription TransactionListing TransactionsClient",
+            "ottla.client._admin.transactions": (
+                "ProducerState TransactionDescription TransactionListing TransactionsClient"
+            ),
             "ottla.client._consumer.consumer": "Batches Consumer",
             "ottla.client._consumer.decoding": "DecodeError",
             "ottla.client._consumer.running": "Retry",

@@ -4,16 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ottla._auth.acl import (
-    NO_ID,
-    AclFilter,
-    Authorizer,
-    Operation,
-    PatternType,
-    Permission,
-    ResourceType,
-)
-from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
+from ottla._auth.acl import Acl, AclFilter, Operation, PatternType, Permission, ResourceType
+from ottla.broker.security.core.authorizer import Authorizer
 
 TOPIC = ResourceType.TOPIC
 
@@ -27,16 +19,15 @@ def acl(
     principal: str = "User:alice",
     host: str = "*",
     kind: ResourceType = TOPIC,
-) -> AccessControlEntryRecord:
-    return AccessControlEntryRecord(
-        id=NO_ID,
-        resource_type=kind,
-        resource_name=name,
-        pattern_type=PatternType.PREFIXED if prefixed else PatternType.LITERAL,
+) -> Acl:
+    return Acl(
+        resource=kind,
+        name=name,
+        pattern=PatternType.PREFIXED if prefixed else PatternType.LITERAL,
         principal=principal,
         host=host,
         operation=operation,
-        permission_type=Permission.DENY if deny else Permission.ALLOW,
+        permission=Permission.DENY if deny else Permission.ALLOW,
     )
 
 
@@ -119,7 +110,7 @@ def test_only_resources_without_any_acl_may_be_open() -> None:
         ([acl(Operation.ALL, "*"), acl(Operation.ALL, "*", deny=True)], False),
     ],
 )
-def test_whether_there_is_any_resource_to_write_to(acls: list[AccessControlEntryRecord], expected: bool) -> None:
+def test_whether_there_is_any_resource_to_write_to(acls: list[Acl], expected: bool) -> None:
     assert Authorizer(acls).allows_any("User:alice", "::1", Operation.WRITE, TOPIC) is expected
 
 
@@ -127,7 +118,7 @@ def test_filters_name_acls_or_resources() -> None:
     literal, prefixed, every = acl(), acl(name="cl", prefixed=True), acl(name="*")
     acls = [literal, prefixed, every, acl(name="other")]
 
-    def found(**fields: object) -> list[AccessControlEntryRecord]:
+    def found(**fields: object) -> list[Acl]:
         return [each for each in acls if AclFilter(**fields).matches(each)]  # type: ignore[arg-type]
 
     assert found(resource_name="clicks") == [literal]

@@ -6,12 +6,12 @@ from uuid import UUID
 
 import pytest
 
-from ottla._auth.acl import NO_ID, Authorizer, Operation, PatternType, Permission, ResourceType
+from ottla._auth.acl import Acl, Operation, PatternType, Permission, ResourceType
 from ottla._protocol.messages import streams_group_describe as streams
 from ottla._protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
 from ottla._protocol.versions import ApiKey
-from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
 from ottla.broker.security.core.authorization import Asked
+from ottla.broker.security.core.authorizer import Authorizer
 from ottla.broker.security.core.rules import rule_of
 from ottla.errors import ErrorCode
 
@@ -19,15 +19,14 @@ from ottla.errors import ErrorCode
 def by_ann(api: ApiKey, version: int) -> Asked:
     """Ann may describe the group and the topic `open`. The broker knows no topic."""
     acls = [
-        AccessControlEntryRecord(
-            id=NO_ID,
-            resource_type=kind,
-            resource_name="open",
-            pattern_type=PatternType.LITERAL,
+        Acl(
+            resource=kind,
+            name="open",
+            pattern=PatternType.LITERAL,
             principal="User:ann",
             host="*",
             operation=Operation.DESCRIBE,
-            permission_type=Permission.ALLOW,
+            permission=Permission.ALLOW,
         )
         for kind in (ResourceType.GROUP, ResourceType.TOPIC)
     ]

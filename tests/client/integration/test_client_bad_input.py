@@ -17,8 +17,7 @@ from typing import Any
 import pytest
 
 import ottla
-from ottla.client import ClosedClient, TopicPartition
-from ottla.client._admin.access import Acl, AclOperation, AclPermission, AclResource
+from ottla.client import Acl, AclOperation, AclPermission, AclResource, ClosedClient, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer, ShareConsumer
 from ottla.errors import AuthenticationError, AuthorizationError, KafkaError, UnsupportedVersionError
 from ottla.testing.embedded import EmbeddedBroker

@@ -21,7 +21,7 @@ _MISSING: Final[Mapping[str, str]] = {
 """What a key needs, if it says anything but its default."""
 AUTHORIZER: Final = "authorizer.class.name"
 STANDARD_AUTHORIZER: Final = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
-"""Kafka's own authorizer; its rules are in `ottla._auth.acl`."""
+"""Kafka's own authorizer; its rules are in `ottla.broker.security.core.authorizer`."""
 _ASK_FOR_NOTHING: Final[Mapping[str, str]] = {"super.users": "", "allow.everyone.if.no.acl.found": "true"}
 """Of an authorizer's own keys, which are none of the broker's."""
 _LISTENER_PREFIX: Final = re.compile(r"listener\.name\.[^.]+\.")

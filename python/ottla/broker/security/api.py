@@ -54,7 +54,7 @@ async def handle_describe_acls(context: RequestContext, request: DescribeAclsReq
     )
     resources: dict[tuple[int, str, int], list[AclDescription]] = {}
     for acl in context.broker.metadata.image.held_by(AccessControlEntryRecord):
-        if meant.matches(acl):
+        if meant.matches(acl.as_acl()):
             resources.setdefault((acl.resource_type, acl.resource_name, acl.pattern_type), []).append(
                 AclDescription(
                     principal=acl.principal,

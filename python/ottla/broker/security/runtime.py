@@ -1,4 +1,4 @@
-"""Who may do what on this broker: the shell around `ottla._auth.acl` and its table of rules.
+"""Who may do what on this broker: the shell around `Authorizer` and its table of rules.
 
 Requests that Python answers are checked in dispatch. For Produce and Fetch the data plane asks what a principal may do
 at an address, once for each topic, and keeps the answers until an ACL changes. Each pair of principal and address has a
@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, fields, is_dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from ottla._auth.acl import CLUSTER_NAME, NO_ID, Authorizer, Operation, ResourceType
+from ottla._auth.acl import CLUSTER_NAME, NO_ID, Operation, ResourceType
 from ottla._protocol.versions import ApiKey
 from ottla.broker.config import BrokerConfig
 from ottla.broker.config.protection import AUTHORIZER, allows_without_acl, is_authorizer, super_users
@@ -21,6 +21,7 @@ from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.security.core.authorization import Asked, Verdict
+from ottla.broker.security.core.authorizer import Authorizer
 from ottla.broker.security.core.rules import rule_of
 from ottla.broker.security.forwarding import Requester
 
@@ -138,7 +139,7 @@ class AclView:
             return False
         self._acls = acls
         self.authorizer = Authorizer(
-            image.held_by(AccessControlEntryRecord),
+            (record.as_acl() for record in image.held_by(AccessControlEntryRecord)),
             super_users=self._super_users,
             allow_everyone_if_no_acl_found=self._opens,
         )

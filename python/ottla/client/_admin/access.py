@@ -5,10 +5,9 @@ from __future__ import annotations
 import hashlib
 import secrets
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
-from ottla._auth.acl import NO_ID, AclFilter
+from ottla._auth.acl import Acl, AclFilter, acl_of
 from ottla._auth.acl import Operation as AclOperation
 from ottla._auth.acl import PatternType as AclPattern
 from ottla._auth.acl import Permission as AclPermission
@@ -22,76 +21,79 @@ from ottla._protocol.messages.alter_user_scram_credentials import (
     ScramCredentialDeletion,
     ScramCredentialUpsertion,
 )
+from ottla._protocol.messages.create_acls import AclCreation, CreateAclsRequest
+from ottla._protocol.messages.delete_acls import DeleteAclsFilter, DeleteAclsRequest, DeleteAclsResponse
+from ottla._protocol.messages.describe_acls import DescribeAclsRequest, DescribeAclsResponse
 from ottla._protocol.messages.describe_user_scram_credentials import (
     DescribeUserScramCredentialsRequest,
     DescribeUserScramCredentialsResponse,
     UserName,
 )
 from ottla._protocol.versions import ApiKey
-from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
-from ottla.client._admin.acls import AclsClient
 from ottla.client._network.network import Network
-from ottla.client._results import check_each
+from ottla.client._results import check, check_each
 from ottla.errors import ErrorCode, KafkaError
+
+__all__ = ["AccessClient", "AclOperation", "AclPattern", "AclPermission", "AclResource"]
 
 MECHANISMS: Final = {"SCRAM-SHA-256": 1, "SCRAM-SHA-512": 2}
 ITERATIONS: Final = 8192
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Acl:
-    """`principal` is `User:ann`, or `User:*` for everybody."""
-
-    resource: AclResource
-    name: str
-    principal: str
-    operation: AclOperation
-    permission: AclPermission = AclPermission.ALLOW
-    host: str = "*"
-    pattern: AclPattern = AclPattern.LITERAL
-
-
 class AccessClient:
     def __init__(self, network: Network) -> None:
-        self._network, self._acls = network, AclsClient(network)
+        self._network = network
 
     async def acls(
         self,
         *,
         resource: AclResource | None = None,
         name: str | None = None,
+        pattern: AclPattern | None = None,
         principal: str | None = None,
         operation: AclOperation | None = None,
     ) -> list[Acl]:
-        """Those that fit; None fits all. Raises KafkaError (SECURITY_DISABLED: the brokers have no authorizer)."""
-        found = await self._acls.describe(
-            AclFilter(
-                resource_type=resource or AclResource.ANY,
-                resource_name=name,
-                principal=principal,
-                operation=operation or AclOperation.ANY,
-            )
+        request = DescribeAclsRequest(
+            resource_type_filter=resource or AclResource.ANY,
+            resource_name_filter=name,
+            pattern_type_filter=pattern or AclPattern.ANY,
+            principal_filter=principal,
+            host_filter=None,
+            operation=operation or AclOperation.ANY,
+            permission_type=AclPermission.ANY,
         )
+        response: DescribeAclsResponse = await self._network.send_any(ApiKey.DESCRIBE_ACLS, request)
+        if response.error_code is not ErrorCode.NONE:
+            raise KafkaError(response.error_code, response.error_message)
         return [
-            Acl(
-                resource=AclResource(acl.resource_type),
-                name=acl.resource_name,
-                pattern=AclPattern(acl.pattern_type),
-                principal=acl.principal,
-                host=acl.host,
-                operation=AclOperation(acl.operation),
-                permission=AclPermission(acl.permission_type),
+            acl_of(
+                r.resource_type, r.resource_name, r.pattern_type, a.principal, a.host, a.operation, a.permission_type
             )
-            for acl in found
+            for r in response.resources
+            for a in r.acls
         ]
 
     async def create_acls(self, acls: Sequence[Acl]) -> None:
-        """Raises KafkaError, whose `errors` has the refused ACLs by their index; the others were created."""
-        await self._acls.create([AccessControlEntryRecord(id=NO_ID, **_fields(acl)) for acl in acls])
+        creations = tuple(
+            AclCreation(
+                resource_type=acl.resource,
+                resource_name=acl.name,
+                resource_pattern_type=acl.pattern,
+                principal=acl.principal,
+                host=acl.host,
+                operation=acl.operation,
+                permission_type=acl.permission,
+            )
+            for acl in acls
+        )
+        response = await self._network.send_any(ApiKey.CREATE_ACLS, CreateAclsRequest(creations=creations))
+        check_each(dict(enumerate(response.results)), "ACL")
 
-    async def delete_acls(self, acls: Sequence[Acl]) -> int:
-        """Returns how many there were. Raises KafkaError, as `create_acls`."""
-        return sum([await self._acls.delete(AclFilter(**_fields(acl))) for acl in acls])
+    async def delete_acls(self, acls: Sequence[Acl | AclFilter]) -> int:
+        request = DeleteAclsRequest(filters=tuple(map(_deletion, acls)))
+        response: DeleteAclsResponse = await self._network.send_any(ApiKey.DELETE_ACLS, request)
+        check_each(dict(enumerate(response.filter_results)), "ACL")
+        return len({acl for result in response.filter_results for acl in result.matching_acls})
 
     async def users(self, *names: str) -> dict[str, dict[str, int]]:
         """The mechanisms of SCRAM users, or of these, with the iterations of each."""
@@ -99,7 +101,7 @@ class AccessClient:
         response: DescribeUserScramCredentialsResponse = await self._network.send_any(
             ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, DescribeUserScramCredentialsRequest(users=wanted)
         )
-        _check(response.error_code, response.error_message, "DescribeUserScramCredentials")
+        check(response, "DescribeUserScramCredentials")
         by_number = {number: name for name, number in MECHANISMS.items()}
         check_each({result.user: result for result in response.results}, "user")
         return {r.user: {by_number[i.mechanism]: i.iterations for i in r.credential_infos} for r in response.results}
@@ -122,14 +124,14 @@ class AccessClient:
             ApiKey.ALTER_USER_SCRAM_CREDENTIALS, request
         )
         for result in response.results:
-            _check(result.error_code, result.error_message, f"user {result.user!r}")
+            check(result, f"user {result.user!r}")
 
     async def quotas(self) -> dict[tuple[tuple[str, str | None], ...], dict[str, float]]:
         """All quotas by whose they are: `(("user", "ann"), ("client-id", None))`; None is the default of that kind."""
         response: describing.DescribeClientQuotasResponse = await self._network.send_any(
             ApiKey.DESCRIBE_CLIENT_QUOTAS, describing.DescribeClientQuotasRequest()
         )
-        _check(response.error_code, response.error_message, "DescribeClientQuotas")
+        check(response, "DescribeClientQuotas")
         return {
             tuple((one.entity_type, one.entity_name) for one in entry.entity): {v.key: v.value for v in entry.values}
             for entry in response.entries or ()
@@ -148,22 +150,16 @@ class AccessClient:
             ApiKey.ALTER_CLIENT_QUOTAS, altering.AlterClientQuotasRequest(entries=(entry,))
         )
         for result in response.entries:
-            _check(result.error_code, result.error_message, f"quotas of {dict(whose)}")
+            check(result, f"quotas of {dict(whose)}")
 
 
-def _fields(acl: Acl) -> dict[str, Any]:
-    """Its fields by the names of the metadata."""
-    return {
-        "resource_type": acl.resource,
-        "resource_name": acl.name,
-        "pattern_type": acl.pattern,
-        "principal": acl.principal,
-        "host": acl.host,
-        "operation": acl.operation,
-        "permission_type": acl.permission,
-    }
-
-
-def _check(code: ErrorCode, message: str | None, what: str) -> None:
-    if code is not ErrorCode.NONE:
-        raise KafkaError(code, f"{what}: {message or code.name}")
+def _deletion(acl: Acl | AclFilter) -> DeleteAclsFilter:
+    return DeleteAclsFilter(
+        resource_type_filter=acl.resource if isinstance(acl, Acl) else acl.resource_type,
+        resource_name_filter=acl.name if isinstance(acl, Acl) else acl.resource_name,
+        pattern_type_filter=acl.pattern if isinstance(acl, Acl) else acl.pattern_type,
+        principal_filter=acl.principal,
+        host_filter=acl.host,
+        operation=acl.operation,
+        permission_type=acl.permission if isinstance(acl, Acl) else acl.permission_type,
+    )

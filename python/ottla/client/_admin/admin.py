@@ -18,7 +18,6 @@ from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from ottla.client._admin.access import AccessClient
-    from ottla.client._admin.acls import AclsClient
     from ottla.client._admin.cluster import ClusterClient
     from ottla.client._admin.configs import ConfigsClient
     from ottla.client._admin.groups import GroupsClient
@@ -95,12 +94,6 @@ class Admin(Client):
         from ottla.client._admin.transactions import TransactionsClient
 
         return TransactionsClient(self.network)
-
-    @cached_property
-    def acls(self) -> AclsClient:
-        from ottla.client._admin.acls import AclsClient
-
-        return AclsClient(self.network)
 
     @cached_property
     def access(self) -> AccessClient:

@@ -90,7 +90,7 @@ class ConfigsClient:
             lambda: self._network.send(node_id, ApiKey.DESCRIBE_CONFIGS, request)
         )
         result = response.results[0]
-        _check(result.error_code, result.error_message, kind, name)
+        check(result, f"{kind.name.lower()} {name!r}")
         return [
             ConfigEntry(
                 name=c.name,
@@ -126,7 +126,7 @@ class ConfigsClient:
             lambda: self._network.send(node_id, ApiKey.INCREMENTAL_ALTER_CONFIGS, request)
         )
         result = response.responses[0]
-        _check(result.error_code, result.error_message, kind, name)
+        check(result, f"{kind.name.lower()} {name!r}")
 
     async def list_resources(self, *kinds: ResourceType) -> list[tuple[ResourceType, str]]:
         """The resources that have a configuration, of these kinds or of all (KIP-1142). Raises KafkaError."""
@@ -151,8 +151,3 @@ def _operation(change: str | tuple[AlterOperation, str | None] | None) -> tuple[
     if isinstance(change, tuple):
         return change
     return AlterOperation.DELETE if change is None else AlterOperation.SET, change
-
-
-def _check(code: ErrorCode, message: str | None, kind: ResourceType, name: str) -> None:
-    if code is not ErrorCode.NONE:
-        raise KafkaError(code, f"{kind.name.lower()} {name!r}: {message or code.name}")

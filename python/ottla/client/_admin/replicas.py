@@ -77,7 +77,7 @@ class ReplicasClient:
             topic_partitions=topics, timeout_ms=timeout_ms, election_type=int(unclean)
         )
         response: electing.ElectLeadersResponse = await self._network.send_any(ApiKey.ELECT_LEADERS, request)
-        _check(response.error_code, None, "ElectLeaders")
+        check(response, "ElectLeaders")
         return {
             TopicPartition(topic.topic, row.partition_id): KafkaError(row.error_code, row.error_message)
             for topic in response.replica_election_results
@@ -104,7 +104,7 @@ class ReplicasClient:
         response: AlterPartitionReassignmentsResponse = await self._network.send_any(
             ApiKey.ALTER_PARTITION_REASSIGNMENTS, request
         )
-        _check(response.error_code, response.error_message, "AlterPartitionReassignments")
+        check(response, "AlterPartitionReassignments")
         return {
             TopicPartition(topic.name, row.partition_index): KafkaError(row.error_code, row.error_message)
             for topic in response.responses
@@ -117,7 +117,7 @@ class ReplicasClient:
         response: ListPartitionReassignmentsResponse = await self._network.send_any(
             ApiKey.LIST_PARTITION_REASSIGNMENTS, ListPartitionReassignmentsRequest(topics=None)
         )
-        _check(response.error_code, response.error_message, "ListPartitionReassignments")
+        check(response, "ListPartitionReassignments")
         return {
             TopicPartition(topic.name, row.partition_index): Reassignment(
                 replicas=row.replicas, adding=row.adding_replicas, removing=row.removing_replicas
@@ -165,8 +165,3 @@ def _by_topic(partitions: Collection[TopicPartition]) -> dict[str, list[int]]:
     for topic, index in partitions:
         found.setdefault(topic, []).append(index)
     return found
-
-
-def _check(code: ErrorCode, message: str | None, what: str) -> None:
-    if code is not ErrorCode.NONE:
-        raise KafkaError(code, f"{what}: {message or code.name}")

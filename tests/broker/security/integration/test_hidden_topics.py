@@ -16,8 +16,7 @@ from ottla._protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla._protocol.messages.metadata import MetadataRequest
 from ottla._protocol.versions import ApiKey
 from ottla.broker.config.protection import AUTHORIZER, STANDARD_AUTHORIZER
-from ottla.client import Admin, sync
-from ottla.client._admin.access import Acl
+from ottla.client import Acl, Admin, sync
 from ottla.client._admin.topics import NewTopic
 from ottla.errors import ErrorCode
 from ottla.testing.broker import EmbeddedBroker

@@ -27,8 +27,7 @@ from ottla.broker.rpc.frames import request_frame
 from ottla.broker.rpc.values import decode_value, encode_value
 from ottla.broker.security.controller_listener import UNAUTHENTICATED_MAX
 from ottla.broker.security.forwarding import Requester
-from ottla.client import Admin, Consumer, Producer
-from ottla.client._admin.access import Acl
+from ottla.client import Acl, Admin, Consumer, Producer
 from ottla.client._admin.topics import NewTopic
 from ottla.errors import ErrorCode
 from ottla.testing.broker import BrokerProcess

@@ -1,4 +1,4 @@
-"""ACLs: made and deleted. What they allow is `ottla._auth.acl`'s."""
+"""ACLs: made and deleted. `Authorizer` decides what they allow."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class AclControl:
 
     def delete(self, request: DeleteAclsRequest) -> ControllerResult[DeleteAclsResponse]:
         """Delete all that a filter names; one that several name is told of with each, and deleted once."""
-        acls = list(self._metadata.held_by(AccessControlEntryRecord))
+        acls = [(record, record.as_acl()) for record in self._metadata.held_by(AccessControlEntryRecord)]
         gone: dict[uuid.UUID, MetadataRecord] = {}
         results = []
         for wanted in request.filters:
@@ -72,7 +72,7 @@ class AclControl:
                 operation=wanted.operation,
                 permission_type=wanted.permission_type,
             )
-            matching = [acl for acl in acls if meant.matches(acl)]
+            matching = [record for record, acl in acls if meant.matches(acl)]
             gone.update((acl.id, RemoveAccessControlEntryRecord(id=acl.id)) for acl in matching)
             results.append(
                 DeleteAclsFilterResult(

@@ -7,6 +7,7 @@ import uuid
 from collections.abc import Hashable
 from typing import ClassVar
 
+from ottla._auth.acl import Acl, acl_of
 from ottla._common.frozen import frozen
 from ottla.broker.metadata.core.layout import Flexible, MetadataRecord, of
 
@@ -106,6 +107,11 @@ class AccessControlEntryRecord(HeldRecord):
 
     def subject(self) -> Hashable:
         return self.id
+
+    def as_acl(self) -> Acl:
+        """Return the rule that this record stores."""
+        resource = self.resource_type, self.resource_name, self.pattern_type
+        return acl_of(*resource, self.principal, self.host, self.operation, self.permission_type)
 
 
 @frozen

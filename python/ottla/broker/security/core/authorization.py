@@ -12,16 +12,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
-from ottla._auth.acl import (
-    CLUSTER_NAME,
-    SUPPORTED_OPERATIONS,
-    Authorizer,
-    Decision,
-    Operation,
-    ResourceType,
-)
+from ottla._auth.acl import CLUSTER_NAME, SUPPORTED_OPERATIONS, Operation, ResourceType
 from ottla._protocol.codec import response_class
 from ottla._protocol.versions import ApiKey
+from ottla.broker.security.core.authorizer import Authorizer, Decision
 from ottla.broker.security.core.rejections import refused, refused_entries
 from ottla.errors import ErrorCode
 
