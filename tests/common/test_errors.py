@@ -6,7 +6,7 @@ import pickle
 
 import pytest
 
-from ottla.client._network.connection import ConnectionLost, NotKafka
+from ottla.client._network.errors import ConnectionLost, NotKafka
 from ottla.errors import AuthorizationError, ErrorCode, FencedError, KafkaError, NotFoundError
 
 

@@ -17,9 +17,9 @@ __all__ = [
     "GroupDescription", "GroupListing", "GroupMember", "GroupsClient", "Headers", "InvalidServers", "LATEST",
     "ListedOffset", "LogDirDescription", "MAX_TIMESTAMP", "NewTopic", "OffsetAndMetadata", "OffsetsClient",
     "PartitionLag", "PartitionView", "Producer", "ProducerRecord", "ProducerState", "QuorumDescription",
-    "QuorumReplica", "Reassignment", "RecordMetadata", "RecordSlice", "ReplicaLogDir", "ReplicasClient", "ResourceType",
-    "Retry", "SecuritySettings", "ShareConsumer", "TokensClient", "TopicPartition", "TopicView", "TopicsClient",
-    "Transaction", "TransactionDescription", "TransactionListing", "TransactionsClient",
+    "QuorumReplica", "Reassignment", "RecordMetadata", "RecordSlice", "ReplicaLogDir", "ReplicasClient",
+    "RequestStatistics", "ResourceType", "Retry", "SecuritySettings", "ShareConsumer", "TokensClient", "TopicPartition",
+    "TopicView", "TopicsClient", "Transaction", "TransactionDescription", "TransactionListing", "TransactionsClient",
 ]  # fmt: skip
 
 if TYPE_CHECKING:
@@ -46,12 +46,13 @@ if TYPE_CHECKING:
     from ottla.client._consumer.decoding import DecodeError
     from ottla.client._consumer.running import Retry
     from ottla.client._consumer.share_consumer import ShareConsumer
-    from ottla.client._network.connection import ConnectionLost
     from ottla.client._network.core.cluster import Broker, PartitionView, TopicView
+    from ottla.client._network.errors import ConnectionLost
     from ottla.client._network.forks import ForkedClient
-    from ottla.client._network.network import ClientStatistics, ClosedClient, InvalidServers
+    from ottla.client._network.network import ClientStatistics, ClosedClient, InvalidServers, RequestStatistics
     from ottla.client._producer.deliveries import Deliveries
-    from ottla.client._producer.producer import Compression, Producer, Transaction
+    from ottla.client._producer.producer import Compression, Producer
+    from ottla.client._producer.transaction import Transaction
     from ottla.client._records import Headers, OffsetAndMetadata, ProducerRecord, RecordMetadata
     from ottla.client._security_settings import SecuritySettings
 else:
@@ -78,12 +79,13 @@ else:
             "ottla.client._consumer.decoding": "DecodeError",
             "ottla.client._consumer.running": "Retry",
             "ottla.client._consumer.share_consumer": "ShareConsumer",
-            "ottla.client._network.connection": "ConnectionLost",
+            "ottla.client._network.errors": "ConnectionLost",
             "ottla.client._network.core.cluster": "Broker PartitionView TopicView",
             "ottla.client._network.forks": "ForkedClient",
-            "ottla.client._network.network": "ClientStatistics ClosedClient InvalidServers",
+            "ottla.client._network.network": "ClientStatistics ClosedClient InvalidServers RequestStatistics",
             "ottla.client._producer.deliveries": "Deliveries",
-            "ottla.client._producer.producer": "Compression Producer Transaction",
+            "ottla.client._producer.producer": "Compression Producer",
+            "ottla.client._producer.transaction": "Transaction",
             "ottla.client._records": "Headers OffsetAndMetadata ProducerRecord RecordMetadata",
             "ottla.client._security_settings": "SecuritySettings",
         },

@@ -5,15 +5,12 @@ from __future__ import annotations
 import sys
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, cast
+from typing import Self, cast
 
 from ottla.client._network.forks import refuse, watch
 from ottla.client._network.network import ClientStatistics, ClosedClient, Network, parse_servers, read_security
 from ottla.client._network.thread import Tasks, call, locked, log
 from ottla.client._security_settings import SecuritySettings
-
-if TYPE_CHECKING:
-    from ottla.client._producer.producer import Producer
 
 
 class Client:
@@ -93,11 +90,3 @@ class Client:
     def statistics(self) -> ClientStatistics:
         """Connections and requests of this client so far."""
         return self.network.statistics()
-
-    def _new_producer(self) -> Producer:
-        """A producer for the same brokers, with the same credentials."""
-        from ottla.client._producer.producer import Producer
-
-        producer = Producer([f"[{host}]:{port}" for host, port in self._servers], client_id=self._client_id)
-        producer._security = self._security
-        return producer

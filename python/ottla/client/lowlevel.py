@@ -5,9 +5,10 @@ Applications need only `ottla.client`. This module adds:
 - Requests: `Network` (the `network` attribute of an open client) sends any Kafka request. `fetch`, `records_of`,
   `list_offsets` and `FETCH_VERSION_MAX` read a partition without a consumer.
 - Custom group protocols: `ClassicMember` drives the state machine `Membership` (with `MemberState`, `Outcome` and
-  the clock `now_ms`). `Assignor`, `Subscriptions`, `decode_subscription` and `MalformedSubscription` cover the
-  embedded consumer protocol.
+  the clock `now_ms`). `Assignor`, `Subscriptions`, `MemberSubscription`, `decode_subscription` and
+  `MalformedSubscription` cover the embedded consumer protocol.
 - Records: `partition_for` is the default partitioner, and `known_timestamp` maps "no timestamp" to `None`.
+  `discard_cancelled_errors` clears the errors that a producer keeps after cancelled waits.
 - Threads: `event_loop` is a portal to the client thread, and `Event` can be set from any thread.
 - Settings: `ADMIN`, `CONSUMER` and `PRODUCER` are the `Table`s of the Kafka properties that each client accepts.
 
@@ -20,20 +21,26 @@ from ottla._common.lazy import lazy_exports
 
 __all__ = [
     "ADMIN", "Assignor", "CONSUMER", "ClassicMember", "Event", "FETCH_VERSION_MAX", "MalformedSubscription",
-    "MemberState", "Membership", "Network", "Outcome", "PRODUCER", "Subscriptions", "Table", "decode_subscription",
-    "event_loop", "fetch", "known_timestamp", "list_offsets", "now_ms", "partition_for", "records_of",
+    "MemberState", "MemberSubscription", "Membership", "Network", "Outcome", "PRODUCER", "Subscriptions", "Table",
+    "decode_subscription", "discard_cancelled_errors", "event_loop", "fetch", "known_timestamp", "list_offsets",
+    "now_ms", "partition_for", "records_of",
 ]  # fmt: skip
 
 if TYPE_CHECKING:
     from ottla.client._configuration import ADMIN, CONSUMER, PRODUCER, Table
     from ottla.client._consumer.core.assignors import Assignor, Subscriptions
-    from ottla.client._consumer.core.consumer_protocol import MalformedSubscription, decode_subscription
+    from ottla.client._consumer.core.consumer_protocol import (
+        MalformedSubscription,
+        MemberSubscription,
+        decode_subscription,
+    )
     from ottla.client._consumer.core.membership import Membership, MemberState, Outcome
     from ottla.client._consumer.member import ClassicMember, now_ms
     from ottla.client._network.network import Network
     from ottla.client._network.peek import FETCH_VERSION_MAX, fetch, list_offsets, records_of
     from ottla.client._network.signal import Event
     from ottla.client._producer.partitioner import partition_for
+    from ottla.client._producer.producer import discard_cancelled_errors
     from ottla.client._records import known_timestamp
     from ottla.client.sync import event_loop
 else:
@@ -42,13 +49,16 @@ else:
         {
             "ottla.client._configuration": "ADMIN CONSUMER PRODUCER Table",
             "ottla.client._consumer.core.assignors": "Assignor Subscriptions",
-            "ottla.client._consumer.core.consumer_protocol": "MalformedSubscription decode_subscription",
+            "ottla.client._consumer.core.consumer_protocol": (
+                "MalformedSubscription MemberSubscription decode_subscription"
+            ),
             "ottla.client._consumer.core.membership": "Membership MemberState Outcome",
             "ottla.client._consumer.member": "ClassicMember now_ms",
             "ottla.client._network.network": "Network",
             "ottla.client._network.peek": "FETCH_VERSION_MAX fetch list_offsets records_of",
             "ottla.client._network.signal": "Event",
             "ottla.client._producer.partitioner": "partition_for",
+            "ottla.client._producer.producer": "discard_cancelled_errors",
             "ottla.client._records": "known_timestamp",
             "ottla.client.sync": "event_loop",
         },

@@ -51,7 +51,10 @@ from ottla.client._producer import producer as _producer
 from ottla.client._records import Headers, K, ProducerRecord, RecordMetadata, V
 from ottla.errors import KafkaError
 
-__all__ = ["Admin", "Consumer", "Producer", "ShareConsumer"]
+__all__ = [
+    "Access", "Admin", "Cluster", "Configs", "Consumer", "Deliveries", "Groups", "Offsets", "Producer", "Replicas",
+    "ShareConsumer", "Tokens", "Topics", "Transactions", "event_loop",
+]  # fmt: skip
 
 Core = TypeVar("Core")
 P = ParamSpec("P")

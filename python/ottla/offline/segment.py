@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from ottla import _native
+from ottla._native import RecordBatch, decode_batches, find_batch
 
 OVERHEAD_BYTES: Final = 12
 """Base offset and length: what stands before the bytes that the length counts."""
@@ -27,7 +27,7 @@ class BatchAt:
     position: int
     size_bytes: int
     magic: int
-    batch: _native.RecordBatch
+    batch: RecordBatch
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ def walk(path: Path) -> Iterator[BatchAt | Stop]:
                 position += found.size_bytes
                 continue
             reason, later_magic = found
-            next_position = _native.find_batch(path, position + 1, base_offset)
+            next_position = find_batch(path, position + 1, base_offset)
             yield Stop(position, reason, next_position, later_magic)
             if next_position is None:
                 return
@@ -90,7 +90,7 @@ def _read(fd: int, position: int, size: int) -> BatchAt | tuple[str, int | None]
     if position + whole > size:
         return f"a batch of {whole} bytes at offset {offset}, of which {size - position} are there", None
     try:
-        (batch,) = _native.decode_batches(os.pread(fd, whole, position))
+        (batch,) = decode_batches(os.pread(fd, whole, position))
     except ValueError as error:
         return str(error), None
     return BatchAt(position, whole, magic, batch)

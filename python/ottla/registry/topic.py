@@ -9,6 +9,7 @@ from typing import Any, Final
 import anyio
 
 from ottla.client import Admin, Consumer, NewTopic, Producer, TopicPartition
+from ottla.client.lowlevel import discard_cancelled_errors
 from ottla.errors import ErrorCode, KafkaError
 from ottla.registry.changes import Change, Records
 from ottla.registry.errors import RegistryError
@@ -117,7 +118,7 @@ class SchemasTopic:
                 while self._next_offset <= offsets[-1]:
                     await self._applied.wait()
         except TimeoutError:
-            self._producer._waits.forget()  # a later write must not fail for this one
+            discard_cancelled_errors(self._producer)  # a later write must not fail for this one
             raise RegistryError(50002, f"Write to {self._topic} timed out after {self._timeout_ms} ms") from None
         except KafkaError as error:
             code = 42209 if error.code in (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE) else 50001

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Literal
 
 from ottla._native import ConsumerRecord
+from ottla.client._base import Client
 from ottla.client._network.thread import log
 from ottla.errors import ErrorCode, InvalidRecordError
 
@@ -36,12 +37,12 @@ class Decoder:
         value: Callable[[bytes], object] | None,
         on_error: OnDecodeError,
         dead_letter_topic: str | None,
-        new_producer: Callable[[], Producer],
+        client: Client,
     ) -> None:
         if (on_error == "dead_letter") != (dead_letter_topic is not None):
             raise ValueError('on_decode_error="dead_letter" and dead_letter_topic go together')
         self._key, self._value, self._on_error = key, value, on_error
-        self._dead_letter_topic, self._new_producer = dead_letter_topic, new_producer
+        self._dead_letter_topic, self._client = dead_letter_topic, client
         self._producer: Producer | None = None
         self.is_needed: bool = key is not None or value is not None
 
@@ -70,13 +71,22 @@ class Decoder:
             raise DecodeError(record, f'{text}. on_decode_error="skip" or "dead_letter" passes over it.') from error
         if self._dead_letter_topic is not None:
             if self._producer is None:
-                self._producer = await self._new_producer().__aenter__()
+                self._producer = await dead_letter_producer(self._client).__aenter__()
             await send_dead_letter(self._producer, self._dead_letter_topic, record, error)
         log.warning("%s (%s)", text, self._on_error)
 
     async def aclose(self) -> None:
         if self._producer is not None:
             await self._producer._close(has_failed=True)
+
+
+def dead_letter_producer(client: Client) -> Producer:
+    """Create a producer with the brokers and credentials of `client`."""
+    from ottla.client._producer.producer import Producer
+
+    producer = Producer([f"[{host}]:{port}" for host, port in client._servers], client_id=client._client_id)
+    producer._security = client._security
+    return producer
 
 
 async def send_dead_letter(producer: Producer, topic: str, record: ConsumerRecord[Any, Any], error: Exception) -> None:

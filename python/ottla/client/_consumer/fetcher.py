@@ -24,7 +24,7 @@ from ottla._protocol.messages.offset_for_leader_epoch import (
 from ottla._protocol.versions import ApiKey
 from ottla.client._consumer.core.fetch_session import LOST, FetchSession, From
 from ottla.client._consumer.core.subscription import OffsetReset, Subscription
-from ottla.client._network.connection import ConnectionLost
+from ottla.client._network.errors import ConnectionLost
 from ottla.client._network.network import RETRY_BACKOFF_MS, Network
 from ottla.client._network.thread import Tasks, log
 from ottla.errors import ErrorCode, KafkaError

@@ -15,7 +15,7 @@ from ottla._protocol.messages.consumer_group_heartbeat import ConsumerGroupHeart
 from ottla._protocol.versions import ApiKey
 from ottla.client._consumer.core.consumer_membership import ConsumerMembership
 from ottla.client._consumer.core.membership import Membership, MemberState, Outcome
-from ottla.client._network.connection import ConnectionLost
+from ottla.client._network.errors import ConnectionLost
 from ottla.client._network.network import RETRY_BACKOFF_MS, Network
 from ottla.client._network.signal import Signal
 from ottla.client._network.thread import log

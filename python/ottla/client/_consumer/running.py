@@ -19,8 +19,9 @@ import anyio.abc
 from ottla._common.backoff import backoff
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import ConsumerRecord
+from ottla.client._consumer.base import ConsumerBase
 from ottla.client._consumer.core.progress import Progress
-from ottla.client._consumer.decoding import send_dead_letter
+from ottla.client._consumer.decoding import dead_letter_producer, send_dead_letter
 from ottla.client._network.network import ClosedClient
 from ottla.client._network.signal import Signal
 from ottla.client._network.thread import client_thread, log
@@ -29,10 +30,10 @@ from ottla.client._tracing import handling
 from ottla.errors import KafkaError
 
 if TYPE_CHECKING:
-    from ottla.client._consumer.consumer import Consumer
     from ottla.client._producer.producer import Producer
 
 Handler = Callable[[ConsumerRecord[Any, Any]], Awaitable[object]]
+Poll = Callable[..., Awaitable[list[ConsumerRecord[Any, Any]]]]
 Order = Literal["key", "partition"]
 
 WAITING_MAX: Final = 1_000
@@ -83,7 +84,8 @@ class Runner:
 
     def __init__(
         self,
-        consumer: Consumer[Any, Any],
+        consumer: ConsumerBase,
+        poll: Poll,
         handler: Handler,
         *,
         concurrency: int,
@@ -92,7 +94,7 @@ class Runner:
         dead_letters: tuple[Producer, str] | None,
         commit_interval_ms: int,
     ) -> None:
-        self._consumer, self._handler = consumer, handler
+        self._consumer, self._poll, self._handler = consumer, poll, handler
         self._order, self._retry, self._dead_letters = order, retry, dead_letters
         self._slots = anyio.Semaphore(concurrency)
         self._commit_interval_s = commit_interval_ms / 1000
@@ -132,7 +134,7 @@ class Runner:
 
     async def _take_records(self, tasks: anyio.abc.TaskGroup) -> None:
         while True:
-            for record in await self._consumer.poll(max_records=WAITING_MAX):
+            for record in await self._poll(max_records=WAITING_MAX):
                 at = TopicPartition(record.topic, record.partition)
                 if (partition := self._partitions.get(at)) is None:
                     partition = self._partitions[at] = _Partition(at)
@@ -217,7 +219,8 @@ class Runner:
 
 
 async def run(
-    consumer: Consumer[Any, Any],
+    consumer: ConsumerBase,
+    poll: Poll,
     handler: Handler,
     *,
     concurrency: int,
@@ -234,9 +237,10 @@ async def run(
     async with AsyncExitStack() as stack:
         dead_letters = None
         if dead_letter_topic is not None:
-            dead_letters = (await stack.enter_async_context(consumer._new_producer()), dead_letter_topic)
+            dead_letters = (await stack.enter_async_context(dead_letter_producer(consumer)), dead_letter_topic)
         runner = Runner(
             consumer,
+            poll,
             handler,
             concurrency=concurrency,
             order=order,

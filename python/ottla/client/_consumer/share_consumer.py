@@ -26,7 +26,7 @@ from ottla.client._consumer.core.share_membership import ShareMembership
 from ottla.client._consumer.core.share_session import Acknowledgement, Place, ShareSession
 from ottla.client._consumer.decoding import Decoder, OnDecodeError
 from ottla.client._names import topic_names
-from ottla.client._network.connection import ConnectionLost
+from ottla.client._network.errors import ConnectionLost
 from ottla.client._network.network import RETRY_BACKOFF_MS, Network
 from ottla.client._network.signal import Signal, checkpoint
 from ottla.client._network.thread import client_thread, locked, log, on_client_thread
@@ -106,9 +106,7 @@ class ShareConsumer(Client, Generic[K, V]):
         on_decode_error: As a `Consumer`'s. "raise" releases the record; "skip" and "dead_letter" reject it.
         """
         super().__init__(bootstrap_servers, client_id, request_timeout_ms, security)
-        self._decoder = Decoder(
-            key_deserializer, value_deserializer, on_decode_error, dead_letter_topic, self._new_producer
-        )
+        self._decoder = Decoder(key_deserializer, value_deserializer, on_decode_error, dead_letter_topic, self)
         self._is_explicit = share_acknowledgement_mode == "explicit"
         self._max_records = max_poll_records
         self._limits = (fetch_max_wait_ms, fetch_min_bytes, fetch_max_bytes)

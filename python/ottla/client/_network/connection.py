@@ -16,6 +16,7 @@ from ottla._protocol.codec import MalformedMessage
 from ottla._protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from ottla._protocol.versions import API_VERSIONS, ApiKey
 from ottla.client._network.core.wire import Wire, WireError
+from ottla.client._network.errors import ConnectionLost, NotKafka
 from ottla.client._network.thread import log, resolve
 from ottla.errors import ErrorCode, KafkaError
 
@@ -31,22 +32,6 @@ SESSION_SHARE = 0.85
 LOAN_S = 1.0
 """A connection looks so often whether its borrower has written a request that is not answered."""
 SOFTWARE_NAME, SOFTWARE_VERSION = "ottla", "0.1.0"
-
-
-class ConnectionLost(KafkaError):
-    """The broker went away, or never was there. A request under way may or may not have been carried out."""
-
-    def __init__(self, message: str) -> None:
-        super().__init__(ErrorCode.NETWORK_EXCEPTION, message)
-
-    def __reduce__(self) -> tuple[type[KafkaError], tuple[object, ...]]:
-        return type(self), (self.message,)
-
-
-class NotKafka(ConnectionLost):
-    """What listens there speaks something else, and will go on to do so."""
-
-    retriable = False
 
 
 OnAnswer = Callable[[Any], None]

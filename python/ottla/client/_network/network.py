@@ -18,15 +18,9 @@ from ottla._protocol.messages.find_coordinator import Coordinator, FindCoordinat
 from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from ottla._protocol.versions import ApiKey
 from ottla.client._environment import default_security
-from ottla.client._network.connection import (
-    Connection,
-    ConnectionLost,
-    OnAnswer,
-    answer_of,
-    first_connection,
-    open_connection,
-)
+from ottla.client._network.connection import Connection, OnAnswer, answer_of, first_connection, open_connection
 from ottla.client._network.core.cluster import ClusterView
+from ottla.client._network.errors import ConnectionLost
 from ottla.client._network.forks import refuse, watch
 from ottla.client._network.thread import Tasks, log, on_client_thread
 from ottla.client._security_settings import SecuritySettings

@@ -6,16 +6,17 @@ import asyncio
 import os
 import ssl
 from collections.abc import Callable
+from typing import TypeVar
 
 from ottla.client._environment import CONFIG_VARIABLE
-from ottla.client._network.connection import Connection, ConnectionLost, NotKafka
+from ottla.client._network.errors import ConnectionLost, NotKafka
 from ottla.client._network.protocol_detection import answers_in_plain_text
 from ottla.errors import ErrorCode, KafkaError
 
+P = TypeVar("P", bound=asyncio.BaseProtocol)
 
-async def connect_tls(
-    make: Callable[[], Connection], address: str, host: str, port: int, context: ssl.SSLContext
-) -> Connection:
+
+async def connect_tls(make: Callable[[], P], address: str, host: str, port: int, context: ssl.SSLContext) -> P:
     """Raises: OSError (nobody is there), ConnectionLost, NotKafka (it is not TLS), KafkaError (no trust)."""
     name = f"{host}:{port}"
     try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import anyio.from_thread
 import anyio.lowlevel
 
-from ottla.client._network.connection import ConnectionLost
+from ottla.client._network.errors import ConnectionLost
 from ottla.client._network.signal import is_blocking
 from ottla.client._network.thread import in_daemon_thread
 from ottla.client._security_settings import GetToken

@@ -22,14 +22,14 @@ from ottla.client._network.signal import checkpoint, is_blocking
 from ottla.client._network.thread import call, check_may_wait, client_thread, log
 from ottla.client._producer.deliveries import Deliveries, DeliveryWaits
 from ottla.client._producer.sender import Sender
-from ottla.client._producer.transaction import ProducerTransactions
+from ottla.client._producer.transaction import ProducerTransactions, Transaction
 from ottla.client._records import Headers, K, OffsetAndMetadata, ProducerRecord, RecordMetadata, V, check_timestamp
 from ottla.client._security_settings import SecuritySettings
 from ottla.client._tracing import is_tracing, traced
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
-    from ottla.client._consumer.consumer import Consumer
+    from ottla.client._consumer.base import ConsumerBase
 
 Compression = Literal["none", "gzip", "snappy", "lz4", "zstd"]
 Row = tuple[str, int | None, bytes | None, bytes | None, int, Headers]
@@ -301,14 +301,14 @@ class Producer(Client, Generic[K, V]):
             own = record if isinstance(record, ProducerRecord) else ProducerRecord(None)
             await self._prepare(reason, own.topic or topic or "", own.partition)
 
-    def transaction(self, consumer: Consumer[Any, Any] | None = None) -> Transaction:
+    def transaction(self, consumer: ConsumerBase | None = None) -> Transaction:
         """`async with producer.transaction():` commits what the block sends, or aborts it if the block raises.
 
         Needs a `transactional_id`. With a `consumer`, the transaction commits its positions too, and after an abort the
         consumer reads the same records again. If the commit is cancelled or times out, the consumer asks the group
         coordinator for the outcome before it reads on. Raises: KafkaError.
         """
-        return Transaction(self, consumer)
+        return Transaction(self.begin_transaction, self.commit_transaction, self.abort_transaction, consumer)
 
     def _transactional(self) -> ProducerTransactions:
         _ = self.network  # raises outside of the block
@@ -453,38 +453,9 @@ class Producer(Client, Generic[K, V]):
         self._raise_unheard()
 
 
-class Transaction:
-    """The block of `Producer.transaction`."""
+def discard_cancelled_errors(producer: Producer[Any, Any]) -> None:
+    """Discard the errors of deliveries whose waits were cancelled, so that no later call raises them.
 
-    def __init__(self, producer: Producer[Any, Any], consumer: Consumer[Any, Any] | None) -> None:
-        self._producer, self._consumer = producer, consumer
-
-    async def __aenter__(self) -> None:
-        if self._consumer is not None:
-            self._consumer._enter_transaction()
-        try:
-            await self._producer.begin_transaction()
-        except BaseException:
-            if self._consumer is not None:
-                self._consumer.rewind()
-            raise
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        producer, consumer = self._producer, self._consumer
-        offsets: dict[TopicPartition, OffsetAndMetadata] = {}
-        is_committed = False
-        try:
-            if kind is None and consumer is None:
-                await producer.commit_transaction()
-            elif kind is None and consumer is not None:
-                offsets, identity = consumer._offsets_for_transaction()
-                await producer.commit_transaction(consumer.group_id, offsets, identity)
-                consumer.on_committed(offsets)
-            is_committed = kind is None
-        finally:
-            if not is_committed:
-                if consumer is not None:
-                    consumer.rewind(in_doubt=offsets)
-                await producer.abort_transaction()
+    For callers that have already reported the failure in another way, such as a timeout.
+    """
+    producer._waits.forget()

@@ -24,7 +24,8 @@ from ottla._protocol.messages.produce import (
     TopicProduceData,
 )
 from ottla._protocol.versions import ApiKey
-from ottla.client._network.connection import Connection, ConnectionLost, OnAnswer
+from ottla.client._network.connection import Connection, OnAnswer
+from ottla.client._network.errors import ConnectionLost
 from ottla.client._network.network import RETRY_BACKOFF_MS, Network
 from ottla.client._network.signal import Signal
 from ottla.client._network.thread import Tasks, check_may_wait, client_thread, log, on_client_thread

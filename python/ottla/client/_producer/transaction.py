@@ -10,8 +10,9 @@ time does not stop that task, and the next transaction waits for it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Mapping
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Final
 
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import RecordAccumulator
@@ -30,13 +31,16 @@ from ottla._protocol.messages.txn_offset_commit import (
     TxnOffsetCommitResponse,
 )
 from ottla._protocol.versions import ApiKey
-from ottla.client._network.connection import ConnectionLost
+from ottla.client._network.errors import ConnectionLost
 from ottla.client._network.network import Network
 from ottla.client._network.signal import Event
 from ottla.client._network.thread import Tasks, on_client_thread
 from ottla.client._producer.sender import Sender
 from ottla.client._records import OffsetAndMetadata
 from ottla.errors import ErrorCode, KafkaError
+
+if TYPE_CHECKING:
+    from ottla.client._consumer.base import ConsumerBase
 
 KEY_TYPE_TRANSACTION: Final = 1
 ADD_PARTITIONS_VERSION_MAX: Final = 3
@@ -294,3 +298,46 @@ class ProducerTransactions:
         except BaseException:
             self._needs_new_epoch = True
             raise
+
+
+class Transaction:
+    """The block of `Producer.transaction`."""
+
+    def __init__(
+        self,
+        begin: Callable[[], Awaitable[None]],
+        commit: Callable[..., Awaitable[None]],
+        abort: Callable[[], Awaitable[None]],
+        consumer: ConsumerBase | None,
+    ) -> None:
+        self._begin, self._commit, self._abort, self._consumer = begin, commit, abort, consumer
+
+    async def __aenter__(self) -> None:
+        if self._consumer is not None:
+            self._consumer._enter_transaction()
+        try:
+            await self._begin()
+        except BaseException:
+            if self._consumer is not None:
+                self._consumer.rewind()
+            raise
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        consumer = self._consumer
+        offsets: dict[TopicPartition, OffsetAndMetadata] = {}
+        is_committed = False
+        try:
+            if kind is None and consumer is None:
+                await self._commit()
+            elif kind is None and consumer is not None:
+                offsets, identity = consumer._offsets_for_transaction()
+                await self._commit(consumer.group_id, offsets, identity)
+                consumer.on_committed(offsets)
+            is_committed = kind is None
+        finally:
+            if not is_committed:
+                if consumer is not None:
+                    consumer.rewind(in_doubt=offsets)
+                await self._abort()
