@@ -118,7 +118,7 @@ def test_responses_survive_any_cutting(sizes: list[int], piece: int) -> None:
         frame = encode_response_frame(ApiKey.SYNC_GROUP, 3, response, correlation_id=number)
         stream += struct.pack(">i", len(frame)) + frame
     while stream:
-        room = wire.room()
+        room = wire.free_space()
         count = min(piece, len(room), len(stream))
         room[:count], stream = stream[:count], stream[count:]
         found += [response for _, response in wire.on_received(count)]

@@ -18,7 +18,7 @@ from ottla._protocol.messages.offset_for_leader_epoch import (
     OffsetForLeaderTopicResult,
 )
 from ottla._protocol.versions import ApiKey
-from ottla.client._consumer.core.fetch_session import FetchSession, From
+from ottla.client._consumer.core.fetch_session import FetchPosition, FetchSession
 from ottla.client._consumer.core.subscription import OffsetReset, Subscription
 from ottla.client._consumer.fetcher import Fetcher, FetchOptions
 from ottla.client._network.core.cluster import Broker, ClusterView, PartitionView, TopicView
@@ -47,25 +47,25 @@ def named(request: FetchRequest) -> list[tuple[int, int]]:
 
 def test_a_session_names_only_what_has_changed() -> None:
     session = FetchSession()
-    first = session.request({P: From(5, 1), Q: From(0, 1)}, **LIMITS)
+    first = session.request({P: FetchPosition(5, 1), Q: FetchPosition(0, 1)}, **LIMITS)
     assert (first.session_id, first.session_epoch, named(first)) == (0, 0, [(0, 5), (1, 0)])
     session.on_response(FetchResponse(session_id=7))
-    second = session.request({P: From(9, 1), Q: From(0, 1)}, **LIMITS)
+    second = session.request({P: FetchPosition(9, 1), Q: FetchPosition(0, 1)}, **LIMITS)
     assert (second.session_id, second.session_epoch, named(second)) == (7, 1, [(0, 9)])
     session.on_response(FetchResponse(session_id=7))
-    third = session.request({P: From(9, 1)}, **LIMITS)
+    third = session.request({P: FetchPosition(9, 1)}, **LIMITS)
     assert (third.session_epoch, named(third), third.forgotten_topics_data[0].partitions) == (2, [], (1,))
 
 
 def test_a_session_that_is_lost_begins_anew() -> None:
     session = FetchSession()
-    session.request({P: From(5, 1)}, **LIMITS)
+    session.request({P: FetchPosition(5, 1)}, **LIMITS)
     session.on_response(FetchResponse(session_id=7))
-    session.request({P: From(5, 1)}, **LIMITS)
+    session.request({P: FetchPosition(5, 1)}, **LIMITS)
     session.on_response(FetchResponse(error_code=ErrorCode.FETCH_SESSION_ID_NOT_FOUND))
-    assert named(session.request({P: From(5, 1)}, **LIMITS)) == [(0, 5)]
+    assert named(session.request({P: FetchPosition(5, 1)}, **LIMITS)) == [(0, 5)]
     session.on_response(FetchResponse(session_id=0))  # no room for one
-    assert session.request({P: From(5, 1)}, **LIMITS).session_epoch == 0
+    assert session.request({P: FetchPosition(5, 1)}, **LIMITS).session_epoch == 0
 
 
 class Brokers:
@@ -186,5 +186,5 @@ async def test_a_position_is_checked_with_a_new_leader() -> None:
 
 async def test_records_that_a_new_leader_lost_are_not_skipped_silently() -> None:
     assert await fetch(Brokers(truncated_at(3), leader_epoch=3), reading(5, leader_epoch=1)) == [3]
-    with pytest.raises(KafkaError, match="t-0: the log was cut at offset 3, and 5 was to be read next"):
+    with pytest.raises(KafkaError, match="t-0: the log was truncated at offset 3, and 5 was to be read next"):
         await fetch(Brokers(truncated_at(3), leader_epoch=3), reading(5, leader_epoch=1), OffsetReset.NONE)

@@ -88,7 +88,7 @@ def test_damage_is_told_behind_what_comes_before_it_until_the_position_is_left()
     fetched(subscription, 0, batch(0, 2), bytes(damaged))
     assert offsets(subscription) == [0, 1]
     for _ in range(2):
-        with pytest.raises(KafkaError, match=r"t-0: the batch at offset 2 is damaged.*crc"):
+        with pytest.raises(KafkaError, match=r"t-0: the batch at offset 2 is corrupt.*crc"):
             subscription.take(records_max=10)
     subscription.seek(P, 4)
     assert subscription.fetchable() == [P]

@@ -44,7 +44,7 @@ def test_an_old_broker_answers_api_versions_in_version_0() -> None:
 
 def test_an_answer_that_nothing_asked_for_ends_the_connection() -> None:
     wire = Wire(client_id="c")
-    with pytest.raises(WireError, match="nothing asked"):
+    with pytest.raises(WireError, match="matches no request"):
         wire.receive(answer(ApiKey.HEARTBEAT, 0, 7, HeartbeatResponse(), tagged=False))
     wire.request(ApiKey.HEARTBEAT, 0, HeartbeatRequest())
     with pytest.raises(WireError, match="expected 0"):

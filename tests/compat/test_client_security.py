@@ -154,7 +154,7 @@ async def test_a_client_without_a_certificate(kafka: SecureKafka) -> None:
 
 async def test_tls_where_there_is_none(kafka: SecureKafka) -> None:
     error = await failure(kafka.servers["PLAINTEXT"], security_protocol="SSL", ssl_ca_pem=kafka.ca)
-    assert "is a listener in plain text" in str(error)
+    assert "is a plaintext listener" in str(error)
 
 
 async def test_no_tls_where_there_is(kafka: SecureKafka) -> None:

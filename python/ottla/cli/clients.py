@@ -10,13 +10,13 @@ import anyio
 
 from ottla.client import Admin, ConnectionLost
 from ottla.client._network.network import parse_servers
-from ottla.client._network.protocol_detection import stranger_at
+from ottla.client._network.protocol_detection import detect_protocol
 from ottla.client.lowlevel import Network
 from ottla.errors import ErrorCode, KafkaError
 
 REACH_TIMEOUT_MS = 3_000
 """How long a command tries to find a broker before it says that there is none."""
-SILENCE = "no answer came"
+SILENCE = "no response within"
 """In the error of a server that may only be busy: it is asked once more."""
 PATIENCE_MS = 1_000
 """How long nothing is said of a broker that does not answer, and how long a topic may take to appear."""
@@ -55,8 +55,8 @@ async def reach(network: Network, servers: str, *, timeout_ms: int) -> None:
         async def look_closer() -> None:
             await anyio.sleep(PATIENCE_MS / 2000)
             with anyio.move_on_after(PATIENCE_MS / 2000):
-                if (stranger := await _stranger_among(servers)) is not None:
-                    found.append(stranger)
+                if (diagnosis := await _stranger_among(servers)) is not None:
+                    found.append(diagnosis)
                     tasks.cancel_scope.cancel()
                 await anyio.sleep_forever()
             print(f"ottla: waiting for a broker at {servers}", file=sys.stderr)
@@ -83,8 +83,8 @@ async def reach(network: Network, servers: str, *, timeout_ms: int) -> None:
 
 async def _stranger_among(servers: str) -> str | None:
     for host, port in parse_servers(servers):
-        if (stranger := await stranger_at(host, port)) is not None:
-            return f"{host}:{port} {stranger}"
+        if (diagnosis := await detect_protocol(host, port)) is not None:
+            return f"{host}:{port} {diagnosis}"
     return None
 
 

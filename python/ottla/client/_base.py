@@ -7,7 +7,7 @@ from functools import partial
 from types import TracebackType
 from typing import Self, cast
 
-from ottla.client._network.forks import refuse, watch
+from ottla.client._network.forks import raise_forked, watch
 from ottla.client._network.network import ClientStatistics, ClosedClient, Network, parse_servers, read_security
 from ottla.client._network.thread import Tasks, call, locked, log
 from ottla.client._security_settings import SecuritySettings
@@ -30,7 +30,7 @@ class Client:
 
     async def __aenter__(self) -> Self:
         if self._was_opened:
-            raise ClosedClient(f"this {type(self).__name__} was opened before: make a new one")
+            raise ClosedClient(f"this {type(self).__name__} was already opened: create a new one")
         self._was_opened = True
         if self._security is not None and self._security.tokens is not None:
             self._security.tokens.use_current_loop()
@@ -57,7 +57,7 @@ class Client:
     async def _close(self, *, has_failed: bool) -> None:
         network = self.network
         try:
-            await self._goodbye(has_failed=has_failed)
+            await self._shutdown(has_failed=has_failed)
         finally:
             await self._tasks.aclose()
             self._network = None
@@ -67,7 +67,7 @@ class Client:
     def _on_opened(self) -> None:
         """Build the parts that need the network. Runs in the caller's thread."""
 
-    async def _goodbye(self, *, has_failed: bool) -> None:
+    async def _shutdown(self, *, has_failed: bool) -> None:
         """Send the last requests, within a time limit."""
 
     def _on_closed(self) -> None:
@@ -80,7 +80,7 @@ class Client:
     def network(self) -> Network:
         """The client's connections. Raises: ClosedClient, ForkedClient."""
         if self._is_inherited:
-            refuse()
+            raise_forked()
         if self._network is None:
             name = type(self).__name__.lower()
             raise ClosedClient(f"the {name} is used outside its `async with` block (or `with` block)")

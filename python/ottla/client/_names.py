@@ -36,5 +36,5 @@ def checked_offset(offset: int) -> int:
     if not isinstance(offset, int):
         raise TypeError(f"an offset is an int, not {type(offset).__name__}")
     if not 0 <= offset < 2**63:
-        raise ValueError(f"offset {offset}: the first one of a partition is 0, the last one 2**63 - 1")
+        raise ValueError(f"offset {offset}: it must be between 0 and 2**63 - 1")
     return offset

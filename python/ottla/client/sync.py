@@ -128,13 +128,13 @@ def _plain(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any
     return forward
 
 
-def _made_like(
-    made: Callable[P, Any],
+def _with_signature_of(
+    cls: Callable[P, Any],
 ) -> Callable[[Callable[..., None]], Callable[Concatenate[Any, P], None]]:
     """Gives `__init__` the parameters of the asynchronous class."""
 
     def keep(function: Callable[..., None]) -> Callable[Concatenate[Any, P], None]:
-        return functools.wraps(made.__init__)(function)
+        return functools.wraps(cls.__init__)(function)
 
     return keep
 
@@ -157,7 +157,7 @@ _BlockingProducer.__name__ = "Producer"  # errors name the class
 class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
     """`with Producer("localhost:9092") as producer: producer.send("topic", b"value")`; see `ottla.client.Producer`."""
 
-    @_made_like(_producer.Producer)
+    @_with_signature_of(_producer.Producer)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(_BlockingProducer(*args, **kwargs))
 
@@ -178,7 +178,7 @@ class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
                 taken = core._append(topic, value, key, partition, headers, timestamp_ms)
                 if type(taken) is Delivery:
                     return taken
-            return _block(core._send_slowly(topic, value, key, partition, headers, timestamp_ms))
+            return _block(core._send_slow_path(topic, value, key, partition, headers, timestamp_ms))
         except BaseException:
             core._on_interrupted()
             raise
@@ -247,7 +247,7 @@ class Deliveries(_Blocking[_deliveries.Deliveries]):
 class Consumer(_Client[_consumer.Consumer[Any, Any]], Generic[K, V]):
     """`with Consumer("localhost:9092", group_id="g") as consumer`; see `ottla.client.Consumer`."""
 
-    @_made_like(_consumer.Consumer)
+    @_with_signature_of(_consumer.Consumer)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(_consumer.Consumer(*args, **kwargs))
 
@@ -337,7 +337,7 @@ class Consumer(_Client[_consumer.Consumer[Any, Any]], Generic[K, V]):
 class ShareConsumer(_Client[_share_consumer.ShareConsumer[Any, Any]], Generic[K, V]):
     """`with ShareConsumer("localhost:9092", group_id="workers") as consumer`; see `ottla.client.ShareConsumer`."""
 
-    @_made_like(_share_consumer.ShareConsumer)
+    @_with_signature_of(_share_consumer.ShareConsumer)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(_share_consumer.ShareConsumer(*args, **kwargs))
 
@@ -442,7 +442,7 @@ class Tokens(_Blocking[TokensClient]):
 class Admin(_Client[_admin.Admin]):
     """`with Admin("localhost:9092") as admin: admin.topics.list_topics()`; see `ottla.client.Admin`."""
 
-    @_made_like(_admin.Admin)
+    @_with_signature_of(_admin.Admin)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(_admin.Admin(*args, **kwargs))
 

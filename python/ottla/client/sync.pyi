@@ -7,11 +7,12 @@ from typing import Any, Generic, Literal, Protocol, Self, Unpack
 
 from anyio.from_thread import BlockingPortal
 
+from ottla._auth.acl import Acl, AclFilter
 from ottla._auth.acl import Operation as AclOperation
+from ottla._auth.acl import PatternType as AclPattern
 from ottla._auth.acl import ResourceType as AclResource
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import ConsumerRecord, RecordSlice
-from ottla.client._admin.access import Acl
 from ottla.client._admin.admin import ClusterDescription, LogDirDescription
 from ottla.client._admin.cluster import Feature, QuorumDescription
 from ottla.client._admin.configs import AlterOperation, ConfigEntry, ResourceType
@@ -33,7 +34,23 @@ from ottla.client._records import Headers, K, OffsetAndMetadata, ProducerRecord,
 from ottla.client._security_settings import SecuritySettings
 from ottla.errors import KafkaError
 
-__all__ = ["Admin", "Consumer", "Producer", "ShareConsumer"]
+__all__ = [
+    "Access",
+    "Admin",
+    "Cluster",
+    "Configs",
+    "Consumer",
+    "Deliveries",
+    "Groups",
+    "Offsets",
+    "Producer",
+    "Replicas",
+    "ShareConsumer",
+    "Tokens",
+    "Topics",
+    "Transactions",
+    "event_loop",
+]
 
 def event_loop() -> BlockingPortal:
     """A portal to the event loop of the client thread. Nothing that runs there may block."""
@@ -332,7 +349,7 @@ class ShareConsumer(Generic[K, V]):
     def commit(self) -> None:
         """Say now what became of records; in implicit mode that accepts those that nothing was said about.
 
-        Raises: KafkaError, if the broker did not take an acknowledgement since the last `commit`.
+        Raises: KafkaError, if the broker rejected an acknowledgement since the last `commit`.
         """
     def delivery_count(self, record: ConsumerRecord[Any, Any]) -> int:
         """How often a record was given to somebody, this time included. Raises: KeyError (it is done with)."""
@@ -393,18 +410,18 @@ class Configs:
 
 class Offsets:
     def list_offsets(
-        self, asked: Mapping[TopicPartition, int], *, read_committed: bool = False
+        self, timestamps: Mapping[TopicPartition, int], *, read_committed: bool = False
     ) -> dict[TopicPartition, ListedOffset]:
         """Ask each leader; the values are timestamps in Unix milliseconds, or LATEST, EARLIEST, MAX_TIMESTAMP."""
     def list_offsets_patiently(
-        self, asked: Mapping[TopicPartition, int], *, patience_ms: int
+        self, timestamps: Mapping[TopicPartition, int], *, patience_ms: int
     ) -> tuple[dict[TopicPartition, ListedOffset], dict[TopicPartition, KafkaError]]:
         """As `list_offsets`, but partitions that cannot tell after a while keep nobody waiting for the others.
 
         Returns what was found and what failed.
         """
     def list_offsets_once(
-        self, asked: Mapping[TopicPartition, int], *, read_committed: bool
+        self, timestamps: Mapping[TopicPartition, int], *, read_committed: bool
     ) -> tuple[dict[TopicPartition, ListedOffset], dict[TopicPartition, KafkaError]]:
         """One attempt; returns what was found and what failed. Raises ConnectionLost."""
     def committed(
@@ -493,14 +510,12 @@ class Access:
         *,
         resource: AclResource | None = None,
         name: str | None = None,
+        pattern: AclPattern | None = None,
         principal: str | None = None,
         operation: AclOperation | None = None,
-    ) -> list[Acl]:
-        """Those that fit; None fits all. Raises KafkaError (SECURITY_DISABLED: the brokers have no authorizer)."""
-    def create_acls(self, acls: Sequence[Acl]) -> None:
-        """Raises KafkaError, whose `errors` has the refused ACLs by their index; the others were created."""
-    def delete_acls(self, acls: Sequence[Acl]) -> int:
-        """Returns how many there were. Raises KafkaError, as `create_acls`."""
+    ) -> list[Acl]: ...
+    def create_acls(self, acls: Sequence[Acl]) -> None: ...
+    def delete_acls(self, acls: Sequence[Acl | AclFilter]) -> int: ...
     def users(self, *names: str) -> dict[str, dict[str, int]]:
         """The mechanisms of SCRAM users, or of these, with the iterations of each."""
     def set_password(self, user: str, password: str, *, mechanism: str = "SCRAM-SHA-512") -> None:
@@ -508,7 +523,7 @@ class Access:
     def delete_user(self, user: str, *, mechanism: str = "SCRAM-SHA-512") -> None: ...
     def quotas(self) -> dict[tuple[tuple[str, str | None], ...], dict[str, float]]:
         """All quotas by whose they are: `(("user", "ann"), ("client-id", None))`; None is the default of that kind."""
-    def set_quotas(self, whose: Mapping[str, str | None], quotas: Mapping[str, float | None]) -> None:
+    def set_quotas(self, entity: Mapping[str, str | None], quotas: Mapping[str, float | None]) -> None:
         """`set_quotas({"user": "ann"}, {"producer_byte_rate": 1e6})`; None takes a quota back. Raises KafkaError."""
 
 class Replicas:

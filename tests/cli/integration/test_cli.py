@@ -263,7 +263,7 @@ def test_somebody_who_does_not_answer_is_named(ottla: Ottla, monkeypatch: pytest
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
         ran = ottla("topics", "list", "-b", address)
-    assert (ran.status, ran.err) == (1, f"ottla: {address} cannot be reached: no answer came within 200 ms\n")
+    assert (ran.status, ran.err) == (1, f"ottla: {address} cannot be reached: no response within 200 ms\n")
 
 
 def test_changes_are_told_to_programs(ottla: Ottla, at: EmbeddedBroker) -> None:

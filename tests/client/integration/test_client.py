@@ -259,7 +259,7 @@ async def test_a_transaction_counts_as_a_whole(servers: str, topic: str) -> None
         Producer(servers, transactional_id=topic) as producer,
     ):
         await consumer.subscribe([topic])
-        with pytest.raises(KafkaError, match="inside of"):
+        with pytest.raises(KafkaError, match="only inside"):
             await producer.send(out, b"outside")
         for attempt in range(2):
             with anyio.fail_after(30):

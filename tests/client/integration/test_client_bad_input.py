@@ -103,7 +103,7 @@ def test_a_silent_bootstrap_server_does_not_hide_the_next(broker: EmbeddedBroker
 
 
 def test_tls_on_a_plain_port(broker: EmbeddedBroker) -> None:
-    with pytest.raises(KafkaError, match="is a listener in plain text"):
+    with pytest.raises(KafkaError, match="is a plaintext listener"):
         use("producer", broker.bootstrap_servers, security_protocol="SSL")
 
 
@@ -137,7 +137,7 @@ def test_a_topic_without_permission(broker: EmbeddedBroker, kind: str) -> None:
 def test_a_partition_that_does_not_exist(broker: EmbeddedBroker) -> None:
     topic = broker.create_topic()
     with Consumer(broker.bootstrap_servers, request_timeout_ms=2_000) as consumer:
-        with pytest.raises(KafkaError, match=f"{topic}-3 does not exist|no answer came"):
+        with pytest.raises(KafkaError, match=f"{topic}-3 does not exist|no response within"):
             consumer.assign([TopicPartition(topic, 3)])
         assert consumer.assignment() == []
 
@@ -190,7 +190,7 @@ def test_wrong_values_leave_clients_usable(broker: EmbeddedBroker) -> None:
             consumer.assign([topic])
         with pytest.raises(TypeError, match="an offset is an int"):
             consumer.seek(at, 0.5)
-        with pytest.raises(ValueError, match="the last one"):
+        with pytest.raises(ValueError, match="must be between"):
             consumer.seek(at, 2**63)
         assert consumer.end_offsets([(topic, 0)]) == {at: 1}
         with pytest.raises(ValueError, match="max_records=0"):

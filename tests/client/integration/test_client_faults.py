@@ -175,7 +175,7 @@ def test_a_member_that_was_dropped_commits_nothing_and_reads_on_from_the_groups_
         broker.admin.groups.remove_members(topic)
         wait_until(lambda: consumer.generation_id() == -1)
         broker.admin.groups.set_offsets(topic, {TopicPartition(topic, 0): ottla.client.OffsetAndMetadata(2)})
-        with pytest.raises(FencedError, match="went on without this consumer"):
+        with pytest.raises(FencedError, match="evicted this consumer"):
             consumer.commit()
         with pytest.raises(FencedError), producer.transaction(consumer):
             producer.send(topic, b"zombie", partition=1)

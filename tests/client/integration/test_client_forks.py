@@ -38,7 +38,7 @@ def test_they_raise_and_the_parent_goes_on() -> None:
             for use in uses:
                 child = fork.Process(target=raises, args=(use, results))
                 child.start()
-                assert "make one in the child" in results.get()
+                assert "create a new one in the child" in results.get()
                 child.join(30)
                 assert child.exitcode == 0
             producer.send_and_wait("letters", b"c")

@@ -80,7 +80,7 @@ def test_a_request_that_is_not_answered_times_out(broker: EmbeddedBroker, topic:
         with client_thread().lock:
             connection._borrower.timeout_ms = 100
         broker.faults.delay("Produce", seconds=600)
-        with pytest.raises(KafkaError, match="PRODUCE was not answered within 100 ms"):
+        with pytest.raises(KafkaError, match="PRODUCE timed out after 100 ms"):
             producer.send_and_wait(topic, b"late")
 
 

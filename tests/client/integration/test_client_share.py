@@ -114,7 +114,7 @@ async def test_nothing_said_in_explicit_mode_is_an_error(servers: str, queue: st
     async with sharing(servers, queue, share_acknowledgement_mode="explicit") as consumer:
         await consumer.subscribe(queue)
         assert await consumer.poll(30_000, max_records=1)
-        with pytest.raises(RuntimeError, match="nothing was said about 1 records"):
+        with pytest.raises(RuntimeError, match="1 records are unacknowledged"):
             await consumer.poll()
 
 

@@ -137,12 +137,12 @@ class AccessClient:
             for entry in response.entries or ()
         }
 
-    async def set_quotas(self, whose: Mapping[str, str | None], quotas: Mapping[str, float | None]) -> None:
+    async def set_quotas(self, entity: Mapping[str, str | None], quotas: Mapping[str, float | None]) -> None:
         """`set_quotas({"user": "ann"}, {"producer_byte_rate": 1e6})`; None takes a quota back. Raises KafkaError."""
         entry = altering.AlterClientQuotasRequestEntryData(
             entity=tuple(
                 altering.AlterClientQuotasRequestEntityData(entity_type=kind, entity_name=name)
-                for kind, name in whose.items()
+                for kind, name in entity.items()
             ),
             ops=tuple(altering.OpData(key=key, value=v or 0.0, remove=v is None) for key, v in quotas.items()),
         )
@@ -150,7 +150,7 @@ class AccessClient:
             ApiKey.ALTER_CLIENT_QUOTAS, altering.AlterClientQuotasRequest(entries=(entry,))
         )
         for result in response.entries:
-            check(result, f"quotas of {dict(whose)}")
+            check(result, f"quotas of {dict(entity)}")
 
 
 def _deletion(acl: Acl | AclFilter) -> DeleteAclsFilter:

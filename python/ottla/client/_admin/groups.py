@@ -126,8 +126,8 @@ class GroupsClient:
 
     async def _share_offsets(self, group_id: str) -> tuple[dict[TopicPartition, int], dict[TopicPartition, int]]:
         """Where a share group begins in each partition that it has begun, and how many records behind that are done."""
-        asked = DescribeShareGroupOffsetsRequestGroup(group_id=group_id, topics=None)
-        request = DescribeShareGroupOffsetsRequest(groups=(asked,))
+        requested = DescribeShareGroupOffsetsRequestGroup(group_id=group_id, topics=None)
+        request = DescribeShareGroupOffsetsRequest(groups=(requested,))
 
         async def once() -> DescribeShareGroupOffsetsResponseGroup:
             node_id = await self._network.coordinator(group_id)
@@ -166,8 +166,8 @@ class GroupsClient:
 
         async def once() -> None:
             response = await self._network.send_to_coordinator(group_id, ApiKey.ALTER_SHARE_GROUP_OFFSETS, request)
-            for answer in (response, *(p for topic in response.responses for p in topic.partitions)):
-                self._check(answer.error_code, group_id, answer.error_message)
+            for row in (response, *(p for topic in response.responses for p in topic.partitions)):
+                self._check(row.error_code, group_id, row.error_message)
 
         await self._network.retrying(once)
 
@@ -180,7 +180,7 @@ class GroupsClient:
             group_id=group_id,
             topics=tuple(OffsetDeleteRequestTopic(name=t, partitions=tuple(ps)) for t, ps in by_topic.items()),
         )
-        response: OffsetDeleteResponse = await self._ask(group_id, ApiKey.OFFSET_DELETE, request)
+        response: OffsetDeleteResponse = await self._request(group_id, ApiKey.OFFSET_DELETE, request)
         rows = {TopicPartition(t.name, p.partition_index): p for t in response.topics for p in t.partitions}
         check_each(rows, f"group {group_id!r}:")
 
@@ -192,7 +192,7 @@ class GroupsClient:
         """Make a share group forget topics. Raises KafkaError NON_EMPTY_GROUP while members are there."""
         named = tuple(DeleteShareGroupOffsetsRequestTopic(topic_name=name) for name in topic_names(topics))
         request = DeleteShareGroupOffsetsRequest(group_id=group_id, topics=named)
-        response = await self._ask(group_id, ApiKey.DELETE_SHARE_GROUP_OFFSETS, request)
+        response = await self._request(group_id, ApiKey.DELETE_SHARE_GROUP_OFFSETS, request)
         check_each({row.topic_name: row for row in response.responses}, "topic")
 
     async def remove_members(self, group_id: str, group_instance_ids: Collection[str] | None = None) -> None:
@@ -202,12 +202,12 @@ class GroupsClient:
             named = [(m.member_id, m.group_instance_id) for m in (await self.describe(group_id)).members]
         reason = "an administrator removed the member"
         if members := tuple(MemberIdentity(member_id=m, group_instance_id=i, reason=reason) for m, i in named):
-            response = await self._ask(
+            response = await self._request(
                 group_id, ApiKey.LEAVE_GROUP, LeaveGroupRequest(group_id=group_id, members=members)
             )
             check_each({row.group_instance_id or row.member_id: row for row in response.members}, "member")
 
-    async def _ask(self, group_id: str, api: ApiKey, request: object) -> Any:
+    async def _request(self, group_id: str, api: ApiKey, request: object) -> Any:
         """Ask the coordinator, wherever it moves, until the response as a whole has no error."""
 
         async def once() -> Any:

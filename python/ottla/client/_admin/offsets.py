@@ -58,20 +58,20 @@ class OffsetsClient:
         """What keeps `list_offsets` from answering at present."""
 
     async def list_offsets(
-        self, asked: Mapping[TopicPartition, int], *, read_committed: bool = False
+        self, timestamps: Mapping[TopicPartition, int], *, read_committed: bool = False
     ) -> dict[TopicPartition, ListedOffset]:
         """Ask each leader; the values are timestamps in Unix milliseconds, or LATEST, EARLIEST, MAX_TIMESTAMP."""
 
         async def once() -> dict[TopicPartition, ListedOffset]:
-            found, failed = await self.list_offsets_once(asked, read_committed=read_committed)
+            found, failed = await self.list_offsets_once(timestamps, read_committed=read_committed)
             self.trouble = next(iter(failed.values()), None)
             raise_each(failed)
             return found
 
-        return await self._network.retrying(once) if asked else {}
+        return await self._network.retrying(once) if timestamps else {}
 
     async def list_offsets_patiently(
-        self, asked: Mapping[TopicPartition, int], *, patience_ms: int
+        self, timestamps: Mapping[TopicPartition, int], *, patience_ms: int
     ) -> tuple[dict[TopicPartition, ListedOffset], dict[TopicPartition, KafkaError]]:
         """As `list_offsets`, but partitions that cannot tell after a while keep nobody waiting for the others.
 
@@ -81,7 +81,7 @@ class OffsetsClient:
         failed: dict[TopicPartition, KafkaError] = {}
         deadline = anyio.current_time() + patience_ms / 1000
         while True:
-            missing = {partition: timestamp for partition, timestamp in asked.items() if partition not in found}
+            missing = {partition: timestamp for partition, timestamp in timestamps.items() if partition not in found}
             listed, failed = await self.list_offsets_once(missing, read_committed=False)
             found |= listed
             if not any(error.retriable for error in failed.values()) or anyio.current_time() >= deadline:
@@ -89,16 +89,16 @@ class OffsetsClient:
             await anyio.sleep(RETRY_BACKOFF_MS / 1000)
 
     async def list_offsets_once(
-        self, asked: Mapping[TopicPartition, int], *, read_committed: bool
+        self, timestamps: Mapping[TopicPartition, int], *, read_committed: bool
     ) -> tuple[dict[TopicPartition, ListedOffset], dict[TopicPartition, KafkaError]]:
         """One attempt; returns what was found and what failed. Raises ConnectionLost."""
-        missing = {p.topic for p in asked if self._network.view.leader(p) is None}
+        missing = {p.topic for p in timestamps if self._network.view.leader(p) is None}
         if missing:
             await self._network.refresh(missing)
         found: dict[TopicPartition, ListedOffset] = {}
         failed: dict[TopicPartition, KafkaError] = {}
         by_leader: dict[int, dict[str, list[ListOffsetsPartition]]] = {}
-        for partition, timestamp in asked.items():
+        for partition, timestamp in timestamps.items():
             leader = self._network.view.leader(partition)
             if leader is None and partition.topic in self._network.view.errors:
                 failed[partition] = self._network.view.error_of(partition.topic)

@@ -49,18 +49,18 @@ class TokensClient:
             owner_principal_type=of_owner.get("principal_type"),
             owner_principal_name=of_owner.get("principal_name"),
         )
-        made: creating.CreateDelegationTokenResponse = await self._network.send_any(
+        response: creating.CreateDelegationTokenResponse = await self._network.send_any(
             ApiKey.CREATE_DELEGATION_TOKEN, request
         )
-        check(made, "CreateDelegationToken")
+        check(response, "CreateDelegationToken")
         return DelegationToken(
-            token_id=made.token_id,
-            hmac=made.hmac,
-            owner=f"{made.principal_type}:{made.principal_name}",
+            token_id=response.token_id,
+            hmac=response.hmac,
+            owner=f"{response.principal_type}:{response.principal_name}",
             renewers=tuple(renewers),
-            issued_ms=made.issue_timestamp_ms,
-            expires_ms=made.expiry_timestamp_ms,
-            expires_at_latest_ms=made.max_timestamp_ms,
+            issued_ms=response.issue_timestamp_ms,
+            expires_ms=response.expiry_timestamp_ms,
+            expires_at_latest_ms=response.max_timestamp_ms,
         )
 
     async def describe(self, *owners: str) -> list[DelegationToken]:

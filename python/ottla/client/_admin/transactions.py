@@ -169,7 +169,7 @@ class TransactionsClient:
                 for p in found.active_producers
             ]
 
-        await self._know(partition)
+        await self._require_partition(partition)
         return await self._network.retrying(once)
 
     async def find_hanging(
@@ -217,7 +217,7 @@ class TransactionsClient:
             )
             self._check(response.markers[0].topics[0].partitions[0].error_code, str(partition))
 
-        await self._know(partition)
+        await self._require_partition(partition)
         await self._network.retrying(once)
 
     async def fence(self, transactional_id: str) -> tuple[int, int]:
@@ -240,7 +240,7 @@ class TransactionsClient:
 
         return await self._network.retrying(once)
 
-    async def _know(self, partition: TopicPartition) -> None:
+    async def _require_partition(self, partition: TopicPartition) -> None:
         """A leader may be waited for; one of no partition would not come. Raises: KafkaError."""
         if self._network.view.leader(partition) is None:
             await self._network.refresh({partition.topic})

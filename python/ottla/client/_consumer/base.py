@@ -130,8 +130,10 @@ class ConsumerBase(Client):
         self, timestamp_ms: int, partitions: Collection[TopicPartition] | None
     ) -> dict[TopicPartition, int]:
         chosen = topic_partitions(self._subscription.partitions if partitions is None else partitions)
-        asked = dict.fromkeys(chosen, timestamp_ms)
-        found = await self._open_reader.offsets.list_offsets(asked, read_committed=self._options.fetch.read_committed)
+        timestamps = dict.fromkeys(chosen, timestamp_ms)
+        found = await self._open_reader.offsets.list_offsets(
+            timestamps, read_committed=self._options.fetch.read_committed
+        )
         return {at: listed.offset for at, listed in found.items()}
 
     @locked

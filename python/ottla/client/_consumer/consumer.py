@@ -113,8 +113,8 @@ class Consumer(ConsumerBase, Generic[K, V]):
         self._decoder = Decoder(key_deserializer, value_deserializer, on_decode_error, dead_letter_topic, self)
         self._checkpoint_s = 0.0
 
-    async def _goodbye(self, *, has_failed: bool) -> None:
-        await self._reader.goodbye(has_failed=has_failed)
+    async def _shutdown(self, *, has_failed: bool) -> None:
+        await self._reader.shutdown(has_failed=has_failed)
         await self._decoder.aclose()
 
     async def poll(self, timeout_ms: int = 1_000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
@@ -136,11 +136,11 @@ class Consumer(ConsumerBase, Generic[K, V]):
                     subscription.put_back(records[len(decoded) :])
             if decoded or error is None:
                 return decoded
-            await self._pass_over(records[0], error)
+            await self._skip(records[0], error)
             if time.monotonic() >= deadline_s:
                 return []
 
-    async def _pass_over(self, record: ConsumerRecord, error: Exception) -> None:
+    async def _skip(self, record: ConsumerRecord, error: Exception) -> None:
         """The next unread record cannot be decoded. It stays the next one until it is disposed of."""
         await self._decoder.dispose(record, error)
         with self._lock:
@@ -154,7 +154,7 @@ class Consumer(ConsumerBase, Generic[K, V]):
 
     async def _wait_for(self, take: Callable[..., Batch], records_max: int, deadline_s: float) -> Batch | None:
         if records_max < 1:
-            raise ValueError(f"max_records={records_max}: it is 1 or more")
+            raise ValueError(f"max_records={records_max}: it must be at least 1")
         if time.monotonic() - self._checkpoint_s > CHECKPOINT_AFTER_S:
             await checkpoint()
             self._checkpoint_s = time.monotonic()
@@ -166,8 +166,8 @@ class Consumer(ConsumerBase, Generic[K, V]):
                 left_s = deadline_s - time.monotonic()
                 if taken or left_s <= 0:
                     return taken
-                news = reader.news.next()
-            await news.wait(min(left_s, 1.0, self._options.group.max_poll_interval_ms / 4000))
+                wakeup = reader.wakeup.next()
+            await wakeup.wait(min(left_s, 1.0, self._options.group.max_poll_interval_ms / 4000))
             self._checkpoint_s = time.monotonic()
 
     def __aiter__(self) -> Self:
@@ -214,7 +214,7 @@ class Consumer(ConsumerBase, Generic[K, V]):
         async def poll() -> list[ConsumerRecord[K, V]]:
             if not ends:
                 if self._open_reader.is_subscribed:
-                    raise ValueError("read_to_end needs partitions from `assign`: those of a group come and go")
+                    raise ValueError("read_to_end needs partitions from `assign`: a group's assignment can change")
                 ends.append(await self.end_offsets())
             if all((self.position(at) or 0) >= end for at, end in ends[0].items()):
                 raise StopAsyncIteration
@@ -245,7 +245,7 @@ class Consumer(ConsumerBase, Generic[K, V]):
             with self._lock:
                 self._subscription.put_back(rest)
             if batch is None and error is not None:
-                await self._pass_over(rest[0], error)
+                await self._skip(rest[0], error)
             return batch
 
         return Batches(poll)

@@ -40,7 +40,7 @@ class Decoder:
         client: Client,
     ) -> None:
         if (on_error == "dead_letter") != (dead_letter_topic is not None):
-            raise ValueError('on_decode_error="dead_letter" and dead_letter_topic go together')
+            raise ValueError('on_decode_error="dead_letter" and dead_letter_topic must be set together')
         self._key, self._value, self._on_error = key, value, on_error
         self._dead_letter_topic, self._client = dead_letter_topic, client
         self._producer: Producer | None = None
@@ -68,7 +68,7 @@ class Decoder:
             raise error  # a schema registry is away: the record may be sound
         text = f"{record.topic}-{record.partition} at offset {record.offset} cannot be decoded: {error!r}"
         if self._on_error == "raise":
-            raise DecodeError(record, f'{text}. on_decode_error="skip" or "dead_letter" passes over it.') from error
+            raise DecodeError(record, f'{text}. on_decode_error="skip" or "dead_letter" skips it.') from error
         if self._dead_letter_topic is not None:
             if self._producer is None:
                 self._producer = await dead_letter_producer(self._client).__aenter__()

@@ -22,7 +22,7 @@ from ottla._protocol.messages.offset_for_leader_epoch import (
     OffsetForLeaderTopic,
 )
 from ottla._protocol.versions import ApiKey
-from ottla.client._consumer.core.fetch_session import LOST, FetchSession, From
+from ottla.client._consumer.core.fetch_session import LOST, FetchPosition, FetchSession
 from ottla.client._consumer.core.subscription import OffsetReset, Subscription
 from ottla.client._network.errors import ConnectionLost
 from ottla.client._network.network import RETRY_BACKOFF_MS, Network
@@ -33,7 +33,7 @@ FETCH_VERSION_MAX = 12
 """Topics by name; from 13 on they go by id."""
 HELD_WAIT_MS = 20
 """So long a fetch waits at a broker whose other partitions are held back: they may need it again at any time."""
-NEAREST_MS = 300_000
+PREFERRED_REPLICA_MS = 300_000
 """So long a replica is read from that the leader has named, before the leader is asked again."""
 
 
@@ -66,12 +66,12 @@ class Fetcher:
         self._on_news, self._on_stale_metadata = on_news, on_stale_metadata
         self._fetching: set[int] = set()
         self._sessions: dict[int, FetchSession] = {}
-        self._nearest: dict[TopicPartition, tuple[int, float]] = {}
+        self._preferred: dict[TopicPartition, tuple[int, float]] = {}
         """Replicas that leaders have named (KIP-392), and until when to read from them."""
         self.trouble: KafkaError | None = None
         """What a leader said last instead of records."""
 
-    def start(self, *, beside_buffered: bool = True) -> None:
+    def start(self, *, include_buffered: bool = True) -> None:
         """Fetch for all partitions that need it, beside the caller.
 
         A fetch does not wait at a broker whose other partitions have records in the buffer: they need it again soon.
@@ -84,10 +84,10 @@ class Fetcher:
         held: set[int | None] = set()
         for at, state in self._subscription.partitions.items():
             if state.buffered is not None and not state.paused:
-                source = self._nearest[at][0] if at in self._nearest else view.leader(at)
+                source = self._preferred[at][0] if at in self._preferred else view.leader(at)
                 (held if state.is_held else buffered).add(source)
         by_node: dict[int, list[TopicPartition]] = {}
-        unsure: dict[int, list[TopicPartition]] = {}
+        unvalidated: dict[int, list[TopicPartition]] = {}
         for partition in self._subscription.fetchable():
             leader = self._network.view.leader(partition)
             if leader is None:
@@ -97,31 +97,31 @@ class Fetcher:
             node_id = self._node(partition, leader)
             if self._subscription.partitions[partition].must_validate(leader_epoch):
                 if leader not in self._fetching:
-                    unsure.setdefault(leader, []).append(partition)
+                    unvalidated.setdefault(leader, []).append(partition)
             elif node_id not in self._fetching:
                 by_node.setdefault(node_id, []).append(partition)
-        for leader, partitions in unsure.items():
+        for leader, partitions in unvalidated.items():
             self._fetching.add(leader)
             self._tasks.start_soon(self._validate, leader, partitions)
         for node_id, partitions in by_node.items():
-            if node_id not in self._fetching and (beside_buffered or node_id not in buffered):
+            if node_id not in self._fetching and (include_buffered or node_id not in buffered):
                 self._fetching.add(node_id)
                 wait_ms = 0 if node_id in buffered else HELD_WAIT_MS if node_id in held else self._options.max_wait_ms
                 self._tasks.start_soon(self._fetch, node_id, partitions, min(wait_ms, self._options.max_wait_ms))
 
     def _node(self, partition: TopicPartition, leader: int) -> int:
         """Whom to read from."""
-        node_id, until_s = self._nearest.get(partition, (leader, 0.0))
+        node_id, until_s = self._preferred.get(partition, (leader, 0.0))
         if until_s > time.monotonic() and node_id in self._network.view.brokers:
             return node_id
-        self._nearest.pop(partition, None)
+        self._preferred.pop(partition, None)
         return leader
 
     async def _fetch(self, node_id: int, partitions: list[TopicPartition], wait_ms: int) -> None:
         options = self._options
         session = self._sessions.setdefault(node_id, FetchSession())
         wanted = {
-            at: From(self._subscription.partitions[at].fetch_offset, self._network.view.leader_epoch(at))
+            at: FetchPosition(self._subscription.partitions[at].fetch_offset, self._network.view.leader_epoch(at))
             for at in partitions
             if at in self._subscription.partitions
         }
@@ -137,33 +137,33 @@ class Fetcher:
             rack=options.rack,
         )
         error: KafkaError | None = None
-        is_answered = False
+        has_response = False
         try:
             limit_ms = options.max_wait_ms + self._network.request_timeout_ms
             response = await self._network.send(
                 node_id, ApiKey.FETCH, request, version_max=FETCH_VERSION_MAX, timeout_ms=limit_ms
             )
             session.on_response(response)
-            is_answered = True
+            has_response = True
             if response.error_code not in LOST and not self._on_fetched(response, wanted):
                 await anyio.sleep(RETRY_BACKOFF_MS / 1000)
         except ConnectionLost:
-            await self._after_loss(partitions)
+            await self._after_disconnect(partitions)
         except KafkaError as raised:
             error = raised
         finally:
-            if not is_answered:
+            if not has_response:
                 session.on_lost()
             self._fetching.discard(node_id)
             self._on_news(error)
 
-    async def _after_loss(self, partitions: list[TopicPartition]) -> None:
+    async def _after_disconnect(self, partitions: list[TopicPartition]) -> None:
         for partition in partitions:
-            self._nearest.pop(partition, None)
+            self._preferred.pop(partition, None)
         self._on_stale_metadata()
         await anyio.sleep(RETRY_BACKOFF_MS / 1000)
 
-    def _on_fetched(self, response: FetchResponse, wanted: dict[TopicPartition, From]) -> bool:
+    def _on_fetched(self, response: FetchResponse, wanted: dict[TopicPartition, FetchPosition]) -> bool:
         """Returns False if the response has errors and no records. Raises: KafkaError, if an error will not pass."""
         self.trouble, has_records = None, False
         if response.error_code is not ErrorCode.NONE:
@@ -177,11 +177,11 @@ class Fetcher:
                     continue
                 has_records |= bool(data.records)
                 if data.error_code is not ErrorCode.NONE:
-                    self._on_refused(partition, data.error_code)
+                    self._on_rejected(partition, data.error_code)
                     continue
                 if data.preferred_read_replica >= 0:
-                    until_s = time.monotonic() + NEAREST_MS / 1000
-                    self._nearest[partition] = data.preferred_read_replica, until_s
+                    until_s = time.monotonic() + PREFERRED_REPLICA_MS / 1000
+                    self._preferred[partition] = data.preferred_read_replica, until_s
                     continue
                 aborted = data.aborted_transactions or () if self._options.read_committed else ()
                 transactions = sorted(((t.producer_id, t.first_offset) for t in aborted), key=lambda row: row[1])
@@ -196,16 +196,16 @@ class Fetcher:
                 )
         return has_records or self.trouble is None
 
-    def _on_refused(self, partition: TopicPartition, code: ErrorCode) -> None:
+    def _on_rejected(self, partition: TopicPartition, code: ErrorCode) -> None:
         """Raises: KafkaError, if that will not pass."""
-        was_nearest = self._nearest.pop(partition, None) is not None
-        if was_nearest and code is ErrorCode.OFFSET_OUT_OF_RANGE:
+        was_preferred = self._preferred.pop(partition, None) is not None
+        if was_preferred and code is ErrorCode.OFFSET_OUT_OF_RANGE:
             return  # the replica may be behind: the leader knows
         self.trouble = KafkaError(code, f"{partition}: {code.name}")
         if self._subscription.on_fetch_error(partition, code, self._options.reset):
             self._on_stale_metadata()
         elif code is ErrorCode.OFFSET_OUT_OF_RANGE:
-            text = "%s has no offset %d, so records may be missed or repeated: reading on by auto_offset_reset=%s"
+            text = "%s has no offset %d, so records may be missed or repeated: resetting by auto_offset_reset=%s"
             log.warning(text, partition, self._subscription.state(partition).fetch_offset, self._options.reset.value)
 
     async def _validate(self, leader: int, partitions: list[TopicPartition]) -> None:
@@ -213,8 +213,8 @@ class Fetcher:
         topics: dict[str, list[OffsetForLeaderPartition]] = {}
         epochs = {at: self._network.view.leader_epoch(at) for at in partitions}
         states = self._subscription.partitions
-        asked = {at: states[at].position for at in partitions if at in states}
-        for at in asked:
+        positions = {at: states[at].position for at in partitions if at in states}
+        for at in positions:
             row = OffsetForLeaderPartition(
                 partition=at.partition,
                 current_leader_epoch=epochs[at],
@@ -232,16 +232,16 @@ class Fetcher:
             for topic in response.topics:
                 for data in topic.partitions:
                     at = TopicPartition(topic.topic, data.partition)
-                    if not self._subscription.awaits(at, asked.get(at) or 0):
+                    if not self._subscription.awaits(at, positions.get(at) or 0):
                         continue
                     if data.error_code is ErrorCode.NONE:
                         self._subscription.on_validated(at, epochs[at], data.end_offset, self._options.reset)
                     else:
-                        self._on_refused(at, data.error_code)
+                        self._on_rejected(at, data.error_code)
             if any(data.error_code for topic in response.topics for data in topic.partitions):
                 await anyio.sleep(RETRY_BACKOFF_MS / 1000)
         except ConnectionLost:
-            await self._after_loss(partitions)
+            await self._after_disconnect(partitions)
         except KafkaError as raised:
             error = raised
         finally:

@@ -26,7 +26,7 @@ def now_ms() -> int:
     return int(time.monotonic() * 1000)
 
 
-async def _nothing_to_end(_: Collection[TopicPartition]) -> None:
+async def _ignore_revocation(_: Collection[TopicPartition]) -> None:
     """For members whose application ends its work by itself."""
 
 
@@ -41,7 +41,7 @@ class Member(ABC):
         max_poll_interval_ms: int,
         heartbeat_timeout_ms: int,
         on_news: Callable[[KafkaError | None], None],
-        on_revoked: Callable[[Collection[TopicPartition]], Awaitable[None]] = _nothing_to_end,
+        on_revoked: Callable[[Collection[TopicPartition]], Awaitable[None]] = _ignore_revocation,
     ) -> None:
         """Args:
         idle_ms: How long ago the application polled last.
@@ -54,7 +54,7 @@ class Member(ABC):
         self._on_news, self._on_revoked = on_news, on_revoked
         self._held: set[TopicPartition] = set()
         """What the application may be working on."""
-        self._sooner = Signal()
+        self._reschedule = Signal()
         """A heartbeat may be due earlier than `run` thought."""
 
     group_id: str
@@ -110,7 +110,7 @@ class Member(ABC):
             due_ms = self._heartbeat_due_ms()
             pause_ms = RETRY_BACKOFF_MS if due_ms is None else due_ms - now_ms()
             if pause_ms > 0:
-                await self._sooner.wait(min(pause_ms, 1_000) / 1000)
+                await self._reschedule.wait(min(pause_ms, 1_000) / 1000)
                 continue
             try:
                 if self._idle_ms() > self._max_poll_interval_ms:
@@ -132,9 +132,9 @@ class Member(ABC):
 class ClassicMember(Member):
     """The members assign (KIP-62, KIP-429)."""
 
-    def __init__(self, network: Network, membership: Membership, **how: Any) -> None:
+    def __init__(self, network: Network, membership: Membership, **options: Any) -> None:
         super().__init__(
-            network, heartbeat_timeout_ms=min(network.request_timeout_ms, membership.session_timeout_ms), **how
+            network, heartbeat_timeout_ms=min(network.request_timeout_ms, membership.session_timeout_ms), **options
         )
         self._membership = membership
         self.group_id: str = membership.group_id
@@ -234,11 +234,11 @@ class ClassicMember(Member):
 class ConsumerMember(Member):
     """The broker assigns (KIP-848)."""
 
-    def __init__(self, network: Network, membership: ConsumerMembership, **how: Any) -> None:
-        super().__init__(network, heartbeat_timeout_ms=network.request_timeout_ms, **how)
+    def __init__(self, network: Network, membership: ConsumerMembership, **options: Any) -> None:
+        super().__init__(network, heartbeat_timeout_ms=network.request_timeout_ms, **options)
         self._membership = membership
         self.group_id: str = membership.group_id
-        self._beating = anyio.Lock()
+        self._heartbeat_lock = anyio.Lock()
 
     @property
     def is_settled(self) -> bool:
@@ -259,7 +259,7 @@ class ConsumerMember(Member):
 
     def subscribe(self, topics: list[str]) -> None:
         self._membership.subscribe(topics)
-        self._sooner.notify()
+        self._reschedule.notify()
 
     def on_partitions_changed(self) -> None:
         """The broker sees that by itself."""
@@ -292,7 +292,7 @@ class ConsumerMember(Member):
                     await self._keep_only([TopicPartition(names[topic_id], index) for topic_id, index in target])
                 if membership.target == target:
                     membership.on_reconciled(names)
-                    self._sooner.notify()
+                    self._reschedule.notify()
             else:
                 # A topic that was deleted and made again: the broker will name the new one.
                 await anyio.sleep(RETRY_BACKOFF_MS / 1000)
@@ -308,7 +308,7 @@ class ConsumerMember(Member):
 
     async def _heartbeat(self) -> None:
         membership = self._membership
-        async with self._beating:
+        async with self._heartbeat_lock:
             request = membership.heartbeat_request(now_ms=now_ms())
             response: ConsumerGroupHeartbeatResponse = await self._send(ApiKey.CONSUMER_GROUP_HEARTBEAT, request)
             try:

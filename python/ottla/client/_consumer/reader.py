@@ -30,7 +30,7 @@ from ottla.client._records import OffsetAndMetadata
 from ottla.errors import ErrorCode, FencedError, KafkaError
 
 CLOSE_TIMEOUT_MS = 5_000
-CLOSE_TIMEOUT_IN_TROUBLE_MS = 1_000
+CLOSE_TIMEOUT_AFTER_ERROR_MS = 1_000
 """How long leaving may take, and how long after an exception or while brokers do not answer."""
 
 Offsets = Mapping[TopicPartition, OffsetAndMetadata]
@@ -69,7 +69,7 @@ class Reader:
             on_news=self._on_fetched,
             on_stale_metadata=self._on_stale_metadata,
         )
-        self.news: Signal = Signal()
+        self.wakeup: Signal = Signal()
         """Wakes `poll`."""
         self.wants_poll: bool = False
         """Tells an iteration to poll before its next record."""
@@ -98,7 +98,7 @@ class Reader:
         self._is_active, self.wants_poll = False, True
         if self._member is not None:
             self._member.subscribe(topics)
-        self.news.notify()
+        self.wakeup.notify()
 
     @on_client_thread
     async def assign(self, partitions: list[TopicPartition]) -> None:
@@ -120,7 +120,7 @@ class Reader:
             await self._network.retrying(once)
         self._subscription.assign(partitions)
         self._is_active = False
-        self.news.notify()
+        self.wakeup.notify()
 
     def on_poll(self) -> bool:
         """The application has processed all it got. Returns whether it may take more. Raises what went wrong."""
@@ -155,7 +155,7 @@ class Reader:
     def check_membership(self) -> None:
         """Raises FencedError if the group has dropped this member. Without a member id, no broker would refuse it."""
         if self._has_lost():
-            text = f"group {self._options.group_id!r} went on without this consumer, and others may have its partitions"
+            text = f"group {self._options.group_id!r} evicted this consumer, and other members may own its partitions"
             raise FencedError(ErrorCode.UNKNOWN_MEMBER_ID, f"{text}: poll more often, or raise max_poll_interval_ms")
 
     @property
@@ -171,20 +171,20 @@ class Reader:
         if error is not None:
             self._error, self._is_active = error, False
         self.wants_poll = True
-        self.news.notify()
+        self.wakeup.notify()
 
     def _on_fetched(self, error: KafkaError | None) -> None:
         self.on_news(error)
         if self._options.fetch.max_wait_ms and self._options.fetch.min_bytes:
-            self._proceed(is_asked=False)
+            self._proceed(is_polled=False)
         else:
             self._subscription.is_changed = True  # such fetches never wait: `poll` sets the pace
 
-    def _proceed(self, *, is_asked: bool = True) -> None:
+    def _proceed(self, *, is_polled: bool = True) -> None:
         if self._has_work():
             self._work.notify()
         if self._is_active and not self._is_joining:
-            self._fetcher.start(beside_buffered=is_asked)
+            self._fetcher.start(include_buffered=is_polled)
 
     def _on_stale_metadata(self) -> None:
         self._metadata_due_ms = min(self._metadata_due_ms, self._refreshed_ms + RETRY_BACKOFF_MS)
@@ -210,11 +210,11 @@ class Reader:
                     await self._find_positions()
             except Exception as error:
                 self._metadata_due_ms = 0
-                if self._network.may_pass(error):
+                if self._network.is_transient(error):
                     await asyncio.sleep(RETRY_BACKOFF_MS / 1000)
                 else:
                     self.on_news(error)
-            self.news.notify()
+            self.wakeup.notify()
             self._proceed()
 
     async def _refresh_metadata(self) -> None:
@@ -278,10 +278,10 @@ class Reader:
         self.wants_poll = True  # a slow iteration then polls once for each heartbeat
         return now_ms() - self._last_poll_ms
 
-    async def goodbye(self, *, has_failed: bool) -> None:
+    async def shutdown(self, *, has_failed: bool) -> None:
         """Commit, unless the application has failed, and leave the group."""
-        is_hurried = has_failed or self._network.trouble is not None
-        limit_s = (CLOSE_TIMEOUT_IN_TROUBLE_MS if is_hurried else CLOSE_TIMEOUT_MS) / 1000
+        is_degraded = has_failed or self._network.trouble is not None
+        limit_s = (CLOSE_TIMEOUT_AFTER_ERROR_MS if is_degraded else CLOSE_TIMEOUT_MS) / 1000
         self._is_active = False
         with anyio.move_on_after(limit_s):
             await asyncio.sleep(0)  # a task of `commit_soon` takes its place in the queue
@@ -307,8 +307,8 @@ class Reader:
             if reset is OffsetReset.NONE:
                 text = f"{at} has no committed offset: seek, or set auto_offset_reset"
                 raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, text)
-        asked = {p: EARLIEST if r is OffsetReset.EARLIEST else LATEST for p, r in resets.items()}
-        listed, failed = await self.offsets.list_offsets_once(asked, read_committed=fetch.read_committed)
+        timestamps = {p: EARLIEST if r is OffsetReset.EARLIEST else LATEST for p, r in resets.items()}
+        listed, failed = await self.offsets.list_offsets_once(timestamps, read_committed=fetch.read_committed)
         for at in listed.keys() & subscription.to_reset().keys():
             subscription.seek(at, listed[at].offset)
         self.offsets.trouble = min(failed.values(), key=lambda error: error.retriable, default=None)

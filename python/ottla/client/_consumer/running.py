@@ -65,7 +65,7 @@ class _Partition:
         self.lanes: dict[bytes | None, deque[ConsumerRecord]] = {}
         self.work: deque[bytes | None] = deque()
         """Lanes that have records and no task yet."""
-        self.news = Signal()
+        self.wakeup = Signal()
 
     def add(self, record: ConsumerRecord, order: Order) -> None:
         lane = record.raw_key if order == "key" else None
@@ -76,7 +76,7 @@ class _Partition:
         else:
             self.lanes[lane] = deque([record])
             self.work.append(lane)
-            self.news.notify()
+            self.wakeup.notify()
 
 
 class Runner:
@@ -105,7 +105,7 @@ class Runner:
 
     async def run(self) -> None:
         """Until cancelled. Raises: what a handler raised in the end; KafkaError."""
-        self._consumer._subscription.room = self._room
+        self._consumer._subscription.capacity = self._capacity
         try:
             with self._scope:
                 async with anyio.create_task_group() as tasks:
@@ -115,7 +115,7 @@ class Runner:
                     except Exception as error:
                         self._fail(error)
         finally:
-            self._consumer._subscription.room = None
+            self._consumer._subscription.capacity = None
         if self._error is not None:
             raise self._error
 
@@ -124,7 +124,7 @@ class Runner:
         self._error = self._error or error
         self._scope.cancel()
 
-    def _room(self, at: TopicPartition) -> int:
+    def _capacity(self, at: TopicPartition) -> int:
         """How many more records of a partition may wait. A full one gets none until half of them are done with."""
         share = max(WAITING_MAX // len(self._consumer._subscription.partitions), self._share_min)
         if (partition := self._partitions.get(at)) is None:
@@ -149,16 +149,18 @@ class Runner:
                 async with anyio.create_task_group() as tasks:
                     while True:
                         while partition.work:
-                            tasks.start_soon(self._keep_lane, partition, partition.work.popleft())
-                        await partition.news.wait()
+                            tasks.start_soon(self._run_lane, partition, partition.work.popleft())
+                        await partition.wakeup.wait()
                 # Only asyncio gets here. To go on would commit the records that waited behind that handler.
-                self._fail(RuntimeError(f"a handler of {partition.partition} raised CancelledError by itself"))
+                self._fail(
+                    RuntimeError(f"a handler of {partition.partition} raised CancelledError without being cancelled")
+                )
             finally:
                 self._partitions.pop(partition.partition, None)
                 with anyio.CancelScope(shield=True), anyio.move_on_after(COMMIT_TIMEOUT_S):
                     await self._commit([partition])
 
-    async def _keep_lane(self, partition: _Partition, lane: bytes | None) -> None:
+    async def _run_lane(self, partition: _Partition, lane: bytes | None) -> None:
         records = partition.lanes[lane]
         while records:
             try:
@@ -170,7 +172,7 @@ class Runner:
             partition.waiting -= 1
             if partition.waiting == partition.wake_at:
                 with client_thread().lock:
-                    self._consumer._reader.news.notify()
+                    self._consumer._reader.wakeup.notify()
             partition.progress.end(records.popleft().offset)
         del partition.lanes[lane]
 
@@ -186,12 +188,12 @@ class Runner:
                 where = f"{record.topic}-{record.partition} at offset {record.offset}"
                 if left <= 0:
                     if self._dead_letters is None:
-                        error.add_note(f"while the record of {where} was handled")
+                        error.add_note(f"while handling the record of {where}")
                         raise
                     await send_dead_letter(*self._dead_letters, record, error)
-                    log.warning("the record of %s went to the dead letters: %r", where, error)
+                    log.warning("the record of %s was written to the dead-letter topic: %r", where, error)
                     return
-                log.warning("the record of %s is handled again: %r", where, error)
+                log.warning("retrying the record of %s: %r", where, error)
             left -= 1
             await anyio.sleep(next(delays_ms) / 1000)
 
@@ -231,9 +233,9 @@ async def run(
 ) -> None:
     """See `Consumer.run`."""
     if concurrency < 1:
-        raise ValueError(f"concurrency={concurrency}: it is 1 or more")
+        raise ValueError(f"concurrency={concurrency}: it must be at least 1")
     if order not in get_args(Order):
-        raise ValueError(f"order={order!r}: it is one of {', '.join(map(repr, get_args(Order)))}")
+        raise ValueError(f"order={order!r}: it must be one of {', '.join(map(repr, get_args(Order)))}")
     async with AsyncExitStack() as stack:
         dead_letters = None
         if dead_letter_topic is not None:

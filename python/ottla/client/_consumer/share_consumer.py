@@ -37,7 +37,7 @@ from ottla.errors import ErrorCode, KafkaError
 CLOSE_TIMEOUT_S: Final = 5.0
 UNASSIGNED_HEARTBEAT_MS: Final = 100.0
 """Until the first look for an assignment, then twice as long each time."""
-TOLD_S: Final = 1.0
+ACKNOWLEDGE_DELAY_S: Final = 1.0
 """How long acknowledgements may wait for a fetch that takes them along."""
 _SESSION_LOST: Final = frozenset(
     {
@@ -54,11 +54,11 @@ class _Leader:
     def __init__(self, node_id: int, group_id: str, member_id: str) -> None:
         self.node_id = node_id
         self.session = ShareSession(group_id=group_id, member_id=member_id)
-        self.turn = asyncio.Lock()
+        self.lock = asyncio.Lock()
         self.is_fetching = False
-        self.is_telling = False
+        self.is_acknowledging = False
         """Whether the fetch under way carries acknowledgements."""
-        self.told_s = 0.0
+        self.acknowledged_s = 0.0
         """When acknowledgements were sent last."""
 
 
@@ -117,12 +117,12 @@ class ShareConsumer(Client, Generic[K, V]):
         self._leaders: dict[int, _Leader] = {}
         self._buffer: list[_Acquired] = []
         """What is not handed out; the next one last."""
-        self._open: dict[tuple[str, int, int], _Acquired] = {}
+        self._unacknowledged: dict[tuple[str, int, int], _Acquired] = {}
         """What was handed out and nothing was said about, by topic, partition and offset."""
         self._error: Exception | None = None
-        self._refused: KafkaError | None = None
+        self._rejected: KafkaError | None = None
         """The first acknowledgement since the last `commit` that the broker did not take."""
-        self._news = Signal()
+        self._wakeup = Signal()
         self._subscribed = Signal()
 
     def _on_opened(self) -> None:
@@ -130,14 +130,14 @@ class ShareConsumer(Client, Generic[K, V]):
 
     def _on_error(self, error: Exception) -> None:
         self._error = error
-        self._news.notify()
+        self._wakeup.notify()
 
     def _on_closed(self) -> None:
-        self._news.notify()
+        self._wakeup.notify()
 
-    async def _goodbye(self, *, has_failed: bool) -> None:
+    async def _shutdown(self, *, has_failed: bool) -> None:
         if not has_failed and not self._is_explicit:
-            self._accept_open()
+            self._accept_unacknowledged()
         with anyio.move_on_after(CLOSE_TIMEOUT_S), suppress(KafkaError):
             await self._leave()
         await self._decoder.aclose()
@@ -168,11 +168,11 @@ class ShareConsumer(Client, Generic[K, V]):
 
         Raises: KafkaError; RuntimeError (explicit mode: nothing was said about some of the records before).
         """
-        if self._open and self._is_explicit:
+        if self._unacknowledged and self._is_explicit:
             raise RuntimeError(
-                f"nothing was said about {len(self._open)} records of the last poll: accept, release, ..."
+                f"{len(self._unacknowledged)} records are unacknowledged: accept, release or reject them first"
             )
-        self._accept_open()
+        self._accept_unacknowledged()
         limit = max_records or self._max_records
         deadline_s, thread = time.monotonic() + timeout_ms / 1000, client_thread()
         await checkpoint()
@@ -187,18 +187,18 @@ class ShareConsumer(Client, Generic[K, V]):
                     self._buffer.pop()  # another member gets it
                 taken = self._buffer[-limit:][::-1]
                 del self._buffer[-limit:]
-                self._open.update((_at(one.record), one) for one in taken)
+                self._unacknowledged.update((_at(one.record), one) for one in taken)
                 if taken:
-                    self._tell(now_s)
+                    self._flush_overdue(now_s)
                 else:
                     thread.call_soon(partial(self._start_fetching, network, limit))
-                news = self._news.next()
+                wakeup = self._wakeup.next()
             if taken and (records := await self._decode(taken)):
                 return records
             if now_s >= deadline_s:
                 return []
             if not taken:
-                await news.wait(deadline_s - now_s)
+                await wakeup.wait(deadline_s - now_s)
 
     async def _decode(self, taken: list[_Acquired]) -> list[ConsumerRecord[Any, Any]]:
         records = [one.record for one in taken]
@@ -208,14 +208,14 @@ class ShareConsumer(Client, Generic[K, V]):
         if error is not None:
             with client_thread().lock:
                 later = reversed(taken[len(decoded) or 1 :])
-                self._buffer += [one for one in later if self._open.pop(_at(one.record), None)]
+                self._buffer += [one for one in later if self._unacknowledged.pop(_at(one.record), None)]
         if error is not None and not decoded:
             try:
                 await self._decoder.dispose(records[0], error)
             except BaseException:
-                self._say(Acknowledgement.RELEASE, records[:1])
+                self._settle(Acknowledgement.RELEASE, records[:1])
                 raise
-            self._say(Acknowledgement.REJECT, records[:1])
+            self._settle(Acknowledgement.REJECT, records[:1])
         return decoded
 
     def __aiter__(self) -> Self:
@@ -229,44 +229,48 @@ class ShareConsumer(Client, Generic[K, V]):
 
     def delivery_count(self, record: ConsumerRecord[Any, Any]) -> int:
         """How often a record was given to somebody, this time included. Raises: KeyError (it is done with)."""
-        return self._open[_at(record)].delivery_count
+        return self._unacknowledged[_at(record)].delivery_count
 
     def accept(self, *records: ConsumerRecord[Any, Any]) -> None:
         """These records are done with. The next `poll` or `commit` says so."""
-        self._say(Acknowledgement.ACCEPT, records)
+        self._settle(Acknowledgement.ACCEPT, records)
 
     def release(self, *records: ConsumerRecord[Any, Any]) -> None:
         """A member shall get these records once more."""
-        self._say(Acknowledgement.RELEASE, records)
+        self._settle(Acknowledgement.RELEASE, records)
 
     def reject(self, *records: ConsumerRecord[Any, Any]) -> None:
         """No member shall get these records any more."""
-        self._say(Acknowledgement.REJECT, records)
+        self._settle(Acknowledgement.REJECT, records)
 
     @locked
-    def _accept_open(self) -> None:
-        self.accept(*(one.record for one in self._open.values()))
+    def _accept_unacknowledged(self) -> None:
+        self.accept(*(one.record for one in self._unacknowledged.values()))
 
     @locked
-    def _say(self, what: Acknowledgement, records: Collection[ConsumerRecord]) -> None:
+    def _settle(self, kind: Acknowledgement, records: Collection[ConsumerRecord]) -> None:
         for at in map(_at, records):
-            if (one := self._open.pop(at, None)) is None:
-                self._on_refused(at[0], at[1], ErrorCode.INVALID_RECORD_STATE)
+            if (one := self._unacknowledged.pop(at, None)) is None:
+                self._on_rejected(at[0], at[1], ErrorCode.INVALID_RECORD_STATE)
             else:
-                one.leader.session.acknowledge(one.place, (at[2],), what)
+                one.leader.session.acknowledge(one.place, (at[2],), kind)
 
-    def _tell(self, now_s: float) -> None:
+    def _flush_overdue(self, now_s: float) -> None:
         """What is still to be handed out keeps nobody waiting for what is done: locks end."""
         for leader in self._leaders.values():
-            if leader.session.has_acknowledgements and not leader.is_fetching and now_s >= leader.told_s + TOLD_S:
-                leader.told_s = now_s
-                client_thread().call_soon(partial(self._tasks.start_soon, self._acknowledge_beside, leader))
+            if (
+                leader.session.has_acknowledgements
+                and not leader.is_fetching
+                and now_s >= leader.acknowledged_s + ACKNOWLEDGE_DELAY_S
+            ):
+                leader.acknowledged_s = now_s
+                client_thread().call_soon(partial(self._tasks.start_soon, self._acknowledge_in_background, leader))
 
-    async def _acknowledge_beside(self, leader: _Leader) -> None:
+    async def _acknowledge_in_background(self, leader: _Leader) -> None:
         try:
             await self._acknowledge(leader)
         except KafkaError as error:
-            self._refused = self._refused or error
+            self._rejected = self._rejected or error
             await self._after_failure(self.network, error)
 
     @on_client_thread
@@ -276,32 +280,32 @@ class ShareConsumer(Client, Generic[K, V]):
         Raises: KafkaError (a lock has ended: somebody else may have the record; the broker does not know this).
         """
         by_leader: dict[int, list[tuple[Place, int]]] = {}
-        for at in [_at(record) for record in records] or list(self._open):
-            if (one := self._open.get(at)) is None:
-                self._on_refused(at[0], at[1], ErrorCode.INVALID_RECORD_STATE)
+        for at in [_at(record) for record in records] or list(self._unacknowledged):
+            if (one := self._unacknowledged.get(at)) is None:
+                self._on_rejected(at[0], at[1], ErrorCode.INVALID_RECORD_STATE)
             else:
                 by_leader.setdefault(one.leader.node_id, []).append((one.place, at[2]))
         for node_id, places in by_leader.items():
             await self._acknowledge(self._leaders[node_id], renewed=places)
-        self._raise_refused()
+        self._raise_rejected()
 
     @on_client_thread
     async def commit(self) -> None:
         """Say now what became of records; in implicit mode that accepts those that nothing was said about.
 
-        Raises: KafkaError, if the broker did not take an acknowledgement since the last `commit`.
+        Raises: KafkaError, if the broker rejected an acknowledgement since the last `commit`.
         """
         if not self._is_explicit:
-            self._accept_open()
+            self._accept_unacknowledged()
         for leader in list(self._leaders.values()):
-            if leader.session.has_acknowledgements or leader.is_telling or not leader.is_fetching:
+            if leader.session.has_acknowledgements or leader.is_acknowledging or not leader.is_fetching:
                 await self._acknowledge(leader)
-        self._raise_refused()
+        self._raise_rejected()
 
-    def _raise_refused(self) -> None:
-        refused, self._refused = self._refused, None
-        if refused is not None:
-            raise refused.with_traceback(None)
+    def _raise_rejected(self) -> None:
+        rejected, self._rejected = self._rejected, None
+        if rejected is not None:
+            raise rejected.with_traceback(None)
 
     # the leaders
 
@@ -328,13 +332,13 @@ class ShareConsumer(Client, Generic[K, V]):
     async def _fetch(self, network: Network, leader: _Leader, wanted: list[Place], max_records: int) -> None:
         max_wait_ms, min_bytes, max_bytes = self._limits
         try:
-            async with leader.turn:
-                leader.is_telling = leader.session.has_acknowledgements
+            async with leader.lock:
+                leader.is_acknowledging = leader.session.has_acknowledgements
                 request = leader.session.fetch_request(
                     wanted, max_wait_ms=max_wait_ms, min_bytes=min_bytes, max_bytes=max_bytes, max_records=max_records
                 )
-                response: ShareFetchResponse = await self._ask(network, leader, ApiKey.SHARE_FETCH, request)
-            leader.told_s = now_s = time.monotonic()
+                response: ShareFetchResponse = await self._request(network, leader, ApiKey.SHARE_FETCH, request)
+            leader.acknowledged_s = now_s = time.monotonic()
             lock_ends_s = now_s + (response.acquisition_lock_timeout_ms or math.inf) / 1000
             names, errors = self._names(network), []
             for topic in response.responses:
@@ -350,13 +354,13 @@ class ShareConsumer(Client, Generic[K, V]):
         except KafkaError as error:
             await self._after_failure(network, error)
         finally:
-            leader.is_fetching = leader.is_telling = False
-            self._news.notify()
+            leader.is_fetching = leader.is_acknowledging = False
+            self._wakeup.notify()
 
     def _take(self, leader: _Leader, place: Place, topic: str, data: PartitionData, lock_ends_s: float) -> None:
         """Keep what was acquired. Raises: KafkaError."""
         if data.acknowledge_error_code:
-            self._on_refused(topic, data.partition_index, ErrorCode(data.acknowledge_error_code))
+            self._on_rejected(topic, data.partition_index, ErrorCode(data.acknowledge_error_code))
         if data.error_code is not ErrorCode.NONE:
             raise KafkaError(data.error_code, f"{topic}-{data.partition_index}: {data.error_code.name}")
         if not data.acquired_records:
@@ -380,7 +384,7 @@ class ShareConsumer(Client, Generic[K, V]):
         if fetched.error is not None:
             leader.session.acknowledge(place, missing, Acknowledgement.RELEASE)
             text = (
-                f"{topic}-{data.partition_index}: the batch at offset {fetched.next_offset} is damaged: {fetched.error}"
+                f"{topic}-{data.partition_index}: the batch at offset {fetched.next_offset} is corrupt: {fetched.error}"
             )
             raise KafkaError(ErrorCode.CORRUPT_MESSAGE, text)
         leader.session.acknowledge(place, missing, Acknowledgement.GAP)
@@ -389,46 +393,46 @@ class ShareConsumer(Client, Generic[K, V]):
         self, leader: _Leader, *, is_last: bool = False, renewed: Collection[tuple[Place, int]] = ()
     ) -> None:
         """Raises: KafkaError, if the broker took nothing of it."""
-        async with leader.turn:
+        async with leader.lock:
             for place, offset in renewed:
                 leader.session.acknowledge(place, (offset,), Acknowledgement.RENEW)
             request = leader.session.acknowledge_request(is_last=is_last)
             if request is None:
                 return
-            response: ShareAcknowledgeResponse = await self._ask(
+            response: ShareAcknowledgeResponse = await self._request(
                 self.network, leader, ApiKey.SHARE_ACKNOWLEDGE, request
             )
         names = self._names(self.network)
         for topic in response.responses:
             for data in topic.partitions:
                 if data.error_code is not ErrorCode.NONE and topic.topic_id is not None:
-                    self._on_refused(names.get(topic.topic_id, ""), data.partition_index, data.error_code)
+                    self._on_rejected(names.get(topic.topic_id, ""), data.partition_index, data.error_code)
 
-    async def _ask(self, network: Network, leader: _Leader, api: ApiKey, request: object) -> Any:
+    async def _request(self, network: Network, leader: _Leader, api: ApiKey, request: object) -> Any:
         """One request of a session. Raises: KafkaError; the session is over then."""
-        is_answered = False
+        has_response = False
         try:
             limit_ms = self._limits[0] + self._request_timeout_ms
             response = await network.send(leader.node_id, api, request, timeout_ms=limit_ms)
             if response.error_code is not ErrorCode.NONE:
                 raise KafkaError(response.error_code, response.error_message)
-            leader.session.on_answered()
-            is_answered = True
+            leader.session.on_response()
+            has_response = True
             return response
         finally:
-            if not is_answered:
-                if leader.is_telling or leader.session.has_acknowledgements:
+            if not has_response:
+                if leader.is_acknowledging or leader.session.has_acknowledgements:
                     text = f"the session with broker {leader.node_id} ended with acknowledgements unconfirmed"
-                    self._refused = self._refused or KafkaError(ErrorCode.SHARE_SESSION_NOT_FOUND, text)
+                    self._rejected = self._rejected or KafkaError(ErrorCode.SHARE_SESSION_NOT_FOUND, text)
                 leader.session.on_lost()
                 self._buffer = [one for one in self._buffer if one.leader is not leader]
-                self._open = {at: one for at, one in self._open.items() if one.leader is not leader}
+                self._unacknowledged = {at: one for at, one in self._unacknowledged.items() if one.leader is not leader}
 
-    def _on_refused(self, topic: str, partition: int, code: ErrorCode) -> None:
+    def _on_rejected(self, topic: str, partition: int, code: ErrorCode) -> None:
         """Somebody else gets the records: what was done with them may be done twice."""
-        text = f"{topic}-{partition}: the broker did not take an acknowledgement: {code.name}"
+        text = f"{topic}-{partition}: the broker rejected an acknowledgement: {code.name}"
         log.warning("%s; the records may be delivered again", text)
-        self._refused = self._refused or KafkaError(code, text)
+        self._rejected = self._rejected or KafkaError(code, text)
 
     async def _after_failure(self, network: Network, error: KafkaError) -> None:
         if error.code in _SESSION_LOST:
@@ -453,11 +457,11 @@ class ShareConsumer(Client, Generic[K, V]):
                     membership.group_id, ApiKey.SHARE_GROUP_HEARTBEAT, membership.heartbeat_request()
                 )
                 membership.on_heartbeat(response)
-                await self._learn_names(network)
+                await self._resolve_topic_ids(network)
             except KafkaError as error:
                 if error.code in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE):
                     network.forget_coordinator(membership.group_id)
-                if not network.may_pass(error):
+                if not network.is_transient(error):
                     where = f"share group {membership.group_id!r} of {', '.join(membership.topics)}"
                     self._on_error(
                         error if isinstance(error, ConnectionLost) else KafkaError(error.code, f"{where}: {error}")
@@ -467,7 +471,7 @@ class ShareConsumer(Client, Generic[K, V]):
                     membership.on_lost()
                 await anyio.sleep(RETRY_BACKOFF_MS / 1000)
                 continue
-            self._news.notify()
+            self._wakeup.notify()
             # Partitions that nobody has read yet are assigned a moment after the first member has come.
             if membership.assignment:
                 delays_ms = backoff(UNASSIGNED_HEARTBEAT_MS)
@@ -475,7 +479,7 @@ class ShareConsumer(Client, Generic[K, V]):
             with anyio.move_on_after(min(delay_ms, membership.interval_ms) / 1000):
                 await self._subscribed.wait()
 
-    async def _learn_names(self, network: Network) -> None:
+    async def _resolve_topic_ids(self, network: Network) -> None:
         names = self._names(network)
         assigned = [TopicPartition(names.get(topic_id, ""), index) for topic_id, index in self._membership.assignment]
         if any(network.view.leader(at) is None for at in assigned):

@@ -27,14 +27,14 @@ NEXT_CANDIDATE_S = 1.0
 """So long a silent address keeps the client from trying the next one."""
 _VERSIONS_MIN = {ApiKey.PRODUCE: 3, ApiKey.OFFSET_FETCH: 8}
 """Earlier versions have another layout than this client fills in. OffsetFetch 8 came with Kafka 3.0."""
-SESSION_SHARE = 0.85
+REAUTHENTICATE_FRACTION = 0.85
 """Of a session's lifetime; then the client proves again who it is, as Java's do."""
 LOAN_S = 1.0
 """A connection looks so often whether its borrower has written a request that is not answered."""
 SOFTWARE_NAME, SOFTWARE_VERSION = "ottla", "0.1.0"
 
 
-OnAnswer = Callable[[Any], None]
+OnResponse = Callable[[Any], None]
 """Gets the response, or a ConnectionLost."""
 
 
@@ -48,21 +48,21 @@ class Borrower(Protocol):
     def begin(self, socket: int, header: bytes) -> None:
         """The descriptor may be written to until `end`. The first request has this header."""
 
-    def receive(self, socket: int, data: bytes) -> OnAnswer | None:
+    def receive(self, socket: int, data: bytes) -> OnResponse | None:
         """Take bytes that are one whole response without an error, and return what to call next. None: they are not."""
 
-    def end(self, socket: int) -> tuple[OnAnswer, float, bytes] | None:
+    def end(self, socket: int) -> tuple[OnResponse, float, bytes] | None:
         """If it has written: who gets the response, the seconds since, and the bytes that are still to be written."""
 
 
-async def answer_of(submit: Callable[[OnAnswer], None]) -> Any:
+async def await_response(submit: Callable[[OnResponse], None]) -> Any:
     """Submit a request and await its response. A cancellation leaves the connection intact. Raises ConnectionLost."""
     future = asyncio.get_running_loop().create_future()
-    submit(lambda answer: None if future.done() else future.set_result(answer))
-    answer = await future
-    if isinstance(answer, ConnectionLost):
-        raise answer
-    return answer
+    submit(lambda response: None if future.done() else future.set_result(response))
+    response = await future
+    if isinstance(response, ConnectionLost):
+        raise response
+    return response
 
 
 class Connection(asyncio.BufferedProtocol):
@@ -73,7 +73,7 @@ class Connection(asyncio.BufferedProtocol):
         self.address: tuple[str, int] = address
         self._name = "{}:{}".format(*address)
         self._loop = asyncio.get_running_loop()
-        self._pending: deque[tuple[ApiKey, float, OnAnswer]] = deque()
+        self._pending: deque[tuple[ApiKey, float, OnResponse]] = deque()
         """API, time limit in milliseconds and receiver of each request."""
         self._deadline_s = math.inf
         """Of the oldest request. Its time counts from the response before it."""
@@ -81,7 +81,7 @@ class Connection(asyncio.BufferedProtocol):
         self.versions: dict[int, tuple[int, int]] = {}
         self.is_closed: bool = False
         self._reason = ""
-        self._answered = 0
+        self._response_count = 0
         """Requests, since the versions are known."""
         self._must_flush = False
         self._security: Security | None = None
@@ -109,13 +109,13 @@ class Connection(asyncio.BufferedProtocol):
         """Whether `submit` may be called without `renew_session`."""
         return not self.is_closed and self._loop.time() < self._authenticate_again_s
 
-    def submit(self, api: ApiKey, version: int, message: Any, timeout_ms: float, on_answer: OnAnswer) -> None:
+    def submit(self, api: ApiKey, version: int, message: Any, timeout_ms: float, on_response: OnResponse) -> None:
         """Send a request. A response that is late ends the connection. Raises ConnectionLost."""
         if self.is_closed:
             raise ConnectionLost(self._reason)
         self.reclaim()
         frame = self._wire.request(api, version, message)[1]
-        self._pending.append((api, timeout_ms, on_answer))
+        self._pending.append((api, timeout_ms, on_response))
         if len(self._pending) == 1:
             self._watch_oldest()
         self._transport.write(frame)
@@ -138,9 +138,9 @@ class Connection(asyncio.BufferedProtocol):
         """End the loan, if there is one. The borrower's request becomes one like any other."""
         borrower, self._borrower = self._borrower, None
         if borrower is not None and (written := borrower.end(self._socket)) is not None:
-            on_answer, waited_s, rest = written
+            on_response, waited_s, rest = written
             self._wire.on_written(borrower.api, borrower.version)
-            self._pending.append((borrower.api, borrower.timeout_ms, on_answer))
+            self._pending.append((borrower.api, borrower.timeout_ms, on_response))
             self._watch_oldest(waited_s)
             if rest:
                 self._transport.write(rest)
@@ -151,31 +151,31 @@ class Connection(asyncio.BufferedProtocol):
             self.reclaim()
             self.lend(borrower)
 
-    async def send_unanswered(self, api: ApiKey, version: int, message: Any, timeout_ms: float) -> None:
+    async def send_without_response(self, api: ApiKey, version: int, message: Any, timeout_ms: float) -> None:
         """Send a request that has no response, and wait until the socket has taken it. Raises ConnectionLost."""
         deadline_s, self._must_flush = self._loop.time() + timeout_ms / 1000, True
         if not self.is_closed:
             self._transport.write(self._wire.request(api, version, message, expect_response=False)[1])
         while not self.is_closed and self._transport.get_write_buffer_size():
             if self._loop.time() > deadline_s:
-                self._fail(f"{self._name} took no bytes within {timeout_ms} ms")
+                self._fail(f"{self._name} accepted no data within {timeout_ms} ms")
             await asyncio.sleep(0.001)
         if self.is_closed:
             raise ConnectionLost(self._reason)
 
-    async def _ask(self, api: ApiKey, message: Any, *, timeout_ms: float, version: int | None = None) -> Any:
+    async def _request(self, api: ApiKey, message: Any, *, timeout_ms: float, version: int | None = None) -> Any:
         chosen = self.version(api) if version is None else version
-        return await answer_of(partial(self.submit, api, chosen, message, timeout_ms))
+        return await await_response(partial(self.submit, api, chosen, message, timeout_ms))
 
     async def authenticate(self, security: Security, timeout_ms: float) -> None:
         """Log in by SASL. Raises: KafkaError (AuthenticationError), ConnectionLost; the connection is closed then."""
         try:
-            lifetime_ms = await security.authenticate(self._name, partial(self._ask, timeout_ms=timeout_ms))
+            lifetime_ms = await security.authenticate(self._name, partial(self._request, timeout_ms=timeout_ms))
         except BaseException:
             self.close()  # the broker takes nothing else in the middle of an exchange
             raise
         self._security = security
-        self._authenticate_again_s = self._loop.time() + SESSION_SHARE * (lifetime_ms or math.inf) / 1000
+        self._authenticate_again_s = self._loop.time() + REAUTHENTICATE_FRACTION * (lifetime_ms or math.inf) / 1000
 
     async def renew_session(self, timeout_ms: float) -> None:
         """Log in again if the session is about to end. Raises: as `authenticate`."""
@@ -187,13 +187,13 @@ class Connection(asyncio.BufferedProtocol):
     async def negotiate(self, timeout_ms: float) -> None:
         """Learn the versions that the broker speaks (ApiVersions, down to version 0 for an old one)."""
         message = ApiVersionsRequest(client_software_name=SOFTWARE_NAME, client_software_version=SOFTWARE_VERSION)
-        ask = partial(self._ask, ApiKey.API_VERSIONS, message, timeout_ms=timeout_ms)
-        response: ApiVersionsResponse = await ask(version=4)
+        request = partial(self._request, ApiKey.API_VERSIONS, message, timeout_ms=timeout_ms)
+        response: ApiVersionsResponse = await request(version=4)
         if response.error_code is ErrorCode.UNSUPPORTED_VERSION:
-            response = await ask(version=0)
+            response = await request(version=0)
         if response.error_code is not ErrorCode.NONE:
             raise KafkaError(response.error_code, f"{self._name}: ApiVersions")
-        self._answered = 0
+        self._response_count = 0
         self.versions = {k.api_key: (k.min_version, k.max_version) for k in response.api_keys}
         if ApiKey.PRODUCE in self.versions:
             self.version(ApiKey.PRODUCE)  # refuses a broker from before record batches (Kafka 0.11)
@@ -207,7 +207,7 @@ class Connection(asyncio.BufferedProtocol):
         if reason:
             self._fail(f"{self._name} {reason}")
         else:
-            self._fail(f"the connection to {self._name} was closed here", flush=self._must_flush)
+            self._fail(f"the connection to {self._name} was closed by the client", flush=self._must_flush)
 
     def _fail(self, reason: str, *, flush: bool = False) -> None:
         if self.is_closed:
@@ -236,7 +236,7 @@ class Connection(asyncio.BufferedProtocol):
             self._timer = self._loop.call_at(self._deadline_s, self._on_timer)
         elif self._pending:
             api, timeout_ms, _ = self._pending[0]
-            self._fail(f"{self._name}: {api.name} was not answered within {timeout_ms} ms")
+            self._fail(f"{self._name}: {api.name} timed out after {timeout_ms} ms")
 
     # asyncio's calls
 
@@ -245,7 +245,7 @@ class Connection(asyncio.BufferedProtocol):
         self._socket = -1 if transport.get_extra_info("sslcontext") else transport.get_extra_info("socket").fileno()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return self._wire.room()
+        return self._wire.free_space()
 
     def buffer_updated(self, nbytes: int) -> None:
         if self._borrower is not None:
@@ -262,16 +262,16 @@ class Connection(asyncio.BufferedProtocol):
         for _, response in responses:
             if self.is_closed:
                 return
-            self._answered += 1
-            on_answer = self._pending.popleft()[2]
+            self._response_count += 1
+            on_response = self._pending.popleft()[2]
             if self._pending:
                 self._watch_oldest()
-            on_answer(response)
+            on_response(response)
 
     def connection_lost(self, exc: Exception | None) -> None:
         reason = "closed the connection" if exc is None else f"broke the connection: {exc}"
-        if self.versions and self._pending and not self._answered and self._security is None:
-            reason += " at the first request: does it want SASL (security_protocol, sasl_mechanism)?"
+        if self.versions and self._pending and not self._response_count and self._security is None:
+            reason += " at the first request: it may require SASL (security_protocol, sasl_mechanism)"
         self._fail(f"{self._name} {reason}")
 
 
@@ -313,15 +313,15 @@ async def open_connection(
     Raises: ConnectionLost (NotKafka: it is of no use to try again), KafkaError (one side does not trust the other).
     """
 
-    def make() -> Connection:
+    def factory() -> Connection:
         return Connection(Wire(client_id=client_id), (host, port))
 
     async def connect(address: str) -> Connection:
         if security is None or security.context is None:
-            return (await asyncio.get_running_loop().create_connection(make, address, port))[1]
+            return (await asyncio.get_running_loop().create_connection(factory, address, port))[1]
         from ottla.client._network.tls import connect_tls
 
-        return await connect_tls(make, address, host, port, security.context)
+        return await connect_tls(factory, address, host, port, security.context)
 
     connection: Connection | None = None
     try:
@@ -351,10 +351,10 @@ async def _explain(host: str, port: int, lost: ConnectionLost, security: Securit
             text = f"{host}:{port} does not accept the client's certificate (ssl_certificate_location): {lost}"
             raise KafkaError(ErrorCode.SASL_AUTHENTICATION_FAILED, text) from lost
         return
-    from ottla.client._network.protocol_detection import stranger_at
+    from ottla.client._network.protocol_detection import detect_protocol
 
-    if (stranger := await stranger_at(host, port)) is not None:
-        raise NotKafka(f"{host}:{port} {stranger}") from lost
+    if (diagnosis := await detect_protocol(host, port)) is not None:
+        raise NotKafka(f"{host}:{port} {diagnosis}") from lost
 
 
 def _text(error: BaseException) -> str:

@@ -25,14 +25,14 @@ def watch(client: Inherited) -> None:
     _clients.add(client)
 
 
-def refuse(*_: object) -> NoReturn:
+def raise_forked(*_: object) -> NoReturn:
     """Raises: ForkedClient."""
-    raise ForkedClient("this client was made before the process was forked: make one in the child")
+    raise ForkedClient("this client was opened before the process was forked: create a new one in the child")
 
 
-def _tell() -> None:
+def _notify_clients() -> None:
     for client in list(_clients):
         client.on_forked()
 
 
-os.register_at_fork(after_in_child=_tell)
+os.register_at_fork(after_in_child=_notify_clients)

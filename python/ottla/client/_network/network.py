@@ -18,10 +18,10 @@ from ottla._protocol.messages.find_coordinator import Coordinator, FindCoordinat
 from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from ottla._protocol.versions import ApiKey
 from ottla.client._environment import default_security
-from ottla.client._network.connection import Connection, OnAnswer, answer_of, first_connection, open_connection
+from ottla.client._network.connection import Connection, OnResponse, await_response, first_connection, open_connection
 from ottla.client._network.core.cluster import ClusterView
 from ottla.client._network.errors import ConnectionLost
-from ottla.client._network.forks import refuse, watch
+from ottla.client._network.forks import raise_forked, watch
 from ottla.client._network.thread import Tasks, log, on_client_thread
 from ottla.client._security_settings import SecuritySettings
 from ottla.errors import ErrorCode, KafkaError
@@ -35,7 +35,7 @@ RETRY_BACKOFF_MS = 100
 RETRY_BACKOFF_MIN_MS = 10
 """The first pause of `retrying`: a new topic or the end of a transaction is there within milliseconds."""
 RETRY_BACKOFF_MAX_MS = 1_000
-PARKED: Final = frozenset({ApiKey.FETCH, ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP, ApiKey.SHARE_FETCH})
+LONG_POLLS: Final = frozenset({ApiKey.FETCH, ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP, ApiKey.SHARE_FETCH})
 """Requests that a broker answers when something happens. It answers a connection in order: each of these kinds has one
 of its own, so that nothing else waits behind it."""
 LOOKUPS: Final = frozenset({ApiKey.METADATA, ApiKey.FIND_COORDINATOR})
@@ -125,7 +125,7 @@ class Network:
         self._opening: dict[tuple[int, ApiKey | None], asyncio.Lock] = {}
         self._coordinators: dict[tuple[int, str], int] = {}
         self._lost_nodes: set[int] = set()
-        self._is_refreshing_after_loss = False
+        self._is_refreshing_after_disconnect = False
         """Brokers that failed a request: they may have lost their partitions, or have a new address."""
         self.trouble: ConnectionLost | None = None
         """Why the last request was not answered; None when it was."""
@@ -143,26 +143,26 @@ class Network:
     def on_forked(self) -> None:
         self._is_inherited = True
 
-    def may_pass(self, error: Exception) -> bool:
+    def is_transient(self, error: Exception) -> bool:
         """Whether a consumer rides an error out. If no broker has ever answered, the address may be wrong."""
         return isinstance(error, KafkaError) and error.retriable and bool(self._connections)
 
     def _check_open(self) -> None:
         if self._is_inherited:
-            refuse()
+            raise_forked()
         if self._is_closed:
             raise ClosedClient(f"{self.client_id} is used outside its `async with` block (or `with` block)")
 
     def ready(self, node_id: int, api: ApiKey | None) -> Connection | None:
         """The connection for `submit`, if it is open and logged in."""
-        connection = self._connections.get((node_id, api if api in PARKED else None))
+        connection = self._connections.get((node_id, api if api in LONG_POLLS else None))
         return connection if connection is not None and connection.is_ready else None
 
     @on_client_thread
     async def connection(self, node_id: int, api: ApiKey | None = None) -> Connection:
         """The connection to a node for requests of this kind, opened on first use. Raises ConnectionLost."""
         self._check_open()
-        key = (node_id, api if api in PARKED else None)
+        key = (node_id, api if api in LONG_POLLS else None)
         try:
             async with self._opening.setdefault(key, asyncio.Lock()):
                 connection = self._connections.get(key)
@@ -186,7 +186,13 @@ class Network:
         if broker is None:
             raise ConnectionLost(f"broker {node_id} is not known")
         is_alone = len(self.view.brokers) == 1  # in a cluster, metadata must not wait behind a stuck request
-        if is_alone and api not in PARKED and first and first.is_ready and first.address == (broker.host, broker.port):
+        if (
+            is_alone
+            and api not in LONG_POLLS
+            and first
+            and first.is_ready
+            and first.address == (broker.host, broker.port)
+        ):
             return first
         return await self._open(broker.host, broker.port)
 
@@ -200,7 +206,7 @@ class Network:
                 )
             finally:
                 del self._connecting[scope]
-        raise ConnectionLost(f"{host}:{port} does not answer, and the cluster has fenced it")
+        raise ConnectionLost(f"{host}:{port} is unresponsive, and the cluster has fenced it")
 
     def _lookup_timeout_ms(self) -> int:
         return self.request_timeout_ms // (3 if len(self.view.brokers) > 1 else 1)
@@ -221,7 +227,7 @@ class Network:
         node_id: int,
         api: ApiKey,
         message: Any,
-        on_answer: OnAnswer,
+        on_response: OnResponse,
         *,
         version_max: int | None = None,
         timeout_ms: int | None = None,
@@ -229,22 +235,22 @@ class Network:
         """`send` without a task, on the client thread. Raises KafkaError; `on_answer` is not called then."""
         if timeout_ms is None:
             timeout_ms = self._lookup_timeout_ms() if api in LOOKUPS else self.request_timeout_ms
-        count = partial(self.on_answer, node_id, api, time.monotonic(), on_answer)
+        count = partial(self.on_response, node_id, api, time.monotonic(), on_response)
         connection.submit(api, connection.version(api, at_most=version_max), message, timeout_ms, count)
 
-    def on_answer(self, node_id: int, api: ApiKey, began_s: float, then: OnAnswer, answer: Any) -> None:
+    def on_response(self, node_id: int, api: ApiKey, began_s: float, then: OnResponse, response: Any) -> None:
         """Count a request that began at `time.monotonic()` seconds, and pass its answer on."""
         calls = self._calls.get(api) or self._calls.setdefault(api, [0, 0, 0.0, 0.0])
         took_s = time.monotonic() - began_s
         calls[0] += 1
         calls[2] += took_s
         calls[3] = max(calls[3], took_s)
-        if isinstance(answer, ConnectionLost):
+        if isinstance(response, ConnectionLost):
             calls[1] += 1
-            self._on_lost(node_id, answer)
+            self._on_lost(node_id, response)
         else:
             self.trouble = None
-        then(answer)
+        then(response)
 
     @on_client_thread
     async def send(
@@ -253,7 +259,7 @@ class Network:
         """One request to one node, once. Raises ConnectionLost (also when it times out), KafkaError."""
         self._check_open()
         connection = self.ready(node_id, api) or await self.connection(node_id, api)
-        return await answer_of(
+        return await await_response(
             partial(self.submit, connection, node_id, api, message, version_max=version_max, timeout_ms=timeout_ms)
         )
 
@@ -283,8 +289,12 @@ class Network:
             delays_ms = backoff(RETRY_BACKOFF_MIN_MS, RETRY_BACKOFF_MAX_MS)
             while True:
                 try:
-                    if isinstance(last, ConnectionLost) and self._lost_nodes and not self._is_refreshing_after_loss:
-                        await self._refresh_after_loss()
+                    if (
+                        isinstance(last, ConnectionLost)
+                        and self._lost_nodes
+                        and not self._is_refreshing_after_disconnect
+                    ):
+                        await self._refresh_after_disconnect()
                     return await call()
                 except KafkaError as error:
                     if not error.retriable:
@@ -292,17 +302,19 @@ class Network:
                     last = error
                 await anyio.sleep(next(delays_ms) / 1000)
         silent = silent or ", ".join(f"{host}:{port}" for host, port in self._servers) + ": "
-        raise last or self.trouble or ConnectionLost(f"{silent}no answer came within {limit_ms} ms")
+        raise last or self.trouble or ConnectionLost(f"{silent}no response within {limit_ms} ms")
 
     @on_client_thread
-    async def _refresh_after_loss(self) -> None:
+    async def _refresh_after_disconnect(self) -> None:
         lost, self._lost_nodes = self._lost_nodes, set()
         topics = self.view.topics.values()
-        self._is_refreshing_after_loss = True  # the refresh retries too, and must not begin another one inside itself
+        self._is_refreshing_after_disconnect = (
+            True  # the refresh retries too, and must not begin another one inside itself
+        )
         try:
             await self.refresh([t.name for t in topics if any(p.leader_id in lost for p in t.partitions.values())])
         finally:
-            self._is_refreshing_after_loss = False
+            self._is_refreshing_after_disconnect = False
 
     async def reach(self, *, timeout_ms: int) -> None:
         """Connect to one of the bootstrap servers. Raises ConnectionLost."""
@@ -313,8 +325,8 @@ class Network:
     @on_client_thread
     async def refresh(self, topics: Collection[str] | None, *, auto_create: bool = False) -> None:
         """Ask for metadata: of all topics (None), or of these."""
-        asked = None if topics is None else tuple(MetadataRequestTopic(name=t) for t in sorted(topics))
-        message = MetadataRequest(topics=asked, allow_auto_topic_creation=auto_create)
+        requested = None if topics is None else tuple(MetadataRequestTopic(name=t) for t in sorted(topics))
+        message = MetadataRequest(topics=requested, allow_auto_topic_creation=auto_create)
         response: MetadataResponse = await self.send_any(ApiKey.METADATA, message)
         self.view.update(response, all_topics=topics is None)
         self._advertised |= {(b.host, b.port) for b in response.brokers}
@@ -336,12 +348,12 @@ class Network:
             with suppress(KafkaError), anyio.move_on_after(OVERDUE_S):
                 request = MetadataRequest(topics=(), allow_auto_topic_creation=False)
                 response: MetadataResponse = await self.send(random.choice(others), ApiKey.METADATA, request)
-                self._give_up(silent & self._advertised - {(b.host, b.port) for b in response.brokers})
+                self._disconnect_fenced(silent & self._advertised - {(b.host, b.port) for b in response.brokers})
 
-    def _give_up(self, addresses: set[tuple[str, int]]) -> None:
+    def _disconnect_fenced(self, addresses: set[tuple[str, int]]) -> None:
         for connection in list(self._connections.values()):
             if connection.address in addresses:
-                connection.close("does not answer, and the cluster has fenced it")
+                connection.close("is unresponsive, and the cluster has fenced it")
         for scope, (address, _) in self._connecting.items():
             if address in addresses:
                 scope.cancel()

@@ -19,7 +19,7 @@ from ottla._protocol.versions import ApiKey
 from ottla.client._network.network import Network
 from ottla.errors import ErrorCode, KafkaError
 
-PARTITIONS_A_REQUEST: Final = 500
+PARTITIONS_PER_REQUEST: Final = 500
 FETCH_VERSION_MAX: Final = 12
 """The last version that names topics."""
 
@@ -35,16 +35,16 @@ async def list_offsets(
     found = {}
     for leader, led in by_leader.items():
         with suppress(KafkaError):
-            for first in range(0, len(led), PARTITIONS_A_REQUEST):
+            for first in range(0, len(led), PARTITIONS_PER_REQUEST):
                 topics: dict[str, list[ListOffsetsPartition]] = {}
-                for name, index in led[first : first + PARTITIONS_A_REQUEST]:
+                for name, index in led[first : first + PARTITIONS_PER_REQUEST]:
                     topics.setdefault(name, []).append(ListOffsetsPartition(partition_index=index, timestamp=timestamp))
-                asked = tuple(ListOffsetsTopic(name=name, partitions=tuple(each)) for name, each in topics.items())
-                request = ListOffsetsRequest(replica_id=-1, isolation_level=int(read_committed), topics=asked)
+                requested = tuple(ListOffsetsTopic(name=name, partitions=tuple(each)) for name, each in topics.items())
+                request = ListOffsetsRequest(replica_id=-1, isolation_level=int(read_committed), topics=requested)
                 for topic in (await network.send(leader, ApiKey.LIST_OFFSETS, request)).topics:
-                    for answer in topic.partitions:
-                        if answer.error_code is ErrorCode.NONE:
-                            found[TopicPartition(topic.name, answer.partition_index)] = answer
+                    for row in topic.partitions:
+                        if row.error_code is ErrorCode.NONE:
+                            found[TopicPartition(topic.name, row.partition_index)] = row
     return found
 
 
@@ -55,8 +55,8 @@ async def fetch(
     leader = network.view.leader(partition)
     if leader is None:
         raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE, f"{partition} has no leader")
-    asked = FetchPartition(partition=partition.partition, fetch_offset=offset, partition_max_bytes=bytes_max)
-    topics = (FetchTopic(topic=partition.topic, partitions=(asked,)),)
+    requested = FetchPartition(partition=partition.partition, fetch_offset=offset, partition_max_bytes=bytes_max)
+    topics = (FetchTopic(topic=partition.topic, partitions=(requested,)),)
     request = FetchRequest(isolation_level=int(read_committed), topics=topics)
     response = await network.send(leader, ApiKey.FETCH, request, version_max=FETCH_VERSION_MAX)
     if not response.responses:

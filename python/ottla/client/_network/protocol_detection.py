@@ -6,34 +6,34 @@ import socket
 
 import anyio
 
-ANSWER_TIMEOUT_S = 0.3
+RESPONSE_TIMEOUT_S = 0.3
 HTTP_REQUEST = b"GET / HTTP/1.0\r\n\r\n"
 API_VERSIONS_REQUEST = bytes.fromhex("0000000a 0012 0000 0000002a ffff")
 """Version 0, correlation id 42, no client id."""
 TLS_ALERT, TLS_HANDSHAKE, TLS_MAJOR_VERSION = 21, 22, 3
 
 
-async def stranger_at(host: str, port: int) -> str | None:
+async def detect_protocol(host: str, port: int) -> str | None:
     """Say what is wrong with an address, by asking there as a TLS client, then as a web browser.
 
     None: nobody answers, as a Kafka broker would not.
     """
-    for greeting in (_tls_greeting(), HTTP_REQUEST):
-        with anyio.move_on_after(ANSWER_TIMEOUT_S):
+    for probe in (_client_hello(), HTTP_REQUEST):
+        with anyio.move_on_after(RESPONSE_TIMEOUT_S):
             try:
                 async with await anyio.connect_tcp(host, port) as stream:
-                    await stream.send(greeting)
-                    return named(await stream.receive())
+                    await stream.send(probe)
+                    return describe_peer(await stream.receive())
             except socket.gaierror as error:
-                return "has a name that nobody knows" if error.errno == socket.EAI_NONAME else None
+                return "has a host name that does not resolve" if error.errno == socket.EAI_NONAME else None
             except (OSError, anyio.EndOfStream, anyio.BrokenResourceError):
                 continue
     return None
 
 
-async def answers_in_plain_text(host: str, port: int) -> bool:
+async def is_plaintext_broker(host: str, port: int) -> bool:
     """Whether a broker serves this port without TLS."""
-    with anyio.move_on_after(ANSWER_TIMEOUT_S):
+    with anyio.move_on_after(RESPONSE_TIMEOUT_S):
         try:
             async with await anyio.connect_tcp(host, port) as stream:
                 await stream.send(API_VERSIONS_REQUEST)
@@ -43,16 +43,16 @@ async def answers_in_plain_text(host: str, port: int) -> bool:
     return False
 
 
-def named(answer: bytes) -> str:
+def describe_peer(response: bytes) -> str:
     """Say in words who begins an answer like this."""
-    if answer[:1] in (bytes([TLS_ALERT]), bytes([TLS_HANDSHAKE])) and answer[1:2] == bytes([TLS_MAJOR_VERSION]):
+    if response[:1] in (bytes([TLS_ALERT]), bytes([TLS_HANDSHAKE])) and response[1:2] == bytes([TLS_MAJOR_VERSION]):
         return "expects TLS: set security_protocol or OTTLA_CLIENT_CONFIG, or use a plaintext port"
-    if answer.upper().startswith((b"HTTP/", b"<!DOCTYPE", b"<HTML")):  # without a head, as HTTP 0.9 had it
+    if response.upper().startswith((b"HTTP/", b"<!DOCTYPE", b"<HTML")):  # without a head, as HTTP 0.9 had it
         return "is a web server (HTTP), not a Kafka broker"
-    return f"is no Kafka broker: it answers {answer[:40]!r}"
+    return f"is not a Kafka broker: it responded with {response[:40]!r}"
 
 
-def _tls_greeting() -> bytes:
+def _client_hello() -> bytes:
     """The first message of a TLS client."""
     import ssl
 
@@ -63,4 +63,4 @@ def _tls_greeting() -> bytes:
         context.wrap_bio(incoming, outgoing).do_handshake()
     except ssl.SSLWantReadError:
         return outgoing.read()
-    raise AssertionError("a handshake that needs no answer")
+    raise AssertionError("the TLS handshake completed without a peer")

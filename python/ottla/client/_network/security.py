@@ -31,7 +31,7 @@ class Security:
     """Begins an exchange of that mechanism with a host."""
     tokens: TokenSource | None = field(default=None, repr=False)
 
-    async def authenticate(self, name: str, ask: Callable[[ApiKey, Any], Awaitable[Any]]) -> int:
+    async def authenticate(self, name: str, request: Callable[[ApiKey, Any], Awaitable[Any]]) -> int:
         """Prove to a broker who this is.
 
         Args:
@@ -43,7 +43,7 @@ class Security:
         assert self.mechanism is not None
         assert self.begin is not None
         host = name.rpartition(":")[0].strip("[]")
-        return await sasl.log_in(name, self.mechanism, await self.begin(host), ask)
+        return await sasl.log_in(name, self.mechanism, await self.begin(host), request)
 
 
 def security_of(settings: SecuritySettings) -> Security:
@@ -56,9 +56,9 @@ def security_of(settings: SecuritySettings) -> Security:
         raise ValueError(f"security_protocol={protocol!r}: it is one of {', '.join(get_args(Protocol))}")
     has_tls, has_sasl = protocol.endswith("SSL"), protocol.startswith("SASL")
     for prefix, is_used, other in (("ssl_", has_tls, "SSL or SASL_SSL"), ("sasl_", has_sasl, "SASL_SSL")):
-        idle = [name for name in settings if name.startswith(prefix)]
-        if idle and not is_used:
-            raise ValueError(f"{idle[0]} has no effect with security_protocol={protocol!r}: do you mean {other}?")
+        unused = [name for name in settings if name.startswith(prefix)]
+        if unused and not is_used:
+            raise ValueError(f"{unused[0]} has no effect with security_protocol={protocol!r}: do you mean {other}?")
     context = _context(settings) if has_tls else None
     mechanism = settings.get("sasl_mechanism") if has_sasl else None
     if has_sasl and mechanism not in get_args(Mechanism):
@@ -68,7 +68,7 @@ def security_of(settings: SecuritySettings) -> Security:
         context=context,
         checks_hostname=context is not None and context.check_hostname,
         mechanism=mechanism,
-        begin=_beginning(mechanism, settings, tokens) if mechanism else None,
+        begin=_exchange_factory(mechanism, settings, tokens) if mechanism else None,
         tokens=tokens,
     )
 
@@ -132,7 +132,7 @@ def _load_own_certificate(context: ssl.SSLContext, settings: SecuritySettings) -
         certificate, key = file_of("certificate"), file_of("key")
         if certificate is None:
             if key is not None:
-                raise ValueError("there is a key for TLS, and no certificate (ssl_certificate_location)")
+                raise ValueError("a TLS key is set without a certificate: set ssl_certificate_location")
             return
         try:
             # Without a password the library would ask for one at the terminal.
@@ -146,7 +146,7 @@ def _load_own_certificate(context: ssl.SSLContext, settings: SecuritySettings) -
             raise FileNotFoundError(error.errno, "the client's certificate or key does not exist", files) from None
 
 
-def _beginning(
+def _exchange_factory(
     mechanism: str, settings: SecuritySettings, tokens: TokenSource | None
 ) -> Callable[[str], Awaitable[sasl.Exchange]]:
     if mechanism == "GSSAPI":

@@ -230,7 +230,7 @@ async def resolve(host: str, port: int) -> list[str]:
     try:
         found = look_up(flags=socket.AI_NUMERICHOST) if is_numeric else await in_daemon_thread(look_up)
     except UnicodeError as error:
-        raise socket.gaierror(socket.EAI_NONAME, "that is no host name") from error
+        raise socket.gaierror(socket.EAI_NONAME, "invalid host name") from error
     return list(dict.fromkeys(str(address[0]) for *_, address in found))
 
 

@@ -10,27 +10,27 @@ from typing import TypeVar
 
 from ottla.client._environment import CONFIG_VARIABLE
 from ottla.client._network.errors import ConnectionLost, NotKafka
-from ottla.client._network.protocol_detection import answers_in_plain_text
+from ottla.client._network.protocol_detection import is_plaintext_broker
 from ottla.errors import ErrorCode, KafkaError
 
 P = TypeVar("P", bound=asyncio.BaseProtocol)
 
 
-async def connect_tls(make: Callable[[], P], address: str, host: str, port: int, context: ssl.SSLContext) -> P:
+async def connect_tls(factory: Callable[[], P], address: str, host: str, port: int, context: ssl.SSLContext) -> P:
     """Raises: OSError (nobody is there), ConnectionLost, NotKafka (it is not TLS), KafkaError (no trust)."""
     name = f"{host}:{port}"
     try:
         loop = asyncio.get_running_loop()
-        return (await loop.create_connection(make, address, port, ssl=context, server_hostname=host))[1]
+        return (await loop.create_connection(factory, address, port, ssl=context, server_hostname=host))[1]
     except ssl.SSLCertVerificationError as error:
         text = f"{name} has a certificate that is not trusted: {error.verify_message}"
         raise KafkaError(ErrorCode.SASL_AUTHENTICATION_FAILED, text) from error
     except (ssl.SSLError, BrokenPipeError, ConnectionResetError) as error:
-        if await answers_in_plain_text(host, port):
-            text = f"{name} is a listener in plain text: take a security_protocol without SSL, or another port"
+        if await is_plaintext_broker(host, port):
+            text = f"{name} is a plaintext listener: use a security_protocol without SSL, or another port"
             if os.environ.get(CONFIG_VARIABLE):
                 text += f" ({CONFIG_VARIABLE} is set)"
             raise NotKafka(text) from error
         if isinstance(error, ssl.SSLError):
-            raise NotKafka(f"{name} and this client agree on no TLS: {error.reason or error}") from error
-        raise ConnectionLost(f"{name} ended the connection before it was secure") from error
+            raise NotKafka(f"{name} failed the TLS handshake: {error.reason or error}") from error
+        raise ConnectionLost(f"{name} closed the connection during the TLS handshake") from error

@@ -9,7 +9,7 @@ from typing import Any
 
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import Delivery
-from ottla.client._network.forks import refuse
+from ottla.client._network.forks import raise_forked
 from ottla.client._network.signal import Event
 from ottla.client._network.thread import check_may_wait, client_thread
 from ottla.client._records import RecordMetadata
@@ -44,7 +44,7 @@ class DeliveryWaits:
     async def wait(self, delivery: Delivery) -> None:
         """Wait until all records of a delivery are acknowledged. Raises KafkaError: the first error there is."""
         if self.is_inherited:
-            refuse()
+            raise_forked()
         waiting, error = [delivery], None
         try:
             self._abandoned.pop(delivery, None)
@@ -66,7 +66,7 @@ class DeliveryWaits:
         if error is not None:
             raise copy.copy(error)  # a traceback on the original would keep this frame and the delivery for ever
 
-    def take_unheard(self) -> tuple[BaseException, int] | None:
+    def take_unreported(self) -> tuple[BaseException, int] | None:
         """The first error of the abandoned deliveries that are settled, and the number of their records."""
         if not self._abandoned:
             return None
@@ -80,7 +80,7 @@ class DeliveryWaits:
         return (copy.copy(failed[0][0]), sum(count for _, count in failed)) if failed else None
 
     @property
-    def has_news(self) -> bool:
+    def has_settled(self) -> bool:
         """Whether the oldest abandoned delivery is settled. This takes constant time, unlike `take_unheard`."""
         for delivery in self._abandoned:
             return delivery.is_done

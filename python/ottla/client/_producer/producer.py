@@ -43,7 +43,7 @@ CLOSE_TIMEOUT_AFTER_ERROR_S = 1.0
 """How long what was sent may take to be written when the block ends by an exception."""
 
 
-def _not_now(*_: object) -> Literal["closed"]:
+def _closed_append(*_: object) -> Literal["closed"]:
     """What `append` is after the end, and outside of transactions."""
     return "closed"
 
@@ -98,7 +98,7 @@ class Producer(Client, Generic[K, V]):
         if enable_idempotence and acks != "all":
             raise ValueError('an idempotent producer needs acks="all"')
         if transactional_id is not None and not (acks == "all" and enable_idempotence is not False):
-            raise ValueError("a transactional producer is idempotent")
+            raise ValueError("a transactional producer must be idempotent")
         self._transactional_id, self._transaction_timeout_ms = transactional_id, transaction_timeout_ms
         self._transactions: ProducerTransactions | None = None
         self._key_serializer, self._value_serializer = key_serializer, value_serializer
@@ -113,7 +113,7 @@ class Producer(Client, Generic[K, V]):
         }
         self._buffer_memory_bytes = buffer_memory_bytes
         if delivery_timeout_ms <= linger_ms:
-            raise ValueError(f"delivery_timeout_ms={delivery_timeout_ms} would end while records linger (linger_ms)")
+            raise ValueError(f"delivery_timeout_ms={delivery_timeout_ms} must be greater than linger_ms")
         if buffer_memory_bytes < 1:
             raise ValueError("buffer_memory_bytes=0: no record would ever fit")
         self._acks = -1 if acks == "all" else acks
@@ -134,12 +134,12 @@ class Producer(Client, Generic[K, V]):
             on_earlier=partial(Producer._on_earlier, weak),
             wait=partial(self._wait_for, self._waits),
         )
-        self._append: Callable[..., Delivery | str] = _not_now
+        self._append: Callable[..., Delivery | str] = _closed_append
 
     def on_forked(self) -> None:
         super().on_forked()
         self._waits.is_inherited = self._is_inherited
-        self._append = _not_now
+        self._append = _closed_append
 
     def _on_opened(self) -> None:
         self._sender = Sender(
@@ -173,7 +173,7 @@ class Producer(Client, Generic[K, V]):
             if self._accumulator.buffered_bytes and not self._is_inherited:
                 log.error("%s was still open when the interpreter ended: records may be lost", self._client_id)
             return
-        self._append = _not_now
+        self._append = _closed_append
         is_flushed = False
         try:
             if kind is None:
@@ -181,16 +181,20 @@ class Producer(Client, Generic[K, V]):
                 is_flushed = True
         finally:
             await super().__aexit__(kind, error, trace)
-            if not is_flushed and (unheard := self._take_unheard()) is not None:
-                log.warning("%s closed, and %d records may not be written: %s", self._client_id, unheard[1], unheard[0])
-        self._raise_unheard()
+            if not is_flushed and (unreported := self._take_unreported()) is not None:
+                log.warning(
+                    "%s closed, and %d records may not be written: %s", self._client_id, unreported[1], unreported[0]
+                )
+        self._raise_unreported()
 
-    async def _goodbye(self, *, has_failed: bool) -> None:
+    async def _shutdown(self, *, has_failed: bool) -> None:
         with anyio.move_on_after(CLOSE_TIMEOUT_AFTER_ERROR_S):
             if self._transactions is not None:
                 await self._transactions.abort(timeout_ms=ABORT_TIMEOUT_MS)  # readers would wait for an open one
             await self._sender.flush()
-        self._sender.close(KafkaError(ErrorCode.OPERATION_NOT_ATTEMPTED, "the producer was closed before"))
+        self._sender.close(
+            KafkaError(ErrorCode.OPERATION_NOT_ATTEMPTED, "the producer was closed before the record was acknowledged")
+        )
 
     @property
     def _open_sender(self) -> Sender:
@@ -219,9 +223,9 @@ class Producer(Client, Generic[K, V]):
         )
         if type(taken) is Delivery:
             return taken
-        return await self._send_slowly(topic, value, key, partition, headers, timestamp_ms)
+        return await self._send_slow_path(topic, value, key, partition, headers, timestamp_ms)
 
-    async def _send_slowly(
+    async def _send_slow_path(
         self, topic: str, value: object, key: object, partition: int | None, headers: Headers, timestamp_ms: int | None
     ) -> Delivery:
         check_timestamp(timestamp_ms)
@@ -281,21 +285,21 @@ class Producer(Client, Generic[K, V]):
 
     async def _send_all(self, iterator: Iterator[object], topic: str | None) -> Deliveries:
         deliveries = Deliveries(self._waits)
-        refused: list[object] = []
+        rejected: list[object] = []
         while True:
-            if self._append is _not_now:
+            if self._append is _closed_append:
                 await self._prepare("closed", "", None)
             try:
-                taken, refusal = self._accumulator.append_many(topic, iterator, refused)
+                taken, rejection = self._accumulator.append_many(topic, iterator, rejected)
             except BaseException:
                 self._on_interrupted()
                 raise
             deliveries._by_batch += taken
             deliveries._count += sum(delivery.count for delivery in taken)
-            if refusal is None:
+            if rejection is None:
                 return deliveries
-            reason, record = refusal
-            refused = [record]
+            reason, record = rejection
+            rejected = [record]
             if isinstance(record, tuple) and topic is None:
                 record = ProducerRecord(None, topic=record[0], partition=record[1])
             own = record if isinstance(record, ProducerRecord) else ProducerRecord(None)
@@ -359,7 +363,7 @@ class Producer(Client, Generic[K, V]):
             still succeed; calling this again waits for its outcome.
         """
         transactions = self._transactional()
-        self._append = _not_now
+        self._append = _closed_append
         if offsets:
             await transactions.add_offsets(group_id, offsets, identity)
         await transactions.commit()
@@ -367,32 +371,32 @@ class Producer(Client, Generic[K, V]):
     async def abort_transaction(self) -> None:
         """Never raises KafkaError: if the coordinator is away, the abort goes on and the next transaction waits."""
         transactions = self._transactional()
-        self._append = _not_now
+        self._append = _closed_append
         timeout_ms = min(self._request_timeout_ms, ABORT_TIMEOUT_MS)
         await call(partial(transactions.abort, timeout_ms=timeout_ms), shielded=True)
 
-    async def _prepare(self, refusal: str, topic: str, partition: int | None) -> None:
+    async def _prepare(self, rejection: str, topic: str, partition: int | None) -> None:
         """Do what the accumulator needs before it takes a record. Raises KafkaError."""
         sender = self._open_sender
-        if refusal == "closed" and self._transactions is None:
+        if rejection == "closed" and self._transactions is None:
             raise ClosedClient("the producer is being closed")
-        if refusal == "closed":
-            text = "a producer with a transactional_id sends inside of `async with producer.transaction()`"
+        if rejection == "closed":
+            text = "a producer with a transactional_id can send only inside `async with producer.transaction()`"
             raise KafkaError(ErrorCode.INVALID_TXN_STATE, text)
-        if refusal == "checkpoint":
+        if rejection == "checkpoint":
             if is_blocking() and self._accumulator.buffered_bytes > YIELD_BYTES:
                 time.sleep(0)  # noqa: ASYNC251  # there is no event loop that would release the GIL
             await checkpoint()
-            if self._waits.has_news:
-                self._raise_unheard()
+            if self._waits.has_settled:
+                self._raise_unreported()
             self._accumulator.on_checkpoint()
-        elif refusal == "failure":
-            self._raise_unheard()
-        elif refusal == "memory":
-            await self._wait_for_room(sender)
-        elif refusal == "topic":
+        elif rejection == "failure":
+            self._raise_unreported()
+        elif rejection == "memory":
+            await self._wait_for_memory(sender)
+        elif rejection == "topic":
             await sender.find_topic(topic, timeout_ms=self._max_block_ms or self._request_timeout_ms)
-        elif refusal == "partition":
+        elif rejection == "partition":
             await sender.refresh([topic])
             count = self.network.view.partition_count(topic)
             if partition is None or count is None or not 0 <= partition < count:
@@ -401,7 +405,7 @@ class Producer(Client, Generic[K, V]):
             text = f"a record for {topic} has more than max_request_size={self._max_request_size} bytes"
             raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, text)
 
-    async def _wait_for_room(self, sender: Sender) -> None:
+    async def _wait_for_memory(self, sender: Sender) -> None:
         began_s = time.monotonic()
         sender.wake()  # lingering is over
         while True:
@@ -412,22 +416,22 @@ class Producer(Client, Generic[K, V]):
             left_s = None if self._max_block_ms is None else began_s + self._max_block_ms / 1000 - time.monotonic()
             if left_s is not None and left_s <= 0:
                 text = (
-                    f"buffer_memory_bytes stayed full for max_block_ms={self._max_block_ms}: brokers are slow or away"
+                    f"buffer_memory_bytes stayed full for max_block_ms={self._max_block_ms}: brokers are slow or down"
                 )
                 raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, text)
             check_may_wait()
             await settled.wait(left_s)
 
-    def _take_unheard(self) -> tuple[BaseException, int] | None:
+    def _take_unreported(self) -> tuple[BaseException, int] | None:
         if self._transactions is not None:
             self._waits.forget()  # the commit raises their errors, and an abort must leave none behind
-        found = [one for one in (self._accumulator.take_unheard(), self._waits.take_unheard()) if one is not None]
+        found = [one for one in (self._accumulator.take_unheard(), self._waits.take_unreported()) if one is not None]
         return (found[0][0], sum(count for _, count in found)) if found else None
 
-    def _raise_unheard(self) -> None:
+    def _raise_unreported(self) -> None:
         """Raise the error of records whose deliveries nobody awaited."""
-        if (unheard := self._take_unheard()) is not None:
-            error, count = unheard
+        if (unreported := self._take_unreported()) is not None:
+            error, count = unreported
             error.add_note(f"{count} {'record was' if count == 1 else 'records were'} not written")
             raise error.with_traceback(None)
 
@@ -450,7 +454,7 @@ class Producer(Client, Generic[K, V]):
         Raises: KafkaError of a record whose delivery nobody awaited.
         """
         await self._open_sender.flush()
-        self._raise_unheard()
+        self._raise_unreported()
 
 
 def discard_cancelled_errors(producer: Producer[Any, Any]) -> None:

@@ -24,7 +24,7 @@ from ottla._protocol.messages.produce import (
     TopicProduceData,
 )
 from ottla._protocol.versions import ApiKey
-from ottla.client._network.connection import Connection, OnAnswer
+from ottla.client._network.connection import Connection, OnResponse
 from ottla.client._network.errors import ConnectionLost
 from ottla.client._network.network import RETRY_BACKOFF_MS, Network
 from ottla.client._network.signal import Signal
@@ -58,20 +58,22 @@ class _Loan:
     def begin(self, socket: int, header: bytes) -> None:
         self._sender._accumulator.lend(self._node_id, socket, header + self._fields)
 
-    def receive(self, socket: int, data: bytes) -> OnAnswer | None:
+    def receive(self, socket: int, data: bytes) -> OnResponse | None:
         sender = self._sender
         if (waited_s := sender._accumulator.acknowledge_lent(socket, data)) is None:
             return None
-        return partial(sender._network.on_answer, self._node_id, self.api, time.monotonic() - waited_s, sender._go_on)
+        return partial(
+            sender._network.on_response, self._node_id, self.api, time.monotonic() - waited_s, sender._on_settled
+        )
 
-    def end(self, socket: int) -> tuple[OnAnswer, float, bytes] | None:
+    def end(self, socket: int) -> tuple[OnResponse, float, bytes] | None:
         sender = self._sender
         if (written := sender._accumulator.reclaim(socket)) is None:
             return None
         batch, waited_s, rest = written
-        sender._under_way.add(batch)
+        sender._in_flight.add(batch)
         on_response, began_s = partial(sender._on_response, [batch]), time.monotonic() - waited_s
-        return partial(sender._network.on_answer, self._node_id, self.api, began_s, on_response), waited_s, rest
+        return partial(sender._network.on_response, self._node_id, self.api, began_s, on_response), waited_s, rest
 
 
 class Sender:
@@ -102,7 +104,7 @@ class Sender:
         self._lingers = lingers
         self._loans: dict[int, _Loan] = {}
         """By node id. Only a producer without lingering and without transactions has any."""
-        self._under_way: set[PendingBatch] = set()
+        self._in_flight: set[PendingBatch] = set()
         self._topics: set[str] = set()
         self._refreshing = False
         self._flushing: set[object] = set()
@@ -123,9 +125,9 @@ class Sender:
 
     def wake(self) -> None:
         """Look at the accumulator soon. From any thread."""
-        self._thread.call_soon(self._look)
+        self._thread.call_soon(self._on_wake)
 
-    def _look(self) -> None:
+    def _on_wake(self) -> None:
         self._reclaim()  # a socket may have taken only a part of a request
         self._pump()
 
@@ -141,9 +143,9 @@ class Sender:
         for batch in accumulator.expire():
             text = f"{_name(batch)}: not written within {self._delivery_timeout_ms} ms (delivery.timeout.ms)"
             reason = self._network.trouble or self._last_error
-            self._give_up(batch, KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{text}; {reason}" if reason else text))
+            self._abandon(batch, KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{text}; {reason}" if reason else text))
         if drained := accumulator.drain(bool(self._flushing)):
-            self._under_way.update(drained)
+            self._in_flight.update(drained)
             for batches in _requests(drained):
                 connection = self._network.ready(batches[0].leader_id, ApiKey.PRODUCE)
                 has_identity = self.producer_id >= 0 or not self._idempotent
@@ -181,16 +183,16 @@ class Sender:
         self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
-        for batch in [*self._under_way, *self._accumulator.clear()]:
+        for batch in [*self._in_flight, *self._accumulator.clear()]:
             self._accumulator.fail(batch, error)
-        self._under_way.clear()
+        self._in_flight.clear()
         self.settled.notify()
 
     def abandon_waiting(self, error: KafkaError) -> None:
         """Give up the batches that are not under way."""
         for batch in self._accumulator.clear():
             if batch.attempts:  # it has sequence numbers, and the broker may have it
-                self._give_up(batch, error)
+                self._abandon(batch, error)
             else:
                 self._accumulator.fail(batch, error)
         self.settled.notify()
@@ -208,17 +210,17 @@ class Sender:
 
         if not self._network.view.partition_count(topic):
             await self._network.retrying(once, timeout_ms=timeout_ms)
-        self._learn([topic])
+        self._update_leaders([topic])
 
     @on_client_thread
     async def refresh(self, topics: Iterable[str]) -> None:
         """Raises KafkaError."""
-        asked = set(topics)
+        requested = set(topics)
         # A broker that was replaced may lack a topic for which batches wait.
-        await self._network.refresh(asked, auto_create=asked <= set(self._accumulator.without_leader()))
-        self._learn(asked)
+        await self._network.refresh(requested, auto_create=requested <= set(self._accumulator.without_leader()))
+        self._update_leaders(requested)
 
-    def _learn(self, topics: Iterable[str]) -> None:
+    def _update_leaders(self, topics: Iterable[str]) -> None:
         view = self._network.view
         for topic in topics:
             self._topics.add(topic)
@@ -232,10 +234,10 @@ class Sender:
             self._refresh_soon(self._topics)
 
     def _refresh_soon(self, topics: Iterable[str]) -> None:
-        asked = set(topics)
-        if asked and not self._refreshing:
+        requested = set(topics)
+        if requested and not self._refreshing:
             self._refreshing = True
-            self._tasks.start_soon(self._refresh_quietly, asked)
+            self._tasks.start_soon(self._refresh_quietly, requested)
 
     async def _refresh_quietly(self, topics: set[str]) -> None:
         try:
@@ -261,7 +263,7 @@ class Sender:
                 self._submit(connection, batches)
                 return
             version = connection.version(ApiKey.PRODUCE, at_most=PRODUCE_VERSION_MAX)
-            await connection.send_unanswered(
+            await connection.send_without_response(
                 ApiKey.PRODUCE, version, self._request(batches), network.request_timeout_ms
             )
         except Exception as error:
@@ -269,21 +271,21 @@ class Sender:
         else:
             for batch in batches:
                 self._acknowledge(batch, PartitionProduceResponse(base_offset=-1))
-            self._go_on()
+            self._on_settled()
 
     def _submit(self, connection: Connection, batches: list[PendingBatch]) -> None:
         on_response = partial(self._on_response, batches)
         try:
             request, node_id = self._request(batches), batches[0].leader_id
             if not self._lingers and self._transactional_id is None:
-                self._remember(connection, node_id)
+                self._register_loan(connection, node_id)
             self._network.submit(
                 connection, node_id, ApiKey.PRODUCE, request, on_response, version_max=PRODUCE_VERSION_MAX
             )
         except Exception as error:
             on_response(error)
 
-    def _remember(self, connection: Connection, node_id: int) -> None:
+    def _register_loan(self, connection: Connection, node_id: int) -> None:
         known = self._loans.get(node_id)
         if known is None or known.connection is not connection:
             self._loans.pop(node_id, None)
@@ -295,17 +297,17 @@ class Sender:
             return
         if isinstance(response, Exception):
             for batch in batches:
-                self._retry_or_give_up(batch, response)
+                self._retry_or_abandon(batch, response)
             return
         loan = self._loans.get(batches[0].leader_id)
         if loan is not None and (self.producer_id >= 0 or not self._idempotent):
             loan.connection.lend(loan)  # before an acknowledgement wakes a caller with its next record
-        answers = {(t.name, p.index): p for t in response.responses for p in t.partition_responses}
+        results = {(t.name, p.index): p for t in response.responses for p in t.partition_responses}
         for batch in batches:
-            self._on_answer(batch, answers.get((batch.topic, batch.partition)))
-        self._go_on()
+            self._on_result(batch, results.get((batch.topic, batch.partition)))
+        self._on_settled()
 
-    def _go_on(self, _: object = None) -> None:
+    def _on_settled(self, _: object = None) -> None:
         """Batches were settled."""
         self.settled.notify()
         self._keep_metadata_fresh()
@@ -332,9 +334,9 @@ class Sender:
             response: InitProducerIdResponse = await self._network.send_any(ApiKey.INIT_PRODUCER_ID, message)
             if response.error_code is not ErrorCode.NONE:
                 raise KafkaError(response.error_code, f"InitProducerId: {response.error_code.name}")
-            self.become(response.producer_id, response.producer_epoch)
+            self.set_identity(response.producer_id, response.producer_epoch)
 
-    def become(self, producer_id: int, producer_epoch: int) -> None:
+    def set_identity(self, producer_id: int, producer_epoch: int) -> None:
         """Number records from 0 on as this producer; -1: ask for a new id."""
         self._reclaim()  # `send` must not write a batch without numbers
         self.producer_id, self.producer_epoch = producer_id, producer_epoch
@@ -342,29 +344,29 @@ class Sender:
 
     # answers
 
-    def _on_answer(self, batch: PendingBatch, answer: PartitionProduceResponse | None) -> None:
-        if answer is None:
-            self._retry_or_give_up(batch, ConnectionLost(f"{_name(batch)} is missing from the response"))
+    def _on_result(self, batch: PendingBatch, result: PartitionProduceResponse | None) -> None:
+        if result is None:
+            self._retry_or_abandon(batch, ConnectionLost(f"{_name(batch)} is missing from the response"))
             return
-        code = answer.error_code
+        code = result.error_code
         if code in (ErrorCode.NONE, ErrorCode.DUPLICATE_SEQUENCE_NUMBER):
-            self._acknowledge(batch, answer)
+            self._acknowledge(batch, result)
             return
-        details = "; ".join(r.batch_index_error_message or "" for r in answer.record_errors)
-        text = f"{_name(batch)}: {answer.error_message or code.name} {details}".strip()
+        details = "; ".join(r.batch_index_error_message or "" for r in result.record_errors)
+        text = f"{_name(batch)}: {result.error_message or code.name} {details}".strip()
         if code is ErrorCode.MESSAGE_TOO_LARGE:
             self._on_too_large(batch, text)
         elif code in _LOST_STATE and batch.attempts == 1 and self._transactional_id is None:
             # Refused at the first attempt, so nothing of it is there: it may come again under another id.
             self._accumulator.unnumber(batch, is_refused=False)
-            self.become(-1, -1)
-            self._retry_or_give_up(batch, KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, text))
+            self.set_identity(-1, -1)
+            self._retry_or_abandon(batch, KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, text))
         else:
-            self._retry_or_give_up(batch, KafkaError(code, text))
+            self._retry_or_abandon(batch, KafkaError(code, text))
 
     def _on_too_large(self, batch: PendingBatch, text: str) -> None:
         self._accumulator.unnumber(batch, is_refused=True)
-        self._under_way.discard(batch)
+        self._in_flight.discard(batch)
         if batch.record_count > 1:
             self._accumulator.split(batch)
             self.wake()
@@ -372,35 +374,35 @@ class Sender:
         text += f". The record has {batch.size_bytes} bytes; the topic's max.message.bytes allows less."
         self._fail(batch, KafkaError(ErrorCode.MESSAGE_TOO_LARGE, text))
 
-    def _retry_or_give_up(self, batch: PendingBatch, error: Exception) -> None:
-        may_pass = isinstance(error, KafkaError) and error.retriable and self.may_retry
-        if may_pass and batch.attempts <= self._retries and self._accumulator.retry(batch, self._retry_backoff_ms):
-            log.info("a batch for %s is sent again: %s", _name(batch), error)
+    def _retry_or_abandon(self, batch: PendingBatch, error: Exception) -> None:
+        is_transient = isinstance(error, KafkaError) and error.retriable and self.may_retry
+        if is_transient and batch.attempts <= self._retries and self._accumulator.retry(batch, self._retry_backoff_ms):
+            log.info("retrying a batch for %s: %s", _name(batch), error)
             self._last_error = error
             self._refresh_soon(self._topics)
-            self._under_way.discard(batch)
+            self._in_flight.discard(batch)
             self.wake()
             return
-        if may_pass:
+        if is_transient:
             self._refresh_soon(self._topics)
-        self._give_up(batch, error)
+        self._abandon(batch, error)
 
-    def _give_up(self, batch: PendingBatch, error: Exception) -> None:
+    def _abandon(self, batch: PendingBatch, error: Exception) -> None:
         if self._accumulator.unnumber(batch, is_refused=False) and self._transactional_id is None:
-            self.become(-1, -1)
+            self.set_identity(-1, -1)
         self._fail(batch, error)
 
     def _fail(self, batch: PendingBatch, error: Exception) -> None:
-        self._under_way.discard(batch)
+        self._in_flight.discard(batch)
         if self._transactional_id is not None:
             self.failure = self.failure or error
         self._accumulator.fail(batch, error)
         self.settled.notify()
         self.wake()
 
-    def _acknowledge(self, batch: PendingBatch, answer: PartitionProduceResponse) -> None:
-        self._under_way.discard(batch)
-        self._accumulator.acknowledge(batch, answer.base_offset, answer.log_append_time_ms)
+    def _acknowledge(self, batch: PendingBatch, result: PartitionProduceResponse) -> None:
+        self._in_flight.discard(batch)
+        self._accumulator.acknowledge(batch, result.base_offset, result.log_append_time_ms)
 
 
 def _name(batch: PendingBatch) -> str:

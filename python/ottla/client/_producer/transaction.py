@@ -73,7 +73,7 @@ class ProducerTransactions:
         """A request of an earlier transaction may still arrive."""
         self._ended: Event | None = None
         """Set by the task that ends the last transaction."""
-        self._refusal: KafkaError | None = None
+        self._rejection: KafkaError | None = None
         """Why the coordinator did not end it as asked."""
         self._adding = asyncio.Lock()
         self.is_open: bool = False
@@ -91,9 +91,9 @@ class ProducerTransactions:
             producer_id=producer_id,
             producer_epoch=producer_epoch,
         )
-        response: InitProducerIdResponse = await self._ask(ApiKey.INIT_PRODUCER_ID, message)
-        self._sender.become(response.producer_id, response.producer_epoch)
-        self._sender.failure, self._refusal, self._needs_new_epoch = None, None, False
+        response: InitProducerIdResponse = await self._request(ApiKey.INIT_PRODUCER_ID, message)
+        self._sender.set_identity(response.producer_id, response.producer_epoch)
+        self._sender.failure, self._rejection, self._needs_new_epoch = None, None, False
 
     @on_client_thread
     async def prepare(self) -> None:
@@ -112,7 +112,7 @@ class ProducerTransactions:
 
     def _check_closed(self) -> None:
         if self.is_open:
-            raise KafkaError(ErrorCode.INVALID_TXN_STATE, "a transaction is open: there is one at a time a producer")
+            raise KafkaError(ErrorCode.INVALID_TXN_STATE, "a transaction is already open: commit or abort it first")
 
     def _check_open(self) -> None:
         if not self.is_open:
@@ -137,14 +137,14 @@ class ProducerTransactions:
                 ),
             )
 
-            def worst(response: AddPartitionsToTxnResponse) -> ErrorCode:
+            def first_error(response: AddPartitionsToTxnResponse) -> ErrorCode:
                 results = [r for t in response.results_by_topic_v3_and_below for r in t.results_by_partition]
                 codes = [r.partition_error_code for r in results if r.partition_error_code is not ErrorCode.NONE]
                 # Where one partition is refused, the others are "not attempted".
                 return min(codes, key=lambda code: code is ErrorCode.OPERATION_NOT_ATTEMPTED, default=ErrorCode.NONE)
 
-            await self._ask(
-                ApiKey.ADD_PARTITIONS_TO_TXN, message, code_of=worst, version_max=ADD_PARTITIONS_VERSION_MAX
+            await self._request(
+                ApiKey.ADD_PARTITIONS_TO_TXN, message, code_of=first_error, version_max=ADD_PARTITIONS_VERSION_MAX
             )
             self._partitions |= new
 
@@ -160,7 +160,7 @@ class ProducerTransactions:
         if self._ended is not None:
             return  # a commit that is tried again has them already
         sender, self._is_known = self._sender, True
-        await self._ask(
+        await self._request(
             ApiKey.ADD_OFFSETS_TO_TXN,
             AddOffsetsToTxnRequest(
                 transactional_id=self._transactional_id,
@@ -191,12 +191,12 @@ class ProducerTransactions:
             group_instance_id=group_instance_id,
         )
 
-        def worst(response: TxnOffsetCommitResponse) -> ErrorCode:
+        def first_error(response: TxnOffsetCommitResponse) -> ErrorCode:
             codes = [p.error_code for t in response.topics for p in t.partitions]
             return next((code for code in codes if code is not ErrorCode.NONE), ErrorCode.NONE)
 
-        await self._ask(
-            ApiKey.TXN_OFFSET_COMMIT, message, code_of=worst, group_id=group_id, version_max=EXPLICIT_VERSION_MAX
+        await self._request(
+            ApiKey.TXN_OFFSET_COMMIT, message, code_of=first_error, group_id=group_id, version_max=EXPLICIT_VERSION_MAX
         )
 
     @on_client_thread
@@ -209,8 +209,8 @@ class ProducerTransactions:
                 raise self._sender.failure.with_traceback(None)
             self._start_ending(committed=True)
         await self._wait_ended()
-        if self._refusal is not None:
-            raise self._refusal.with_traceback(None)
+        if self._rejection is not None:
+            raise self._rejection.with_traceback(None)
         self.is_open = False
 
     async def abort(self, *, timeout_ms: int) -> None:
@@ -222,7 +222,7 @@ class ProducerTransactions:
             await self._ended.wait(timeout_ms / 1000)
 
     def _start_ending(self, *, committed: bool) -> None:
-        self._ended, self._refusal = Event(), None
+        self._ended, self._rejection = Event(), None
         self._tasks.start_soon(self._end, committed, self._ended)
 
     async def _wait_ended(self) -> None:
@@ -235,14 +235,14 @@ class ProducerTransactions:
     async def _end(self, committed: bool, ended: Event) -> None:
         sender = self._sender
         if committed:
-            self._refusal = await self._send_end(committed=True)
+            self._rejection = await self._send_end(committed=True)
         else:
             sender.may_retry = False
             sender.abandon_waiting(KafkaError(ErrorCode.OPERATION_NOT_ATTEMPTED, "the transaction was aborted"))
             await sender.flush()
             sender.may_retry = True
             self._accumulator.take_unheard()  # the exception that aborts is the news
-        if not committed or self._refusal is not None:
+        if not committed or self._rejection is not None:
             await self._send_end(committed=False)
         ended.set()
 
@@ -256,14 +256,14 @@ class ProducerTransactions:
         )
         while self._is_known:
             try:
-                await self._ask(ApiKey.END_TXN, message, version_max=EXPLICIT_VERSION_MAX)
+                await self._request(ApiKey.END_TXN, message, version_max=EXPLICIT_VERSION_MAX)
                 break
             except KafkaError as error:
                 if not error.retriable:
                     return error
         return None
 
-    async def _ask(
+    async def _request(
         self,
         api: ApiKey,
         message: Any,
@@ -286,7 +286,7 @@ class ProducerTransactions:
             if code in _MOVED:
                 self._network.forget_coordinator(key, key_type=key_type)
             if code in _FENCED:
-                text = f"another producer uses transactional_id {self._transactional_id!r}: this one is shut out"
+                text = f"another producer uses transactional_id {self._transactional_id!r}: this one is fenced"
                 text += " (or its transaction timed out); init_transactions() takes the id back"
                 raise KafkaError(ErrorCode.PRODUCER_FENCED, text)
             if code is not ErrorCode.NONE:

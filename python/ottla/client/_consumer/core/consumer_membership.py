@@ -45,10 +45,10 @@ class ConsumerMembership:
     losses: int = 0
     """How often the group went on without this member: what it had read then may have been read by others."""
     _owned: Target = ()
-    _says_topics: bool = True
-    _says_owned: bool = True
-    _is_answered: bool = True
-    _said_owned: Target = ()
+    _must_send_topics: bool = True
+    _must_send_owned: bool = True
+    _has_response: bool = True
+    _sent_owned: Target = ()
     _interval_ms: int = FIRST_INTERVAL_MS
     _due_ms: int = 0
 
@@ -59,7 +59,7 @@ class ConsumerMembership:
 
     def subscribe(self, topics: list[str]) -> None:
         self.topics = topics
-        self._says_topics, self._due_ms = True, 0
+        self._must_send_topics, self._due_ms = True, 0
 
     def heartbeat_due_ms(self) -> int:
         return self._due_ms
@@ -68,8 +68,8 @@ class ConsumerMembership:
         """What has not changed since the last answer is left out."""
         self._due_ms = now_ms + self._interval_ms
         # A lost answer may have carried an assignment: only a full request makes the coordinator repeat it.
-        joins = self.member_epoch == 0 or not self._is_answered
-        self._is_answered, self._said_owned = False, self._owned
+        joins = self.member_epoch == 0 or not self._has_response
+        self._has_response, self._sent_owned = False, self._owned
         owned: dict[uuid.UUID, list[int]] = {}
         for topic_id, partition in self._owned:
             owned.setdefault(topic_id, []).append(partition)
@@ -84,9 +84,9 @@ class ConsumerMembership:
             instance_id=self.group_instance_id,
             rack_id=self.rack_id if joins else None,
             rebalance_timeout_ms=self.rebalance_timeout_ms if joins else -1,
-            subscribed_topic_names=tuple(self.topics) if joins or self._says_topics else None,
+            subscribed_topic_names=tuple(self.topics) if joins or self._must_send_topics else None,
             server_assignor=self.server_assignor if joins else None,
-            topic_partitions=partitions if joins or self._says_owned else None,
+            topic_partitions=partitions if joins or self._must_send_owned else None,
         )
 
     def on_heartbeat(
@@ -103,14 +103,14 @@ class ConsumerMembership:
             raise KafkaError(code, f"group {self.group_id}: {response.error_message or code.name}")
         if request.member_epoch != self.member_epoch:
             return  # the member was lost, or has left, since
-        self.member_epoch, self._is_answered = response.member_epoch, True
+        self.member_epoch, self._has_response = response.member_epoch, True
         self.member_id = response.member_id or self.member_id
         self._interval_ms = response.heartbeat_interval_ms or self._interval_ms
         self._due_ms = min(self._due_ms, now_ms + self._interval_ms)
         if request.subscribed_topic_names == tuple(self.topics):
-            self._says_topics = False
-        if request.topic_partitions is not None and self._said_owned == self._owned:
-            self._says_owned = False
+            self._must_send_topics = False
+        if request.topic_partitions is not None and self._sent_owned == self._owned:
+            self._must_send_owned = False
         if response.assignment is not None:
             target = tuple(sorted((t.topic_id or uuid.UUID(int=0), p) for t in response.assignment.topic_partitions
                                   for p in t.partitions))  # fmt: skip
@@ -129,17 +129,17 @@ class ConsumerMembership:
 
     def _reconciled(self) -> None:
         self.target = None
-        self._says_owned, self._due_ms = True, 0
+        self._must_send_owned, self._due_ms = True, 0
 
     def on_lost(self) -> None:
         """The group goes on without this member: it has nothing any more, and joins anew."""
         self.member_epoch, self._due_ms, self.losses = 0, 0, self.losses + 1
         self.assignment, self._owned, self.target = [], (), None
-        self._says_topics = self._says_owned = True
+        self._must_send_topics = self._must_send_owned = True
 
     def leave_request(self) -> ConsumerGroupHeartbeatRequest | None:
         """What says goodbye; a static member may come back. None: it never joined."""
-        if self.member_epoch == 0 and self._is_answered:
+        if self.member_epoch == 0 and self._has_response:
             return None
         static = self.group_instance_id is not None
         return ConsumerGroupHeartbeatRequest(

@@ -20,7 +20,7 @@ LOST = frozenset(
 )
 
 
-class From(NamedTuple):
+class FetchPosition(NamedTuple):
     """Where to read on, and the leader epoch that the client knows."""
 
     offset: int
@@ -34,12 +34,12 @@ class FetchSession:
     session_id: int = 0
     epoch: int = 0
     """0: the next request opens a session, and names everything."""
-    known: dict[TopicPartition, From] = field(default_factory=dict)
+    known: dict[TopicPartition, FetchPosition] = field(default_factory=dict)
     """What the broker is asked for, the request under way included."""
 
     def request(
         self,
-        wanted: Mapping[TopicPartition, From],
+        wanted: Mapping[TopicPartition, FetchPosition],
         *,
         max_wait_ms: int,
         min_bytes: int,

@@ -36,7 +36,7 @@ from ottla.errors import ErrorCode, KafkaError
 
 COORDINATOR_LOST = frozenset({ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE})
 _REJOIN = frozenset({ErrorCode.REBALANCE_IN_PROGRESS})
-_FORGOTTEN = frozenset({ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION})
+_EVICTED = frozenset({ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION})
 
 
 class MemberState(Enum):
@@ -203,7 +203,7 @@ class Membership:
 
     def on_commit_error(self, code: ErrorCode) -> Outcome:
         """A commit was refused: the membership may be lost with it."""
-        return self._on_error(code) if code in _REJOIN | _FORGOTTEN | COORDINATOR_LOST else Outcome.BACK_OFF
+        return self._on_error(code) if code in _REJOIN | _EVICTED | COORDINATOR_LOST else Outcome.BACK_OFF
 
     def request_rejoin(self) -> None:
         """Join again, keeping the member id: the subscription or its topics' partitions changed."""
@@ -232,7 +232,7 @@ class Membership:
         if code in _REJOIN:
             self.state = MemberState.UNJOINED
             return Outcome.CONTINUE
-        if code in _FORGOTTEN:
+        if code in _EVICTED:
             if code is ErrorCode.UNKNOWN_MEMBER_ID:
                 self.member_id = ""
             self.state, self.generation_id, self.losses = MemberState.UNJOINED, -1, self.losses + 1

@@ -24,12 +24,12 @@ class ShareMembership:
     assignment: tuple[Place, ...] = ()
     interval_ms: int = 0
     """Until the next heartbeat."""
-    _said: tuple[str, ...] = field(default=())
+    _sent_topics: tuple[str, ...] = field(default=())
 
     def heartbeat_request(self) -> ShareGroupHeartbeatRequest:
         joins = self.member_epoch == 0
-        is_new = joins or self.topics != self._said
-        self._said = self.topics
+        is_new = joins or self.topics != self._sent_topics
+        self._sent_topics = self.topics
         return ShareGroupHeartbeatRequest(
             group_id=self.group_id,
             member_id=self.member_id,
@@ -44,7 +44,7 @@ class ShareMembership:
             self.on_lost()
             return
         if response.error_code is not ErrorCode.NONE:
-            self._said = ()  # it may not have been heard
+            self._sent_topics = ()  # it may not have been heard
             raise KafkaError(response.error_code, response.error_message)
         self.member_epoch, self.interval_ms = response.member_epoch, response.heartbeat_interval_ms
         if response.assignment is not None:

@@ -45,30 +45,30 @@ class ShareSession:
     """Of the next request; 0 opens a session."""
     _fetched: set[Place] = field(default_factory=set)
     """What the leader knows that this member fetches."""
-    _said: dict[Place, dict[int, Acknowledgement]] = field(default_factory=dict)
+    _pending: dict[Place, dict[int, Acknowledgement]] = field(default_factory=dict)
 
-    def acknowledge(self, place: Place, offsets: Iterable[int], what: Acknowledgement) -> None:
-        self._said.setdefault(place, {}).update(dict.fromkeys(offsets, what))
+    def acknowledge(self, place: Place, offsets: Iterable[int], kind: Acknowledgement) -> None:
+        self._pending.setdefault(place, {}).update(dict.fromkeys(offsets, kind))
 
     @property
     def has_acknowledgements(self) -> bool:
-        return bool(self._said)
+        return bool(self._pending)
 
     def fetch_request(
         self, wanted: Collection[Place], *, max_wait_ms: int, min_bytes: int, max_bytes: int, max_records: int
     ) -> ShareFetchRequest:
         """Ask for records of these partitions, and for none of others any more."""
         wanted = set(wanted)
-        said, self._said = self._said if self.epoch else {}, {}
+        pending, self._pending = self._pending if self.epoch else {}, {}
         new = wanted - self._fetched if self.epoch else wanted
         gone = self._fetched - wanted if self.epoch else set()
         self._fetched = wanted
         partitions = {
             (topic_id, index): share_fetch.FetchPartition(
                 partition_index=index,
-                acknowledgement_batches=_batches(share_fetch.AcknowledgementBatch, said.get((topic_id, index), {})),
+                acknowledgement_batches=_batches(share_fetch.AcknowledgementBatch, pending.get((topic_id, index), {})),
             )
-            for topic_id, index in sorted(new | said.keys())
+            for topic_id, index in sorted(new | pending.keys())
         }
         return ShareFetchRequest(
             group_id=self.group_id,
@@ -95,15 +95,15 @@ class ShareSession:
         Args:
             is_last: End the session: records that nothing was said about are free for others.
         """
-        if not self.epoch or not (self._said or is_last):
+        if not self.epoch or not (self._pending or is_last):
             return None
-        said, self._said = self._said, {}
+        pending, self._pending = self._pending, {}
         partitions = {
             place: share_acknowledge.AcknowledgePartition(
                 partition_index=place[1],
-                acknowledgement_batches=_batches(share_acknowledge.AcknowledgementBatch, said[place]),
+                acknowledgement_batches=_batches(share_acknowledge.AcknowledgementBatch, pending[place]),
             )
-            for place in sorted(said)
+            for place in sorted(pending)
         }
         return ShareAcknowledgeRequest(
             group_id=self.group_id,
@@ -113,16 +113,16 @@ class ShareSession:
                 share_acknowledge.AcknowledgeTopic(topic_id=topic_id, partitions=tuple(rows))
                 for topic_id, rows in _by_topic(partitions).items()
             ),
-            is_renew_ack=any(Acknowledgement.RENEW in offsets.values() for offsets in said.values()),
+            is_renew_ack=any(Acknowledgement.RENEW in offsets.values() for offsets in pending.values()),
         )
 
-    def on_answered(self) -> None:
+    def on_response(self) -> None:
         """The leader took the request."""
         self.epoch = 1 if self.epoch == 2**31 - 1 else self.epoch + 1
 
     def on_lost(self) -> None:
         """The session is over: the next request opens another one, and what was acquired may be others' by now."""
-        self.epoch, self._fetched, self._said = 0, set(), {}
+        self.epoch, self._fetched, self._pending = 0, set(), {}
 
 
 def _by_topic(rows: Mapping[Place, Any]) -> dict[uuid.UUID, list[Any]]:
@@ -132,12 +132,12 @@ def _by_topic(rows: Mapping[Place, Any]) -> dict[uuid.UUID, list[Any]]:
     return found
 
 
-def _batches(make: Any, said: Mapping[int, Acknowledgement]) -> tuple[Any, ...]:
+def _batches(batch_class: Any, pending: Mapping[int, Acknowledgement]) -> tuple[Any, ...]:
     """Neighbours of which the same is said, together."""
     runs: list[tuple[int, int, Acknowledgement]] = []
-    for offset, what in sorted(said.items()):
-        if runs and runs[-1][1] == offset - 1 and runs[-1][2] is what:
-            runs[-1] = (runs[-1][0], offset, what)
+    for offset, kind in sorted(pending.items()):
+        if runs and runs[-1][1] == offset - 1 and runs[-1][2] is kind:
+            runs[-1] = (runs[-1][0], offset, kind)
         else:
-            runs.append((offset, offset, what))
-    return tuple(make(first_offset=a, last_offset=b, acknowledge_types=(int(what),)) for a, b, what in runs)
+            runs.append((offset, offset, kind))
+    return tuple(batch_class(first_offset=a, last_offset=b, acknowledge_types=(int(kind),)) for a, b, kind in runs)

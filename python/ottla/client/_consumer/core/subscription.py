@@ -64,9 +64,9 @@ class Subscription:
     """The group took a partition whose records were handed out and not committed."""
     is_changed: bool = False
     """There may be something new to fetch."""
-    room: Callable[[TopicPartition], int] | None = None
+    capacity: Callable[[TopicPartition], int] | None = None
     """How many buffered records of a partition may be taken now; None: all."""
-    _turn: int = 0
+    _rotation: int = 0
 
     def assign(self, partitions: list[TopicPartition]) -> None:
         """Replace the assignment; partitions that stay keep position and records."""
@@ -182,8 +182,8 @@ class Subscription:
             if s.position is not None and s.reset is None and s.buffered is None and not s.paused
         ]
         if found:
-            self._turn = (self._turn + 1) % len(found)
-            found = found[self._turn :] + found[: self._turn]
+            self._rotation = (self._rotation + 1) % len(found)
+            found = found[self._rotation :] + found[: self._rotation]
         return found
 
     def on_fetched(
@@ -219,7 +219,9 @@ class Subscription:
             state.validated_epoch = leader_epoch
             return
         if reset is OffsetReset.NONE:
-            text = f"{partition}: the log was cut at offset {end_offset}, and {state.position} was to be read next"
+            text = (
+                f"{partition}: the log was truncated at offset {end_offset}, and {state.position} was to be read next"
+            )
             raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, text)
         if end_offset >= 0:
             self.seek(partition, end_offset)
@@ -265,9 +267,9 @@ class Subscription:
             if records is None or state.paused or (one_topic and out and out[0].topic != partition.topic):
                 continue
             if records.is_empty and not out:
-                text = f"{partition}: the batch at offset {records.next_offset} is damaged: {records.error}"
-                raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{text}. Seek behind it to read on.")
-            count = left if self.room is None else min(left, self.room(partition))
+                text = f"{partition}: the batch at offset {records.next_offset} is corrupt: {records.error}"
+                raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{text}. Seek past it to continue.")
+            count = left if self.capacity is None else min(left, self.capacity(partition))
             self.is_changed |= count <= 0 and not state.is_held
             state.is_held = count <= 0
             if state.is_held:

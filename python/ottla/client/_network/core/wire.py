@@ -17,7 +17,7 @@ from ottla._protocol.codec import encode_request, is_flexible, response_decoder
 from ottla._protocol.versions import ApiKey
 
 RESPONSE_BYTES_MAX = 512 * 1024 * 1024
-ROOM_BYTES_MIN = 16 * 1024
+FREE_BYTES_MIN = 16 * 1024
 KEPT_BYTES_MAX = 16 * 1024 * 1024
 """A larger buffer is freed after its response."""
 _INT32 = struct.Struct(">i")
@@ -28,7 +28,7 @@ class WireError(Exception):
 
 
 @functools.cache
-def _reading(api: ApiKey, version: int) -> tuple[int, Callable[[memoryview], Any]]:
+def _response_layout(api: ApiKey, version: int) -> tuple[int, Callable[[memoryview], Any]]:
     """The size of a response's header in bytes, and the decoder of its body."""
     if api is not ApiKey.API_VERSIONS:
         return 5 if is_flexible(api, version) else 4, response_decoder(api, version)
@@ -57,7 +57,7 @@ class Wire:
         correlation_id = self._next_correlation_id
         self._next_correlation_id = (correlation_id + 1) & 0x7FFFFFFF
         if expect_response:
-            self._pending.append((correlation_id, _reading(api, version)))
+            self._pending.append((correlation_id, _response_layout(api, version)))
         return correlation_id
 
     def request(self, api: ApiKey, version: int, message: Any, *, expect_response: bool = True) -> tuple[int, bytes]:
@@ -66,7 +66,7 @@ class Wire:
         frame = b"".join((_INT32.pack(len(header) + len(body)), header, body))
         return self.on_written(api, version, expect_response=expect_response), frame
 
-    def room(self, bytes_min: int = ROOM_BYTES_MIN) -> memoryview:
+    def free_space(self, bytes_min: int = FREE_BYTES_MIN) -> memoryview:
         """Where the socket shall put the next bytes. The buffer grows with what arrives, not with what is claimed."""
         if len(self._buffer) - self._filled < bytes_min:
             claimed = 4 + int.from_bytes(self._buffer[:4], "big") if self._filled >= 4 else 0
@@ -104,13 +104,13 @@ class Wire:
 
     def receive(self, data: bytes) -> list[tuple[int, Any]]:
         """Take bytes as they came. Raises WireError, MalformedMessage."""
-        self.room(len(data))[: len(data)] = data
+        self.free_space(len(data))[: len(data)] = data
         return self.on_received(len(data))
 
     def _decode(self, frame: memoryview) -> tuple[int, Any]:
         (correlation_id,) = _INT32.unpack_from(frame)
         if not self._pending:
-            raise WireError(f"a response with correlation id {correlation_id} that nothing asked for")
+            raise WireError(f"a response with correlation id {correlation_id} that matches no request")
         expected_id, (header_bytes, decode) = self._pending.popleft()
         if expected_id != correlation_id:
             raise WireError(f"correlation id {correlation_id}, expected {expected_id}")
