@@ -1,4 +1,4 @@
-"""Records as an application meets them."""
+"""Record and offset types of the public API."""
 
 from __future__ import annotations
 
@@ -18,23 +18,26 @@ else:  # type variables have defaults from Python 3.13 on
 
 Header = tuple[str, bytes | None]
 Headers = Sequence[Header] | Mapping[str, bytes | None]
-"""Names may come more than once, which only pairs can say."""
+"""Record headers. Use pairs to repeat a name."""
 
 
 def check_timestamp(timestamp_ms: int | None) -> None:
-    """Raises ValueError for a negative one, as Java's producer does."""
+    """Raise `ValueError` for a negative timestamp, as Java's producer does."""
     if timestamp_ms is not None and timestamp_ms < 0:
         raise ValueError(f"timestamp_ms={timestamp_ms}: it cannot be negative; None means now")
 
 
 def known_timestamp(timestamp_ms: int | None) -> int | None:
-    """The timestamp for a copy of a record. Kafka marks a record without one by -1."""
+    """Map Kafka's "no timestamp" (-1) to `None`, so that a consumed record can be sent again."""
     return None if timestamp_ms is None or timestamp_ms < 0 else timestamp_ms
 
 
 @dataclass(frozen=True, slots=True)
 class ProducerRecord(Generic[K, V]):
-    """A record for `Producer.send_many`. Without a `topic` it goes where the others go."""
+    """A record for `Producer.send_many`. The fields are the arguments of `Producer.send`.
+
+    Without a `topic`, it goes to the topic given to `send_many`. A negative `timestamp_ms` raises `ValueError`.
+    """
 
     value: V | None
     _: KW_ONLY
@@ -50,7 +53,7 @@ class ProducerRecord(Generic[K, V]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecordMetadata:
-    """Where a record went. `offset` is -1 under acks=0."""
+    """Where a record was written. `offset` is -1 with `acks=0`; `timestamp_ms` is in Unix milliseconds."""
 
     topic: str
     partition: int
@@ -60,7 +63,13 @@ class RecordMetadata:
 
 @dataclass(frozen=True, slots=True)
 class OffsetAndMetadata:
-    """A committed position: the offset of the next record to read."""
+    """A committed position.
+
+    Attributes:
+        offset: The offset of the next record to read.
+        leader_epoch: The leader epoch of the previous record, or -1 if unknown (KIP-320).
+        metadata: Arbitrary text that is stored with the offset.
+    """
 
     offset: int
     leader_epoch: int = -1

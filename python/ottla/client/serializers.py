@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Serde(Generic[T]):
-    """A serializer and the deserializer that undoes it."""
+    """A serializer and its matching deserializer."""
 
     serialize: Callable[[T], bytes]
     deserialize: Callable[[bytes], T]
@@ -41,24 +41,36 @@ def _library(name: str) -> Any:
 
 
 def string() -> Serde[str]:
-    """Text in UTF-8."""
+    """Return a serde for UTF-8 text."""
     return Serde(str.encode, bytes.decode)
 
 
 def json() -> Serde[Any]:
-    """Compact JSON in UTF-8, by the standard library. NaN and infinity raise ValueError: JSON has neither."""
+    """Return a serde for compact UTF-8 JSON. Serializing NaN or infinity raises `ValueError`."""
     encode = _json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode
     return Serde(lambda value: encode(value).encode(), _json.loads)
 
 
 def msgspec(kind: type[T], *, format: Literal["json", "msgpack"] = "json") -> Serde[T]:
-    """A `msgspec.Struct`, a dataclass, or any other type that msgspec validates."""
+    """Return a serde that validates with msgspec.
+
+    Args:
+        kind: A `msgspec.Struct`, a dataclass, or any other type that msgspec supports.
+        format: The encoding.
+
+    Raises:
+        ModuleNotFoundError: msgspec is not installed.
+    """
     codec = getattr(_library("msgspec"), format)
     return Serde(codec.Encoder().encode, codec.Decoder(kind).decode)
 
 
 def pydantic(kind: type[T]) -> Serde[T]:
-    """A pydantic model, or any other type that pydantic validates, as JSON with the fields' aliases."""
+    """Return a JSON serde for a model or any other type that pydantic validates. Fields use their aliases.
+
+    Raises:
+        ModuleNotFoundError: pydantic is not installed.
+    """
     adapter = _library("pydantic").TypeAdapter(kind)
     return Serde(lambda value: adapter.dump_json(value, by_alias=True, warnings="error"), adapter.validate_json)
 

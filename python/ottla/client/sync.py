@@ -1,14 +1,12 @@
-"""The client for code without an event loop: the same names, and calls that block.
+"""Blocking versions of the clients, for code without an event loop.
 
-```
-with Producer("localhost:9092") as producer:
-    producer.send("clicks", b"hello")
-```
+They have the names and arguments of `ottla.client`: `with Producer("localhost:9092") as producer:
+producer.send("clicks", b"hello")`. Data types, such as `NewTopic`, are imported from `ottla.client`.
 
-The client thread runs the connections of all clients, so heartbeats and batches never wait for the caller.
-Calls may come from any thread, and Ctrl-C ends the one that waits.
+The client thread runs all connections, so heartbeats and batches never wait for the caller. Any thread may call the
+clients, and Ctrl-C interrupts a waiting call.
 
-Type checkers read sync.pyi, which `python -m tests.arch.sync_stub` writes from this module.
+Type checkers read sync.pyi, which `python -m tests.arch.sync_stub` generates from this module.
 """
 
 from __future__ import annotations
@@ -63,11 +61,11 @@ R = TypeVar("R")
 Opened = TypeVar("Opened", bound=Client)
 
 _portals: dict[int, Future[BlockingPortal]] = {}
-"""By process: a forked child has no thread of its parent's."""
+"""By process id, because a forked child does not inherit the client thread."""
 
 
 def event_loop() -> BlockingPortal:
-    """A portal to the event loop of the client thread. Nothing that runs there may block."""
+    """Return a portal to the event loop of the client thread. Code that runs there must not block."""
     mine: Future[BlockingPortal] = Future()
 
     async def serve() -> None:
@@ -104,12 +102,12 @@ class _Client(_Blocking[Opened]):
         (block if sys.is_finalizing() else _block)(self._core.__aexit__(kind, error, trace))
 
     def statistics(self) -> ClientStatistics:
-        """Connections and requests of this client so far."""
+        """Return the client's open connections and request counts."""
         return self._core.statistics()
 
 
 def _blocking(method: Callable[Concatenate[Any, P], Awaitable[R]]) -> Callable[Concatenate[Any, P], R]:
-    """The method of the same name, run on the client thread while the caller waits."""
+    """Wrap a coroutine method so that it runs on the client thread while the caller blocks."""
 
     def wait(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
         return _block(call(functools.partial(method, self._core, *args, **kwargs)))
@@ -119,7 +117,7 @@ def _blocking(method: Callable[Concatenate[Any, P], Awaitable[R]]) -> Callable[C
 
 
 def _plain(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
-    """The method of the same name, which never waits."""
+    """Wrap a method that never waits."""
 
     def forward(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> R:
         return method(self._core, *args, **kwargs)
@@ -131,7 +129,7 @@ def _plain(method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any
 def _with_signature_of(
     cls: Callable[P, Any],
 ) -> Callable[[Callable[..., None]], Callable[Concatenate[Any, P], None]]:
-    """Gives `__init__` the parameters of the asynchronous class."""
+    """Give `__init__` the signature and docstring of the asynchronous class."""
 
     def keep(function: Callable[..., None]) -> Callable[Concatenate[Any, P], None]:
         return functools.wraps(cls.__init__)(function)
@@ -155,7 +153,7 @@ _BlockingProducer.__name__ = "Producer"  # errors name the class
 
 
 class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
-    """`with Producer("localhost:9092") as producer: producer.send("topic", b"value")`; see `ottla.client.Producer`."""
+    """The blocking version of `ottla.client.Producer`. Use it in a `with` block."""
 
     @_with_signature_of(_producer.Producer)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -171,7 +169,7 @@ class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
         headers: Headers = (),
         timestamp_ms: int | None = None,
     ) -> Delivery:
-        """Hand a record over. `delivery.wait()` blocks until it is written."""
+        """Enqueue a record; `delivery.wait()` blocks until it is written. See `ottla.client.Producer.send`."""
         core = self._core
         try:
             if core._is_plain and (timestamp_ms is None or timestamp_ms >= 0):
@@ -193,7 +191,7 @@ class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
         headers: Headers = (),
         timestamp_ms: int | None = None,
     ) -> RecordMetadata:
-        """`send`, then wait until the record is acknowledged."""
+        """Send a record and wait for its acknowledgement. See `ottla.client.Producer.send_and_wait`."""
         delivery = self.send(topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms)
         return _block(self._core._waits.metadata(delivery))
 
@@ -203,15 +201,15 @@ class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
         *,
         topic: str | None = None,
     ) -> Deliveries:
-        """Hand many records over; `deliveries.wait()` blocks until they are written."""
+        """Enqueue many records. See `ottla.client.Producer.send_many`."""
         return Deliveries(_block(self._core.send_many(records, topic=topic)))
 
     def send_arrow(self, data: Any, *, topic: str | None = None) -> Deliveries:
-        """Hand the rows of an Arrow table, batch or stream over; see `ottla.client.Producer.send_arrow`."""
+        """Enqueue the rows of an Arrow table, batch or stream. See `ottla.client.Producer.send_arrow`."""
         return Deliveries(_block(self._core.send_arrow(data, topic=topic)))
 
     def flush(self) -> None:
-        """Send all that was handed over without lingering, and wait for it; see `ottla.client.Producer.flush`."""
+        """Send all enqueued records and wait for them. See `ottla.client.Producer.flush`."""
         _block(self._core.flush())
 
     init_transactions = _blocking(_producer.Producer.init_transactions)
@@ -221,7 +219,7 @@ class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
 
     @contextmanager
     def transaction(self, consumer: Consumer[Any, Any] | None = None) -> Iterator[None]:
-        """`with producer.transaction(consumer): ...`: all or nothing."""
+        """Commit what the `with` block sends, or abort if it raises. See `ottla.client.Producer.transaction`."""
         transaction = self._core.transaction(None if consumer is None else consumer._core)
         _block(transaction.__aenter__())
         try:
@@ -233,19 +231,20 @@ class Producer(_Client[_producer.Producer[Any, Any]], Generic[K, V]):
 
 
 class Deliveries(_Blocking[_deliveries.Deliveries]):
-    """Many records on their way."""
+    """The blocking version of `ottla.client.Deliveries`."""
 
     def __len__(self) -> int:
         return len(self._core)
 
     def end_offsets(self) -> dict[TopicPartition, int]:
+        """Return, for each partition, the offset after the last of these records acknowledged so far."""
         return self._core.end_offsets()
 
     wait = _blocking(_deliveries.Deliveries.wait)
 
 
 class Consumer(_Client[_consumer.Consumer[Any, Any]], Generic[K, V]):
-    """`with Consumer("localhost:9092", group_id="g") as consumer`; see `ottla.client.Consumer`."""
+    """The blocking version of `ottla.client.Consumer`. Use it in a `with` block."""
 
     @_with_signature_of(_consumer.Consumer)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -274,20 +273,20 @@ class Consumer(_Client[_consumer.Consumer[Any, Any]], Generic[K, V]):
 
     @property
     def group_id(self) -> str:
-        """Raises ValueError if there is none."""
+        """The consumer's group id. Raises `ValueError` if it has none."""
         return self._core.group_id
 
     @property
     def trouble(self) -> KafkaError | None:
-        """What keeps the consumer from reading now: brokers that are away, a missing topic, a partition's error."""
+        """The error that currently prevents reading, such as an unreachable broker or a missing topic, if any."""
         return self._core.trouble
 
     def poll(self, timeout_ms: int = 1_000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
-        """Return records as soon as there are some, or nothing when `timeout_ms` has passed."""
+        """Return records as soon as some are available. See `ottla.client.Consumer.poll`."""
         return _block(self._core.poll(timeout_ms, max_records=max_records))
 
     def poll_raw(self, timeout_ms: int = 1_000, *, max_records: int = 10_000) -> RecordSlice:
-        """As `poll`, but of one topic, without deserializers, and without a Python object for each record."""
+        """Like `poll`, but return records of one topic, without deserializing or creating an object for each."""
         return _block(self._core.poll_raw(timeout_ms, max_records=max_records))
 
     def run(
@@ -299,7 +298,7 @@ class Consumer(_Client[_consumer.Consumer[Any, Any]], Generic[K, V]):
         retry: Retry | int = 0,
         dead_letter_topic: str | None = None,
     ) -> None:
-        """Call `handler(record)` for each record, in so many threads at a time; see `ottla.client.Consumer.run`."""
+        """Call `handler(record)` for each record, in up to `concurrency` threads. See `ottla.client.Consumer.run`."""
         if inspect.iscoroutinefunction(handler):
             raise TypeError("the blocking consumer would never await this handler: use ottla.client.Consumer")
 
@@ -313,29 +312,29 @@ class Consumer(_Client[_consumer.Consumer[Any, Any]], Generic[K, V]):
                 handle, concurrency=concurrency, order=order, retry=retry, dead_letter_topic=dead_letter_topic
             )
 
-        with start_blocking_portal() as portal:  # a loop of its own: deserializers stay off the client thread
+        with start_blocking_portal() as portal:  # a separate loop keeps deserializers off the client thread
             portal.call(run)
 
     def __iter__(self) -> Iterator[ConsumerRecord[K, V]]:
-        """Hand records out one by one, without end."""
+        """Iterate over records indefinitely."""
         while True:
             yield self._core._next_unread() or _block(self._core.__anext__())
 
     def batches(self, *, max_records: int | None = None) -> Iterator[list[ConsumerRecord[K, V]]]:
-        """Hand out what is there, some records at a time, without end."""
+        """Iterate indefinitely over non-empty results of `poll`, each of at most `max_records`."""
         return _iterate(self._core.batches(max_records=max_records))
 
     def read_to_end(self) -> Iterator[list[ConsumerRecord[K, V]]]:
-        """As `batches`, until the assigned partitions are read to their present end."""
+        """Like `batches`, but stop at the current end offsets. See `ottla.client.Consumer.read_to_end`."""
         return _iterate(self._core.read_to_end())
 
     def arrow(self, schema: Any = None, *, max_records: int = 10_000) -> Iterator[Any]:
-        """Hand out Arrow record batches, each of one topic, without end."""
+        """Iterate indefinitely over Arrow record batches. See `ottla.client.Consumer.arrow`."""
         return _iterate(self._core.arrow(schema, max_records=max_records))
 
 
 class ShareConsumer(_Client[_share_consumer.ShareConsumer[Any, Any]], Generic[K, V]):
-    """`with ShareConsumer("localhost:9092", group_id="workers") as consumer`; see `ottla.client.ShareConsumer`."""
+    """The blocking version of `ottla.client.ShareConsumer`. Use it in a `with` block."""
 
     @_with_signature_of(_share_consumer.ShareConsumer)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -350,16 +349,18 @@ class ShareConsumer(_Client[_share_consumer.ShareConsumer[Any, Any]], Generic[K,
     reject = _plain(_share_consumer.ShareConsumer.reject)
 
     def poll(self, timeout_ms: int = 1_000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
-        """Return records that no other member has meanwhile, or nothing when `timeout_ms` has passed."""
+        """Acquire records for this member. See `ottla.client.ShareConsumer.poll`."""
         return _block(self._core.poll(timeout_ms, max_records=max_records))
 
     def __iter__(self) -> Iterator[ConsumerRecord[K, V]]:
-        """Hand records out one by one; each is accepted when the next one is asked for."""
+        """Iterate over records. In implicit mode, each is accepted when the next is requested."""
         while True:
             yield from self.poll(max_records=1)
 
 
 class Topics(_Blocking[TopicsClient]):
+    """The blocking version of `ottla.client.TopicsClient`."""
+
     list_topics = _blocking(TopicsClient.list_topics)
     describe = _blocking(TopicsClient.describe)
     create = _blocking(TopicsClient.create)
@@ -369,12 +370,16 @@ class Topics(_Blocking[TopicsClient]):
 
 
 class Configs(_Blocking[ConfigsClient]):
+    """The blocking version of `ottla.client.ConfigsClient`."""
+
     describe = _blocking(ConfigsClient.describe)
     alter = _blocking(ConfigsClient.alter)
     list_resources = _blocking(ConfigsClient.list_resources)
 
 
 class Offsets(_Blocking[OffsetsClient]):
+    """The blocking version of `ottla.client.OffsetsClient`."""
+
     list_offsets = _blocking(OffsetsClient.list_offsets)
     list_offsets_patiently = _blocking(OffsetsClient.list_offsets_patiently)
     list_offsets_once = _blocking(OffsetsClient.list_offsets_once)
@@ -383,6 +388,8 @@ class Offsets(_Blocking[OffsetsClient]):
 
 
 class Groups(_Blocking[GroupsClient]):
+    """The blocking version of `ottla.client.GroupsClient`."""
+
     list_groups = _blocking(GroupsClient.list_groups)
     describe = _blocking(GroupsClient.describe)
     lag = _blocking(GroupsClient.lag)
@@ -396,6 +403,8 @@ class Groups(_Blocking[GroupsClient]):
 
 
 class Transactions(_Blocking[TransactionsClient]):
+    """The blocking version of `ottla.client.TransactionsClient`."""
+
     list_transactions = _blocking(TransactionsClient.list_transactions)
     describe = _blocking(TransactionsClient.describe)
     producers = _blocking(TransactionsClient.producers)
@@ -405,6 +414,8 @@ class Transactions(_Blocking[TransactionsClient]):
 
 
 class Access(_Blocking[AccessClient]):
+    """The blocking version of `ottla.client.AccessClient`."""
+
     acls = _blocking(AccessClient.acls)
     create_acls = _blocking(AccessClient.create_acls)
     delete_acls = _blocking(AccessClient.delete_acls)
@@ -416,6 +427,8 @@ class Access(_Blocking[AccessClient]):
 
 
 class Replicas(_Blocking[ReplicasClient]):
+    """The blocking version of `ottla.client.ReplicasClient`."""
+
     elect_leaders = _blocking(ReplicasClient.elect_leaders)
     reassign = _blocking(ReplicasClient.reassign)
     reassignments = _blocking(ReplicasClient.reassignments)
@@ -424,6 +437,8 @@ class Replicas(_Blocking[ReplicasClient]):
 
 
 class Cluster(_Blocking[ClusterClient]):
+    """The blocking version of `ottla.client.ClusterClient`."""
+
     features = _blocking(ClusterClient.features)
     update_features = _blocking(ClusterClient.update_features)
     describe_quorum = _blocking(ClusterClient.describe_quorum)
@@ -433,6 +448,8 @@ class Cluster(_Blocking[ClusterClient]):
 
 
 class Tokens(_Blocking[TokensClient]):
+    """The blocking version of `ottla.client.TokensClient`."""
+
     create = _blocking(TokensClient.create)
     describe = _blocking(TokensClient.describe)
     renew = _blocking(TokensClient.renew)
@@ -440,7 +457,7 @@ class Tokens(_Blocking[TokensClient]):
 
 
 class Admin(_Client[_admin.Admin]):
-    """`with Admin("localhost:9092") as admin: admin.topics.list_topics()`; see `ottla.client.Admin`."""
+    """The blocking version of `ottla.client.Admin`. Use it in a `with` block."""
 
     @_with_signature_of(_admin.Admin)
     def __init__(self, *args: Any, **kwargs: Any) -> None:

@@ -1,4 +1,4 @@
-"""SHELL. Who may do what, and how much of it: ACLs, SCRAM users and quotas, as an administrator handles them."""
+"""Administration of ACLs, SCRAM users and client quotas."""
 
 from __future__ import annotations
 
@@ -41,6 +41,8 @@ ITERATIONS: Final = 8192
 
 
 class AccessClient:
+    """`admin.access`: ACLs (KIP-140), SCRAM users (KIP-554) and client quotas (KIP-546)."""
+
     def __init__(self, network: Network) -> None:
         self._network = network
 
@@ -53,6 +55,19 @@ class AccessClient:
         principal: str | None = None,
         operation: AclOperation | None = None,
     ) -> list[Acl]:
+        """List the ACLs that match all given filters (DescribeAcls). `None` matches every value.
+
+        Args:
+            resource: The resource type.
+            name: The resource name or prefix, as the ACL states it.
+            pattern: The pattern type. `MATCH` selects every ACL that applies to `name`, including wildcards and
+                prefixes.
+            principal: Such as `User:ann`.
+            operation: The operation.
+
+        Raises:
+            KafkaError: `SECURITY_DISABLED` if the brokers have no authorizer.
+        """
         request = DescribeAclsRequest(
             resource_type_filter=resource or AclResource.ANY,
             resource_name_filter=name,
@@ -74,6 +89,11 @@ class AccessClient:
         ]
 
     async def create_acls(self, acls: Sequence[Acl]) -> None:
+        """Create ACLs (CreateAcls). Existing ones are left unchanged.
+
+        Raises:
+            KafkaError: `errors` maps the index of each rejected ACL to its error. The others were created.
+        """
         creations = tuple(
             AclCreation(
                 resource_type=acl.resource,
@@ -90,13 +110,28 @@ class AccessClient:
         check_each(dict(enumerate(response.results)), "ACL")
 
     async def delete_acls(self, acls: Sequence[Acl | AclFilter]) -> int:
+        """Delete the given ACLs, and all that match the given filters (DeleteAcls).
+
+        Returns:
+            The number of deleted ACLs.
+
+        Raises:
+            KafkaError: `errors` maps the index of each rejected entry to its error. The others were applied.
+        """
         request = DeleteAclsRequest(filters=tuple(map(_deletion, acls)))
         response: DeleteAclsResponse = await self._network.send_any(ApiKey.DELETE_ACLS, request)
         check_each(dict(enumerate(response.filter_results)), "ACL")
         return len({acl for result in response.filter_results for acl in result.matching_acls})
 
     async def users(self, *names: str) -> dict[str, dict[str, int]]:
-        """The mechanisms of SCRAM users, or of these, with the iterations of each."""
+        """List the SCRAM credentials of the named users, or of all users (DescribeUserScramCredentials).
+
+        Returns:
+            The iteration count by user and mechanism, such as `{"ann": {"SCRAM-SHA-512": 8192}}`.
+
+        Raises:
+            KafkaError: `RESOURCE_NOT_FOUND` if a named user has no credentials.
+        """
         wanted = tuple(UserName(name=name) for name in names) or None
         response: DescribeUserScramCredentialsResponse = await self._network.send_any(
             ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS, DescribeUserScramCredentialsRequest(users=wanted)
@@ -107,7 +142,16 @@ class AccessClient:
         return {r.user: {by_number[i.mechanism]: i.iterations for i in r.credential_infos} for r in response.results}
 
     async def set_password(self, user: str, password: str, *, mechanism: str = "SCRAM-SHA-512") -> None:
-        """Create a SCRAM user, or change the password. It is not sent: the broker keeps what proves it."""
+        """Create a SCRAM credential or change its password (AlterUserScramCredentials).
+
+        Args:
+            user: The user name, without `User:`.
+            password: The new password. Only a salted hash is sent.
+            mechanism: `SCRAM-SHA-256` or `SCRAM-SHA-512`.
+
+        Raises:
+            KafkaError: The broker rejected the change.
+        """
         salt = secrets.token_bytes(24)
         salted = hashlib.pbkdf2_hmac(SCRAM_HASHES[mechanism], password.encode(), salt, ITERATIONS)
         upsertion = ScramCredentialUpsertion(
@@ -116,6 +160,11 @@ class AccessClient:
         await self._alter_users(AlterUserScramCredentialsRequest(upsertions=(upsertion,)))
 
     async def delete_user(self, user: str, *, mechanism: str = "SCRAM-SHA-512") -> None:
+        """Delete a user's SCRAM credential for one mechanism (AlterUserScramCredentials).
+
+        Raises:
+            KafkaError: `RESOURCE_NOT_FOUND` if there is no such credential.
+        """
         deletion = ScramCredentialDeletion(name=user, mechanism=MECHANISMS[mechanism])
         await self._alter_users(AlterUserScramCredentialsRequest(deletions=(deletion,)))
 
@@ -127,7 +176,15 @@ class AccessClient:
             check(result, f"user {result.user!r}")
 
     async def quotas(self) -> dict[tuple[tuple[str, str | None], ...], dict[str, float]]:
-        """All quotas by whose they are: `(("user", "ann"), ("client-id", None))`; None is the default of that kind."""
+        """List all client quotas (DescribeClientQuotas).
+
+        Returns:
+            The quota values by entity. An entity is a tuple of (type, name) pairs, such as `(("user", "ann"),
+            ("client-id", None))`, where `None` is the default of that type.
+
+        Raises:
+            KafkaError: The broker rejected the request.
+        """
         response: describing.DescribeClientQuotasResponse = await self._network.send_any(
             ApiKey.DESCRIBE_CLIENT_QUOTAS, describing.DescribeClientQuotasRequest()
         )
@@ -138,7 +195,15 @@ class AccessClient:
         }
 
     async def set_quotas(self, entity: Mapping[str, str | None], quotas: Mapping[str, float | None]) -> None:
-        """`set_quotas({"user": "ann"}, {"producer_byte_rate": 1e6})`; None takes a quota back. Raises KafkaError."""
+        """Set or remove quotas of one entity (AlterClientQuotas).
+
+        Args:
+            entity: Names by entity type, such as `{"user": "ann"}`. `None` names the default of that type.
+            quotas: Values by quota name, such as `{"producer_byte_rate": 1e6}` (bytes/s). `None` removes a quota.
+
+        Raises:
+            KafkaError: The entity, a name or a value is invalid.
+        """
         entry = altering.AlterClientQuotasRequestEntryData(
             entity=tuple(
                 altering.AlterClientQuotasRequestEntityData(entity_type=kind, entity_name=name)

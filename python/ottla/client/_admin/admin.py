@@ -1,4 +1,4 @@
-"""SHELL. The administrator's client: one member a noun."""
+"""The admin client. Its attributes group the operations by resource type."""
 
 from __future__ import annotations
 
@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterDescription:
+    """The id, the controller's node id and the live brokers of a cluster."""
+
     cluster_id: str
     controller_id: int
     brokers: tuple[Broker, ...]
@@ -37,7 +39,10 @@ class ClusterDescription:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogDirDescription:
-    """`total_bytes` and `usable_bytes` of the file system are -1 where the broker does not say."""
+    """One log directory of a broker.
+
+    `total_bytes` and `usable_bytes` describe its file system, and are -1 if the broker does not report them (KIP-827).
+    """
 
     broker_id: int
     path: str
@@ -49,9 +54,10 @@ class LogDirDescription:
 
 
 class Admin(Client):
-    """`async with Admin("localhost:9092") as admin: await admin.topics.list_topics()`.
+    """Manages topics, configurations, groups, transactions, access control and the cluster.
 
-    Each noun is imported when it is used: a command needs one, and importing all takes longer than it does.
+    Use it as `async with Admin("localhost:9092") as admin: await admin.topics.list_topics()`. Every request can raise
+    `ConnectionLost` if no broker responds, and `AuthorizationError` if an ACL denies it.
     """
 
     @accepts_config(ADMIN)
@@ -63,63 +69,88 @@ class Admin(Client):
         request_timeout_ms: int = 30_000,
         **security: Unpack[SecuritySettings],
     ) -> None:
+        """Configure the client. It connects on the first request.
+
+        Args:
+            bootstrap_servers: `"host:port,..."`, a list of addresses, or a mapping of Kafka properties.
+            client_id: Identifies the client in broker logs and quotas.
+            request_timeout_ms: Upper bound for a request, including retries.
+            **security: TLS and SASL settings; see `SecuritySettings`.
+
+        Raises:
+            ValueError: A setting is unknown or invalid.
+        """
         super().__init__(bootstrap_servers, client_id, request_timeout_ms, security)
 
     @cached_property
     def topics(self) -> TopicsClient:
+        """Topics and their partitions."""
         from ottla.client._admin.topics import TopicsClient
 
         return TopicsClient(self.network)
 
     @cached_property
     def configs(self) -> ConfigsClient:
+        """Configurations of topics, brokers and groups."""
         from ottla.client._admin.configs import ConfigsClient
 
         return ConfigsClient(self.network)
 
     @cached_property
     def offsets(self) -> OffsetsClient:
+        """Log offsets and committed offsets."""
         from ottla.client._admin.offsets import OffsetsClient
 
         return OffsetsClient(self.network)
 
     @cached_property
     def groups(self) -> GroupsClient:
+        """Classic, consumer, share and streams groups."""
         from ottla.client._admin.groups import GroupsClient
 
         return GroupsClient(self.network, self.offsets)
 
     @cached_property
     def transactions(self) -> TransactionsClient:
+        """Transactions and producer state."""
         from ottla.client._admin.transactions import TransactionsClient
 
         return TransactionsClient(self.network)
 
     @cached_property
     def access(self) -> AccessClient:
+        """ACLs, SCRAM users and quotas."""
         from ottla.client._admin.access import AccessClient
 
         return AccessClient(self.network)
 
     @cached_property
     def replicas(self) -> ReplicasClient:
+        """Leader elections, reassignments and log directories."""
         from ottla.client._admin.replicas import ReplicasClient
 
         return ReplicasClient(self.network)
 
     @cached_property
     def cluster(self) -> ClusterClient:
+        """Features, the metadata quorum and broker registrations."""
         from ottla.client._admin.cluster import ClusterClient
 
         return ClusterClient(self.network)
 
     @cached_property
     def tokens(self) -> TokensClient:
+        """Delegation tokens."""
         from ottla.client._admin.tokens import TokensClient
 
         return TokensClient(self.network)
 
     async def describe_cluster(self) -> ClusterDescription:
+        """Return the cluster id, the controller and the live brokers (DescribeCluster, KIP-700).
+
+        Raises:
+            KafkaError: The broker rejected the request.
+        """
         request = DescribeClusterRequest(endpoint_type=1)
         response: DescribeClusterResponse = await self.network.send_any(ApiKey.DESCRIBE_CLUSTER, request)
         if response.error_code is not ErrorCode.NONE:
@@ -131,7 +162,11 @@ class Admin(Client):
         )
 
     async def describe_log_dirs(self) -> list[LogDirDescription]:
-        """All log directories of all brokers."""
+        """Return the log directories of all live brokers, ordered by broker id (DescribeLogDirs).
+
+        Raises:
+            ConnectionLost: A broker did not respond.
+        """
         await self.network.refresh(())
         found = []
         for node_id in sorted(self.network.view.brokers):

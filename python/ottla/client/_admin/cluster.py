@@ -1,4 +1,4 @@
-"""SHELL. The cluster as a whole, for an administrator: features, the metadata quorum, registrations."""
+"""Administration of features, the metadata quorum and broker registrations."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _UPGRADE_TYPES = {None: 1, "safe": 2, "unsafe": 3}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Feature:
-    """The cluster runs at `level` (0: off); the broker that was asked supports `min_level` to `max_level`."""
+    """A feature's finalized `level` (0: disabled), and the range that the responding broker supports (KIP-584)."""
 
     level: int
     min_level: int
@@ -32,7 +32,7 @@ class Feature:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QuorumReplica:
-    """Times are Unix milliseconds; -1: not known."""
+    """Replication progress of a metadata voter or observer. Times are Unix milliseconds, or -1 if unknown."""
 
     node_id: int
     directory_id: uuid.UUID | None
@@ -43,6 +43,8 @@ class QuorumReplica:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QuorumDescription:
+    """The state of the metadata quorum, as its leader reports it (KIP-595)."""
+
     leader_id: int
     leader_epoch: int
     high_watermark: int
@@ -52,19 +54,22 @@ class QuorumDescription:
     """Host and port of the controllers, by node id and listener name. Apache Kafka names none for observers."""
 
     def directory_id(self, node_id: int) -> uuid.UUID:
-        """The directory id that `add_voter` and `remove_voter` need; all zero if it is not known."""
+        """Return a node's directory id for `add_voter` and `remove_voter`; all zeros if it is unknown."""
         known = (replica.directory_id for replica in self.voters + self.observers if replica.node_id == node_id)
         return next(known, None) or uuid.UUID(int=0)
 
 
 class ClusterClient:
-    """Every call raises KafkaError if the cluster refuses it."""
+    """`admin.cluster`: features, the metadata quorum and broker registrations.
+
+    Every method raises `KafkaError` if the cluster rejects the request.
+    """
 
     def __init__(self, network: Network) -> None:
         self._network = network
 
     async def features(self) -> dict[str, Feature]:
-        """By name, such as `metadata.version` (KIP-584)."""
+        """Return the supported features by name, such as `metadata.version` (ApiVersions, KIP-584)."""
         request = ApiVersionsRequest(client_software_name=SOFTWARE_NAME, client_software_version=SOFTWARE_VERSION)
         response: ApiVersionsResponse = await self._network.send_any(ApiKey.API_VERSIONS, request, version_max=4)
         check(response, "ApiVersions")
@@ -81,7 +86,13 @@ class ClusterClient:
         downgrade: Literal["safe", "unsafe"] | None = None,
         validate_only: bool = False,
     ) -> None:
-        """Raise levels, or lower them with `downgrade`. An "unsafe" downgrade may lose metadata."""
+        """Change finalized feature levels (UpdateFeatures, KIP-584).
+
+        Args:
+            levels: The new level by feature name.
+            downgrade: Required to lower a level. An `"unsafe"` downgrade may lose metadata.
+            validate_only: Check the request without applying it.
+        """
         updates = tuple(
             FeatureUpdateKey(feature=name, max_version_level=level, upgrade_type=_UPGRADE_TYPES[downgrade])
             for name, level in levels.items()
@@ -94,7 +105,7 @@ class ClusterClient:
         check_each({result.feature: result for result in response.results}, "feature")
 
     async def describe_quorum(self) -> QuorumDescription:
-        """The controllers, and how far each has replicated the metadata log."""
+        """Return the voters and observers of the metadata log, with their progress (DescribeQuorum)."""
         partition = describing.DescribeQuorumRequestPartitionData(partition_index=0)
         topic = describing.DescribeQuorumRequestTopicData(topic_name="__cluster_metadata", partitions=(partition,))
 
@@ -118,7 +129,13 @@ class ClusterClient:
         return await self._network.retrying(once)
 
     async def add_voter(self, node_id: int, directory_id: uuid.UUID, listeners: Mapping[str, tuple[str, int]]) -> None:
-        """Add a controller to the quorum (KIP-853). `listeners` has host and port by the listener's name."""
+        """Add a controller to the quorum (AddRaftVoter, KIP-853).
+
+        Args:
+            node_id: The controller's node id.
+            directory_id: The id of its metadata directory; see `QuorumDescription.directory_id`.
+            listeners: Its host and port by listener name.
+        """
         request = AddRaftVoterRequest(
             cluster_id=None,
             timeout_ms=self._network.request_timeout_ms,
@@ -130,11 +147,12 @@ class ClusterClient:
         check(await self._network.send_any(ApiKey.ADD_RAFT_VOTER, request), f"voter {node_id}")
 
     async def remove_voter(self, node_id: int, directory_id: uuid.UUID) -> None:
+        """Remove the controller with this node id and directory id from the quorum (RemoveRaftVoter, KIP-853)."""
         request = RemoveRaftVoterRequest(cluster_id=None, voter_id=node_id, voter_directory_id=directory_id)
         check(await self._network.send_any(ApiKey.REMOVE_RAFT_VOTER, request), f"voter {node_id}")
 
     async def unregister_broker(self, node_id: int) -> None:
-        """Forget a broker that is gone for good. Its replicas are not reassigned."""
+        """Unregister a permanently stopped broker (UnregisterBroker). Its replicas are not reassigned."""
         request = UnregisterBrokerRequest(broker_id=node_id)
         check(await self._network.send_any(ApiKey.UNREGISTER_BROKER, request), f"broker {node_id}")
 

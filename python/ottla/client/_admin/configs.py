@@ -1,4 +1,4 @@
-"""SHELL. Configurations of topics, brokers and groups."""
+"""Administration of the configurations of topics, brokers and groups."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class ConfigSource(IntEnum):
 
 
 class AlterOperation(IntEnum):
-    """Kafka: `AlterConfigOp.OpType`."""
+    """How `alter` changes a key. `APPEND` and `SUBTRACT` edit lists (Kafka: `AlterConfigOp.OpType`)."""
 
     SET = 0
     DELETE = 1
@@ -59,7 +59,7 @@ class AlterOperation(IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConfigEntry:
-    """`value` is None for a sensitive key. `is_default`: nobody set it."""
+    """A configuration key with its value and source. `value` is `None` for a sensitive key."""
 
     name: str
     value: str | None
@@ -70,17 +70,30 @@ class ConfigEntry:
 
     @property
     def is_default(self) -> bool:
+        """Whether the key has its built-in default value."""
         return self.source is ConfigSource.DEFAULT_CONFIG
 
 
 class ConfigsClient:
+    """`admin.configs`: configurations of topics, brokers, loggers, client metrics and groups."""
+
     def __init__(self, network: Network) -> None:
         self._network = network
 
     async def describe(
         self, kind: ResourceType, name: str, *, keys: Collection[str] | None = None, documentation: bool = False
     ) -> list[ConfigEntry]:
-        """All keys, or these, with values and sources. Raises KafkaError."""
+        """Return a resource's configuration, ordered by key (DescribeConfigs).
+
+        Args:
+            kind: The resource type.
+            name: The resource name. For a broker, its id, or `""` for the cluster-wide defaults.
+            keys: The keys to return. `None` returns all.
+            documentation: Include each key's documentation.
+
+        Raises:
+            KafkaError: The resource does not exist, or the broker rejected the request.
+        """
         resource = DescribeConfigsResource(
             resource_type=kind, resource_name=name, configuration_keys=None if keys is None else tuple(keys)
         )
@@ -111,9 +124,16 @@ class ConfigsClient:
         *,
         validate_only: bool = False,
     ) -> None:
-        """Change single keys (KIP-339): to a value, back to the default (None), or by an operation.
+        """Change individual keys of a resource atomically (IncrementalAlterConfigs, KIP-339).
 
-        Raises KafkaError; nothing is changed then.
+        Args:
+            kind: The resource type.
+            name: The resource name, as for `describe`.
+            changes: By key: a new value, `None` to restore the default, or an (operation, value) pair.
+            validate_only: Check the request without applying it.
+
+        Raises:
+            KafkaError: The resource does not exist, or a key or value is invalid. Nothing was changed.
         """
         configs = tuple(
             AlterableConfig(name=key, config_operation=operation, value=value)
@@ -129,7 +149,14 @@ class ConfigsClient:
         check(result, f"{kind.name.lower()} {name!r}")
 
     async def list_resources(self, *kinds: ResourceType) -> list[tuple[ResourceType, str]]:
-        """The resources that have a configuration, of these kinds or of all (KIP-1142). Raises KafkaError."""
+        """List the configurable resources of the given types, or of all types (KIP-1142).
+
+        Returns:
+            Sorted (type, name) pairs.
+
+        Raises:
+            KafkaError: The broker rejected the request.
+        """
         response = await self._network.send_any(
             ApiKey.LIST_CONFIG_RESOURCES, ListConfigResourcesRequest(resource_types=kinds)
         )
@@ -137,7 +164,7 @@ class ConfigsClient:
         return sorted((ResourceType(one.resource_type), one.resource_name) for one in response.config_resources)
 
     async def _node(self, kind: ResourceType, name: str) -> int:
-        """A broker answers for itself; everything else any of them knows."""
+        """Choose the node to query: only a broker itself knows its own configuration."""
         if kind not in (ResourceType.BROKER, ResourceType.BROKER_LOGGER) or not name.isdigit():
             return BOOTSTRAP_NODE
         if int(name) not in self._network.view.brokers:

@@ -1,4 +1,4 @@
-"""SHELL. What the describing APIs of classic, consumer and share groups tell, in one form."""
+"""One description format for classic, consumer, share and streams groups."""
 
 from __future__ import annotations
 
@@ -27,46 +27,51 @@ MEMBER_CLASSIC: Final = 0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupMember:
+    """A member of a group. Optional fields are `None` for group types that lack them."""
+
     member_id: str
     group_instance_id: str | None
     client_id: str
     client_host: str
     topics: tuple[str, ...]
     assignment: tuple[TopicPartition, ...]
-    """What the member has now."""
+    """The partitions that the member currently owns."""
     topic_regex: str | None = None
-    """Of consumer groups: the regular expression by which the member subscribes, beside `topics`."""
+    """Consumer groups: the regular expression that the member subscribes to, in addition to `topics`."""
     rack: str | None = None
     epoch: int | None = None
-    """Of consumer and share groups: below the group's assignment epoch until the member has its target."""
+    """The member epoch. It is below the group's assignment epoch while the member is reconciling."""
     target: tuple[TopicPartition, ...] | None = None
-    """Of consumer groups: what the member shall have; like `assignment` when it has arrived."""
+    """Consumer and streams groups: the target assignment. It equals `assignment` after reconciliation."""
     by_classic_protocol: bool | None = None
-    """Of consumer groups: whether the member speaks the classic protocol. None where the broker does not say."""
+    """Consumer groups: whether the member uses the classic protocol, if the broker reports it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupDescription:
+    """A group's state and members, as its coordinator reports them."""
+
     group_id: str
     kind: str
-    """classic, consumer, share or streams."""
+    """`"classic"`, `"consumer"`, `"share"` or `"streams"`."""
     state: str
     protocol_type: str
     assignor: str
     coordinator_id: int
     members: tuple[GroupMember, ...]
     epoch: int | None = None
-    """Of consumer and share groups: raised by each change of members, subscriptions or topics (KIP-848)."""
+    """Incremented by each change of members, subscriptions or topics (KIP-848). `None` for classic groups."""
     assignment_epoch: int | None = None
-    """Of consumer and share groups: the epoch of the group that the targets were computed for."""
+    """The group epoch for which the target assignment was computed. `None` for classic groups."""
 
 
 async def describe_group(network: Network, node_id: int, group_id: str) -> GroupDescription:
-    """Describe a group of whichever type, at its coordinator.
+    """Describe a group of any type at its coordinator.
 
-    Each API knows the groups of its own type alone. One that the broker does not have is passed over.
+    Each describe API covers one group type, so they are tried in order. APIs that the broker lacks are skipped.
 
-    Raises: KafkaError (GROUP_ID_NOT_FOUND, what else the coordinator says).
+    Raises:
+        KafkaError: `GROUP_ID_NOT_FOUND`, or another error from the coordinator.
     """
     response = await network.send(node_id, ApiKey.DESCRIBE_GROUPS, DescribeGroupsRequest(groups=(group_id,)))
     (classic,) = response.groups
@@ -183,7 +188,7 @@ def _partitions(topics: Iterable[Any]) -> Iterable[TopicPartition]:
 
 
 def _topics(metadata: bytes) -> tuple[str, ...]:
-    """A foreign protocol type has metadata of its own: nothing is shown of it."""
+    """Return the subscribed topics; none if the metadata is not in the consumer protocol."""
     try:
         return decode_subscription(metadata).topics if metadata else ()
     except MalformedSubscription:

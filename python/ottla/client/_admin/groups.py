@@ -1,4 +1,4 @@
-"""SHELL. Classic, consumer and share groups, as an administrator sees them."""
+"""Administration of classic, consumer, share and streams groups."""
 
 from __future__ import annotations
 
@@ -38,6 +38,8 @@ from ottla.errors import ErrorCode, KafkaError
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupListing:
+    """A group in the result of `list_groups`. `kind` is as in `GroupDescription`."""
+
     group_id: str
     protocol_type: str
     state: str
@@ -46,9 +48,9 @@ class GroupListing:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionLag:
-    """How far a group is in a partition. `committed` and `lag` are None where it never said so.
+    """A group's progress in one partition. `committed` and `lag` are `None` without a committed offset.
 
-    Of a share group `committed` is where it begins; behind it there may be records that are done with.
+    For a share group, `committed` is the start offset. Some records after it may already be acknowledged.
     """
 
     partition: TopicPartition
@@ -56,17 +58,27 @@ class PartitionLag:
     log_start_offset: int
     log_end_offset: int
     lag: int | None
-    """Records that are not yet done with, counted by offset."""
+    """The number of offsets that remain to be processed."""
     members: tuple[GroupMember, ...]
-    """Who reads it: nobody or one, in a share group any number."""
+    """The members that own the partition: at most one, except in a share group."""
 
 
 class GroupsClient:
+    """`admin.groups`: groups of every type, and their offsets."""
+
     def __init__(self, network: Network, offsets: OffsetsClient) -> None:
         self._network, self._offsets = network, offsets
 
     async def list_groups(self, *, states: Collection[str] = (), kinds: Collection[str] = ()) -> list[GroupListing]:
-        """All groups of all brokers, or those in these states and of these types."""
+        """List the groups of all brokers, ordered by id (ListGroups).
+
+        Args:
+            states: Only groups in these states, such as `"Stable"` (KIP-518).
+            kinds: Only groups of these types, such as `"consumer"` (KIP-848).
+
+        Raises:
+            KafkaError: A broker rejected the request or did not respond.
+        """
         return await self._network.retrying(lambda: self._list_groups(states, kinds))
 
     async def _list_groups(self, states: Collection[str], kinds: Collection[str]) -> list[GroupListing]:
@@ -84,7 +96,11 @@ class GroupsClient:
         return sorted(found, key=lambda g: g.group_id)
 
     async def describe(self, group_id: str) -> GroupDescription:
-        """Raises KafkaError GROUP_ID_NOT_FOUND for a group that nobody knows."""
+        """Return the state and members of a group of any type.
+
+        Raises:
+            KafkaError: `GROUP_ID_NOT_FOUND` if the group does not exist.
+        """
 
         async def once() -> GroupDescription:
             node_id = await self._network.coordinator(group_id)
@@ -97,8 +113,15 @@ class GroupsClient:
         return await self._network.retrying(once)
 
     async def lag(self, description: GroupDescription) -> list[PartitionLag]:
-        """How far the group is beside the ends of the logs, for all partitions committed or assigned."""
-        done: dict[TopicPartition, int] = {}  # behind the committed offset
+        """Compare the offsets of a group, given by the result of `describe`, with the log end offsets.
+
+        Returns:
+            One entry for each committed or assigned partition that has a leader, sorted by partition.
+
+        Raises:
+            KafkaError: The offsets could not be read.
+        """
+        done: dict[TopicPartition, int] = {}  # completed records after the start offset
         if description.kind == SHARE:
             committed, done = await self._share_offsets(description.group_id)
         else:
@@ -125,7 +148,7 @@ class GroupsClient:
         ]
 
     async def _share_offsets(self, group_id: str) -> tuple[dict[TopicPartition, int], dict[TopicPartition, int]]:
-        """Where a share group begins in each partition that it has begun, and how many records behind that are done."""
+        """Return a share group's start offsets, and the number of completed records after each."""
         requested = DescribeShareGroupOffsetsRequestGroup(group_id=group_id, topics=None)
         request = DescribeShareGroupOffsetsRequest(groups=(requested,))
 
@@ -149,11 +172,19 @@ class GroupsClient:
         return {at: p.start_offset for at, p in begun.items()}, done
 
     async def set_offsets(self, group_id: str, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
-        """Set committed offsets from outside. Raises KafkaError UNKNOWN_MEMBER_ID while members are there."""
+        """Overwrite the committed offsets of an empty group (OffsetCommit).
+
+        Raises:
+            KafkaError: `UNKNOWN_MEMBER_ID` while the group has members. `errors` has the error of each partition.
+        """
         await self._network.retrying(lambda: self._offsets.commit(group_id, offsets))
 
     async def set_share_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
-        """Set the start offsets of a share group. Raises KafkaError NON_EMPTY_GROUP while members are there."""
+        """Set the start offsets of an empty share group (AlterShareGroupOffsets, KIP-932).
+
+        Raises:
+            KafkaError: `NON_EMPTY_GROUP` while the group has members.
+        """
         by_topic: dict[str, list[altering.AlterShareGroupOffsetsRequestPartition]] = {}
         for (topic, index), offset in offsets.items():
             entry = altering.AlterShareGroupOffsetsRequestPartition(partition_index=index, start_offset=offset)
@@ -172,7 +203,11 @@ class GroupsClient:
         await self._network.retrying(once)
 
     async def delete_offsets(self, group_id: str, partitions: Collection[TopicPartition]) -> None:
-        """Raises KafkaError GROUP_SUBSCRIBED_TO_TOPIC for topics that members read."""
+        """Delete a group's committed offsets for these partitions (OffsetDelete, KIP-496).
+
+        Raises:
+            KafkaError: `GROUP_SUBSCRIBED_TO_TOPIC` for topics that members subscribe to.
+        """
         by_topic: dict[str, list[OffsetDeleteRequestPartition]] = {}
         for topic, index in partitions:
             by_topic.setdefault(topic, []).append(OffsetDeleteRequestPartition(partition_index=index))
@@ -185,18 +220,34 @@ class GroupsClient:
         check_each(rows, f"group {group_id!r}:")
 
     async def share_offsets(self, group_id: str) -> dict[TopicPartition, int]:
-        """The start offsets of a share group."""
+        """Return the start offset of each initialized partition of a share group (KIP-932).
+
+        Raises:
+            KafkaError: The coordinator rejected the request.
+        """
         return (await self._share_offsets(group_id))[0]
 
     async def delete_share_offsets(self, group_id: str, topics: str | Collection[str]) -> None:
-        """Make a share group forget topics. Raises KafkaError NON_EMPTY_GROUP while members are there."""
+        """Delete a share group's state for these topics (DeleteShareGroupOffsets, KIP-932).
+
+        Raises:
+            KafkaError: `NON_EMPTY_GROUP` while the group has members.
+        """
         named = tuple(DeleteShareGroupOffsetsRequestTopic(topic_name=name) for name in topic_names(topics))
         request = DeleteShareGroupOffsetsRequest(group_id=group_id, topics=named)
         response = await self._request(group_id, ApiKey.DELETE_SHARE_GROUP_OFFSETS, request)
         check_each({row.topic_name: row for row in response.responses}, "topic")
 
     async def remove_members(self, group_id: str, group_instance_ids: Collection[str] | None = None) -> None:
-        """Remove these static members, or all members, without waiting for their sessions to end. Raises KafkaError."""
+        """Remove members without waiting for their sessions to expire (LeaveGroup, KIP-345).
+
+        Args:
+            group_id: The group.
+            group_instance_ids: The static members to remove. `None` removes all members.
+
+        Raises:
+            KafkaError: `errors` has the error of each member that was not removed.
+        """
         named: list[tuple[str, str | None]] = [("", instance_id) for instance_id in group_instance_ids or ()]
         if group_instance_ids is None:
             named = [(m.member_id, m.group_instance_id) for m in (await self.describe(group_id)).members]
@@ -208,7 +259,7 @@ class GroupsClient:
             check_each({row.group_instance_id or row.member_id: row for row in response.members}, "member")
 
     async def _request(self, group_id: str, api: ApiKey, request: object) -> Any:
-        """Ask the coordinator, wherever it moves, until the response as a whole has no error."""
+        """Send a request to the coordinator, retrying while its top-level error is retriable."""
 
         async def once() -> Any:
             response = await self._network.send_to_coordinator(group_id, api, request)
@@ -218,7 +269,11 @@ class GroupsClient:
         return await self._network.retrying(once)
 
     async def delete(self, group_id: str) -> None:
-        """Raises KafkaError NON_EMPTY_GROUP, GROUP_ID_NOT_FOUND."""
+        """Delete an empty group and its offsets (DeleteGroups).
+
+        Raises:
+            KafkaError: `NON_EMPTY_GROUP` or `GROUP_ID_NOT_FOUND`.
+        """
 
         async def once() -> None:
             node_id = await self._network.coordinator(group_id)

@@ -1,4 +1,4 @@
-"""SHELL. Offsets as brokers know them: listed by time, committed by a group."""
+"""Offset lookups by timestamp, and the committed offsets of groups."""
 
 from __future__ import annotations
 
@@ -39,12 +39,12 @@ MAX_TIMESTAMP: Final = -3
 
 OFFSET_COMMIT_VERSION_MAX = 9
 OFFSET_FETCH_VERSION_MAX = 9
-"""Topics by name; from 10 on they go by id."""
+"""The last version that identifies topics by name."""
 
 
 @dataclass(frozen=True, slots=True)
 class ListedOffset:
-    """`offset` -1 and `timestamp_ms` -1: no record is that young."""
+    """The result of an offset lookup. `offset` and `timestamp_ms` are -1 if every record is older."""
 
     offset: int
     timestamp_ms: int
@@ -52,15 +52,28 @@ class ListedOffset:
 
 
 class OffsetsClient:
+    """`admin.offsets`: offset lookups and committed offsets."""
+
     def __init__(self, network: Network) -> None:
         self._network = network
         self.trouble: KafkaError | None = None
-        """What keeps `list_offsets` from answering at present."""
+        """The error that currently delays `list_offsets`."""
 
     async def list_offsets(
         self, timestamps: Mapping[TopicPartition, int], *, read_committed: bool = False
     ) -> dict[TopicPartition, ListedOffset]:
-        """Ask each leader; the values are timestamps in Unix milliseconds, or LATEST, EARLIEST, MAX_TIMESTAMP."""
+        """Find the first offset at or after a timestamp in each partition (ListOffsets, KIP-79).
+
+        Args:
+            timestamps: By partition: Unix milliseconds, `EARLIEST`, `LATEST` or `MAX_TIMESTAMP` (KIP-734).
+            read_committed: Treat the last stable offset as the end of the log.
+
+        Returns:
+            One entry for each partition.
+
+        Raises:
+            KafkaError: A lookup failed, or retries ran out. `errors` has the error of each partition.
+        """
 
         async def once() -> dict[TopicPartition, ListedOffset]:
             found, failed = await self.list_offsets_once(timestamps, read_committed=read_committed)
@@ -73,9 +86,13 @@ class OffsetsClient:
     async def list_offsets_patiently(
         self, timestamps: Mapping[TopicPartition, int], *, patience_ms: int
     ) -> tuple[dict[TopicPartition, ListedOffset], dict[TopicPartition, KafkaError]]:
-        """As `list_offsets`, but partitions that cannot tell after a while keep nobody waiting for the others.
+        """Like `list_offsets`, but retry for at most `patience_ms` and return partial results.
 
-        Returns what was found and what failed.
+        Returns:
+            The offsets that were found, and the errors of the other partitions.
+
+        Raises:
+            ConnectionLost: A leader did not respond.
         """
         found: dict[TopicPartition, ListedOffset] = {}
         failed: dict[TopicPartition, KafkaError] = {}
@@ -91,7 +108,14 @@ class OffsetsClient:
     async def list_offsets_once(
         self, timestamps: Mapping[TopicPartition, int], *, read_committed: bool
     ) -> tuple[dict[TopicPartition, ListedOffset], dict[TopicPartition, KafkaError]]:
-        """One attempt; returns what was found and what failed. Raises ConnectionLost."""
+        """Like `list_offsets`, but without retries.
+
+        Returns:
+            The offsets that were found, and the errors of the other partitions.
+
+        Raises:
+            ConnectionLost: A leader did not respond.
+        """
         missing = {p.topic for p in timestamps if self._network.view.leader(p) is None}
         if missing:
             await self._network.refresh(missing)
@@ -130,11 +154,16 @@ class OffsetsClient:
     async def committed(
         self, group_id: str, partitions: Collection[TopicPartition] | None, *, require_stable: bool = True
     ) -> dict[TopicPartition, OffsetAndMetadata]:
-        """A group's committed offsets, of these partitions or of all (None).
+        """Return a group's committed offsets (OffsetFetch). Partitions without one are omitted.
 
         Args:
-            require_stable: Wait for transactions that hold newer offsets. A reader that goes on from the offsets needs
-                that. A tool that only looks does not, and a busy application would keep it waiting.
+            group_id: The group.
+            partitions: The partitions to query. `None` queries all.
+            require_stable: Wait for open transactions that hold newer offsets (KIP-447). A consumer that resumes from
+                the offsets needs this. A monitoring tool does not, and a busy application would keep it waiting.
+
+        Raises:
+            KafkaError: The coordinator rejected the request, or retries ran out.
         """
         topics: tuple[OffsetFetchRequestTopics, ...] | None = None
         if partitions is not None:
@@ -175,7 +204,18 @@ class OffsetsClient:
         member_id: str = "",
         group_instance_id: str | None = None,
     ) -> None:
-        """Commit, once. Raises KafkaError; without a member id the group must be empty."""
+        """Commit offsets in a single attempt (OffsetCommit).
+
+        Args:
+            group_id: The group.
+            offsets: The next offset to read, by partition.
+            generation_id: The member's generation or epoch.
+            member_id: The committing member. Without one, the group must be empty.
+            group_instance_id: The id of a static member (KIP-345).
+
+        Raises:
+            KafkaError: `errors` has the error of each rejected partition.
+        """
         by_topic: dict[str, list[OffsetCommitRequestPartition]] = {}
         for (topic, index), offset in offsets.items():
             by_topic.setdefault(topic, []).append(

@@ -1,4 +1,4 @@
-"""SHELL. Which brokers have and lead a partition, as an administrator says it."""
+"""Administration of partition leaders, replica placement and log directories."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ from ottla.client._results import check, error_of
 from ottla.errors import ErrorCode, KafkaError
 
 Errors = dict[TopicPartition, KafkaError]
-"""By partition, those that were refused."""
+"""The error of each rejected partition."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reassignment:
-    """A partition on its way to other brokers."""
+    """An ongoing reassignment: all current replicas, and those being added and removed, by broker id."""
 
     replicas: tuple[int, ...]
     adding: tuple[int, ...]
@@ -43,7 +43,7 @@ class Reassignment:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaLogDir:
-    """Where a broker keeps a replica. `is_future`: this is the copy that a move is making."""
+    """The log directory of a replica. `is_future` marks the copy that a move is building (KIP-113)."""
 
     partition: TopicPartition
     path: str
@@ -53,17 +53,26 @@ class ReplicaLogDir:
 
 
 class ReplicasClient:
+    """`admin.replicas`: leader elections, reassignments and log directories.
+
+    Every method raises `KafkaError` if the request as a whole is rejected.
+    """
+
     def __init__(self, network: Network) -> None:
         self._network = network
 
     async def elect_leaders(
         self, partitions: Collection[TopicPartition] | None = None, *, unclean: bool = False, timeout_ms: int = 30_000
     ) -> Errors:
-        """Have the preferred replicas lead, of these partitions or of all.
+        """Elect the preferred replicas as leaders (ElectLeaders, KIP-460).
 
         Args:
-            unclean: Where no replica of the ISR is alive, have another one lead, which lacks records.
-        Raises: KafkaError, if the request as a whole was refused.
+            partitions: The partitions. `None` means all.
+            unclean: Instead, elect an out-of-sync replica where no in-sync replica is alive. This can lose records.
+            timeout_ms: How long the controller may take.
+
+        Returns:
+            The error of each partition whose election failed.
         """
         named = None if partitions is None else _by_topic(partitions)
         topics = (
@@ -88,7 +97,15 @@ class ReplicasClient:
     async def reassign(
         self, replicas: Mapping[TopicPartition, Sequence[int] | None], *, timeout_ms: int = 30_000
     ) -> Errors:
-        """Have other brokers hold partitions; None gives up a reassignment that is under way. Raises: as above."""
+        """Start moving partitions to other brokers (AlterPartitionReassignments, KIP-455).
+
+        Args:
+            replicas: The target broker ids by partition. `None` cancels an ongoing reassignment.
+            timeout_ms: How long the controller may take to accept the request.
+
+        Returns:
+            The error of each rejected partition.
+        """
         topics = tuple(
             ReassignableTopic(
                 name=topic,
@@ -113,7 +130,7 @@ class ReplicasClient:
         }
 
     async def reassignments(self) -> dict[TopicPartition, Reassignment]:
-        """Those under way."""
+        """Return the ongoing reassignments by partition (ListPartitionReassignments, KIP-455)."""
         response: ListPartitionReassignmentsResponse = await self._network.send_any(
             ApiKey.LIST_PARTITION_REASSIGNMENTS, ListPartitionReassignmentsRequest(topics=None)
         )
@@ -127,7 +144,7 @@ class ReplicasClient:
         }
 
     async def log_dirs(self, node_id: int, partitions: Collection[TopicPartition] | None = None) -> list[ReplicaLogDir]:
-        """The replicas on a broker, of these partitions or of all. Raises: KafkaError."""
+        """Return the directories of a broker's replicas, for these partitions or for all (DescribeLogDirs)."""
         named = tuple(
             DescribableLogDirTopic(topic=t, partitions=tuple(ps)) for t, ps in _by_topic(partitions or ()).items()
         )
@@ -149,7 +166,11 @@ class ReplicasClient:
         ]
 
     async def move_to_log_dir(self, node_id: int, partitions: Collection[TopicPartition], path: str) -> Errors:
-        """Have a broker move its replicas of these partitions to another of its log directories."""
+        """Move a broker's replicas to its log directory `path` (AlterReplicaLogDirs, KIP-113).
+
+        Returns:
+            The error of each rejected partition.
+        """
         named = tuple(
             moving.AlterReplicaLogDirTopic(name=t, partitions=tuple(ps)) for t, ps in _by_topic(partitions).items()
         )

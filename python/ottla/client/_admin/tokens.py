@@ -1,4 +1,4 @@
-"""SHELL. Delegation tokens (KIP-48), for an administrator who has logged in by other means."""
+"""Administration of delegation tokens (KIP-48)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ from ottla.client._results import check
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DelegationToken:
-    """Log in by SCRAM with `token_id`, `password` and `sasl_is_delegation_token=True`. Times are Unix milliseconds."""
+    """A delegation token. Times are Unix milliseconds.
+
+    To authenticate with it, use SCRAM with `token_id` as the user, `password`, and `sasl_is_delegation_token=True`.
+    """
 
     token_id: str
     hmac: bytes = field(repr=False)
@@ -29,11 +32,16 @@ class DelegationToken:
 
     @property
     def password(self) -> str:
+        """The SCRAM password: `hmac` in Base64."""
         return base64.b64encode(self.hmac).decode()
 
 
 class TokensClient:
-    """Principals are written `User:ann`. Every call raises KafkaError if the broker refuses it."""
+    """`admin.tokens`: delegation tokens (KIP-48), for a client that authenticated without one.
+
+    Principals have the form `User:ann`; other text raises `ValueError`. Every method raises `KafkaError` if the broker
+    rejects the request.
+    """
 
     def __init__(self, network: Network) -> None:
         self._network = network
@@ -41,7 +49,13 @@ class TokensClient:
     async def create(
         self, *, owner: str | None = None, renewers: Collection[str] = (), max_lifetime_ms: int = -1
     ) -> DelegationToken:
-        """Without an `owner` the token is the caller's. -1 takes the broker's lifetime."""
+        """Create a token (CreateDelegationToken).
+
+        Args:
+            owner: The principal that the token authenticates (KIP-373). The default is the caller.
+            renewers: Other principals that may renew it.
+            max_lifetime_ms: Upper bound for renewals. -1 uses the broker's setting.
+        """
         of_owner = {} if owner is None else _principal(owner)
         request = creating.CreateDelegationTokenRequest(
             renewers=tuple(creating.CreatableRenewers(**_principal(renewer)) for renewer in renewers),
@@ -64,7 +78,7 @@ class TokensClient:
         )
 
     async def describe(self, *owners: str) -> list[DelegationToken]:
-        """The tokens of these owners, or all that the caller may see."""
+        """Return the tokens of these owners, or all that the caller may see (DescribeDelegationToken)."""
         named = tuple(describing.DescribeDelegationTokenOwner(**_principal(owner)) for owner in owners)
         response: describing.DescribeDelegationTokenResponse = await self._network.send_any(
             ApiKey.DESCRIBE_DELEGATION_TOKEN, describing.DescribeDelegationTokenRequest(owners=named or None)
@@ -84,14 +98,22 @@ class TokensClient:
         ]
 
     async def renew(self, hmac: bytes, *, period_ms: int = -1) -> int:
-        """Returns when the token expires now. -1 takes the broker's period."""
+        """Extend a token by `period_ms` from now; -1 uses the broker's setting (RenewDelegationToken).
+
+        Returns:
+            The new expiry time in Unix milliseconds.
+        """
         request = RenewDelegationTokenRequest(hmac=hmac, renew_period_ms=period_ms)
         response = await self._network.send_any(ApiKey.RENEW_DELEGATION_TOKEN, request)
         check(response, "RenewDelegationToken")
         return int(response.expiry_timestamp_ms)
 
     async def expire(self, hmac: bytes, *, after_ms: int = -1) -> int:
-        """Returns when the token expires now. -1 ends it at once."""
+        """Expire a token `after_ms` from now; -1 expires it immediately (ExpireDelegationToken).
+
+        Returns:
+            The new expiry time in Unix milliseconds.
+        """
         request = ExpireDelegationTokenRequest(hmac=hmac, expiry_time_period_ms=after_ms)
         response = await self._network.send_any(ApiKey.EXPIRE_DELEGATION_TOKEN, request)
         check(response, "ExpireDelegationToken")

@@ -1,4 +1,4 @@
-"""SHELL. Topics, as an administrator handles them."""
+"""Administration of topics."""
 
 from __future__ import annotations
 
@@ -37,7 +37,15 @@ from ottla.errors import ErrorCode, KafkaError
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewTopic:
-    """`partitions` and `replication_factor` -1 take the broker's defaults. `assignments` names replicas by hand."""
+    """A topic to create.
+
+    Attributes:
+        name: The topic name.
+        partitions: The partition count. -1 uses the broker's default.
+        replication_factor: The replicas per partition. -1 uses the broker's default.
+        configs: Topic configuration, such as `{"cleanup.policy": "compact"}`.
+        assignments: The broker ids of each partition. Overrides `partitions` and `replication_factor`.
+    """
 
     name: str
     partitions: int = -1
@@ -48,6 +56,8 @@ class NewTopic:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CreatedTopic:
+    """A created topic, with the broker's defaults filled in."""
+
     name: str
     topic_id: uuid.UUID | None
     partitions: int
@@ -55,17 +65,27 @@ class CreatedTopic:
 
 
 class TopicsClient:
+    """`admin.topics`: creates, describes and deletes topics."""
+
     def __init__(self, network: Network) -> None:
         self._network = network
 
     async def list_topics(self, *, internal: bool = False) -> list[TopicView]:
-        """All topics in the order of their names."""
+        """Return all topics, ordered by name; internal topics only with `internal` (Metadata).
+
+        Raises:
+            ConnectionLost: No broker responded.
+        """
         await self._network.refresh(None)
         topics = sorted(self._network.view.topics.values(), key=lambda t: t.name)
         return [t for t in topics if internal or not t.is_internal]
 
     async def describe(self, names: str | Collection[str]) -> list[TopicView]:
-        """Raises KafkaError for a topic that does not exist."""
+        """Return the partitions, leaders and replicas of the named topics, in the given order (Metadata).
+
+        Raises:
+            KafkaError: A topic does not exist or is not accessible. `errors` has the error of each such topic.
+        """
         names = topic_names(names)
         await self._network.refresh(names)
         view = self._network.view
@@ -75,7 +95,19 @@ class TopicsClient:
     async def create(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False, timeout_ms: int = 30_000
     ) -> list[CreatedTopic]:
-        """Raises KafkaError, whose `errors` has the refused topics by name; the others were created."""
+        """Create topics (CreateTopics).
+
+        Args:
+            topics: The topics to create.
+            validate_only: Check the request without applying it.
+            timeout_ms: How long the controller may take.
+
+        Returns:
+            One entry for each topic.
+
+        Raises:
+            KafkaError: `errors` has the error of each rejected topic, by name. The others were created.
+        """
         request = CreateTopicsRequest(
             topics=tuple(
                 CreatableTopic(
@@ -106,7 +138,11 @@ class TopicsClient:
         ]
 
     async def delete(self, names: str | Collection[str], *, timeout_ms: int = 30_000) -> None:
-        """Raises KafkaError, whose `errors` has the refused topics by name; the others were deleted."""
+        """Delete the named topics (DeleteTopics). The controller may take `timeout_ms`.
+
+        Raises:
+            KafkaError: `errors` has the error of each rejected topic, by name. The others were deleted.
+        """
         names = topic_names(names)
         request = DeleteTopicsRequest(
             topic_names=tuple(names), topics=tuple(DeleteTopicState(name=n) for n in names), timeout_ms=timeout_ms
@@ -125,7 +161,18 @@ class TopicsClient:
         validate_only: bool = False,
         timeout_ms: int = 30_000,
     ) -> None:
-        """Add partitions; there is no way back. Raises KafkaError INVALID_PARTITIONS unless `count` is larger."""
+        """Add partitions to a topic (CreatePartitions). This cannot be undone.
+
+        Args:
+            name: The topic.
+            count: The new total number of partitions.
+            assignments: The broker ids of each new partition. By default the controller chooses.
+            validate_only: Check the request without applying it.
+            timeout_ms: How long the controller may take.
+
+        Raises:
+            KafkaError: `INVALID_PARTITIONS` unless `count` exceeds the current count.
+        """
         of_new = tuple(CreatePartitionsAssignment(broker_ids=tuple(ids)) for ids in assignments)
         topic = CreatePartitionsTopic(name=name, count=count, assignments=of_new or None)
         request = CreatePartitionsRequest(topics=(topic,), timeout_ms=timeout_ms, validate_only=validate_only)
@@ -133,7 +180,17 @@ class TopicsClient:
         check_each({result.name: result for result in response.results}, "topic")
 
     async def delete_records(self, offsets: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
-        """Drop what is below these offsets (-1: the high watermark). Returns the new log start offsets."""
+        """Delete all records before an offset in each partition (DeleteRecords, KIP-107).
+
+        Args:
+            offsets: The first offset to keep, by partition. -1 means the high watermark.
+
+        Returns:
+            The new log start offset of each partition.
+
+        Raises:
+            KafkaError: `errors` has the error of each failed partition. The others were truncated.
+        """
         await self._network.refresh({p.topic for p in offsets})
         by_leader: dict[int, dict[str, list[DeleteRecordsPartition]]] = {}
         errors: dict[TopicPartition, KafkaError] = {}

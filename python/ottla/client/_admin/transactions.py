@@ -1,7 +1,7 @@
-"""SHELL. Transactions, as an administrator sees and ends them (KIP-664).
+"""Administration of transactions (KIP-664).
 
-A transaction *hangs* when a partition has it open and its coordinator knows nothing of it: nobody will ever end it, and
-readers of committed records wait for it. Its marker is then written by hand.
+A transaction is *hanging* if a partition has it open but its coordinator does not track it. It never ends, and blocks
+`read_committed` consumers until an administrator writes its abort marker.
 """
 
 from __future__ import annotations
@@ -31,12 +31,14 @@ from ottla.errors import ErrorCode, KafkaError
 
 KEY_TYPE_TRANSACTION: Final = 1
 FENCE_TIMEOUT_MS: Final = 60_000
-"""The timeout that a producer is fenced with; nobody begins a transaction with it."""
+"""The transaction timeout sent when fencing a producer. No transaction uses it."""
 NOT_OPEN: Final = -1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransactionListing:
+    """A transactional id in the result of `list_transactions`."""
+
     transactional_id: str
     producer_id: int
     state: str
@@ -45,7 +47,10 @@ class TransactionListing:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransactionDescription:
-    """`start_timestamp_ms` is None where no transaction was begun since the producer started."""
+    """The coordinator's state for a transactional id.
+
+    `start_timestamp_ms` is in Unix milliseconds, or `None` if the producer has not begun a transaction.
+    """
 
     transactional_id: str
     coordinator_id: int
@@ -59,7 +64,7 @@ class TransactionDescription:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProducerState:
-    """A producer as a partition knows it. `transaction_start_offset` is None where it has no transaction open."""
+    """A producer's state in a partition. `transaction_start_offset` is `None` without an open transaction."""
 
     partition: TopicPartition
     producer_id: int
@@ -71,6 +76,8 @@ class ProducerState:
 
 
 class TransactionsClient:
+    """`admin.transactions`: inspects and aborts transactions (KIP-664)."""
+
     def __init__(self, network: Network) -> None:
         self._network = network
 
@@ -82,12 +89,16 @@ class TransactionsClient:
         older_than_ms: int = -1,
         pattern: str | None = None,
     ) -> list[TransactionListing]:
-        """All transactional ids of all brokers, or those that are asked for.
+        """List the transactional ids of all brokers, ordered by id (ListTransactions).
 
         Args:
-            older_than_ms: Only those whose transaction was begun longer ago than this.
-            pattern: Only ids that this regular expression matches as a whole.
-        Raises: KafkaError, also for a state that does not exist.
+            states: Only ids in these states, such as `"Ongoing"`.
+            producer_ids: Only ids with these producer ids.
+            older_than_ms: Only transactions that have been running for longer than this (KIP-994).
+            pattern: Only ids that fully match this regular expression.
+
+        Raises:
+            KafkaError: A state is unknown, or a broker rejected the request.
         """
         await self._network.refresh(())
         request = ListTransactionsRequest(
@@ -119,7 +130,11 @@ class TransactionsClient:
         return sorted(found, key=lambda t: t.transactional_id)
 
     async def describe(self, transactional_id: str) -> TransactionDescription:
-        """Raises: KafkaError (TRANSACTIONAL_ID_NOT_FOUND)."""
+        """Return the state and partitions of a transactional id (DescribeTransactions).
+
+        Raises:
+            KafkaError: `TRANSACTIONAL_ID_NOT_FOUND` if the coordinator does not know the id.
+        """
 
         async def once() -> TransactionDescription:
             node_id = await self._network.coordinator(transactional_id, key_type=KEY_TYPE_TRANSACTION)
@@ -143,7 +158,11 @@ class TransactionsClient:
         return await self._network.retrying(once)
 
     async def producers(self, partition: TopicPartition) -> list[ProducerState]:
-        """Whom a partition remembers as a producer, as its leader says. Raises: KafkaError."""
+        """Return the producers that a partition's leader tracks (DescribeProducers).
+
+        Raises:
+            KafkaError: The partition does not exist, or its leader rejected the request.
+        """
 
         async def once() -> list[ProducerState]:
             node_id = await self._leader(partition)
@@ -175,12 +194,18 @@ class TransactionsClient:
     async def find_hanging(
         self, partitions: Iterable[TopicPartition], *, now_ms: int, older_than_ms: int
     ) -> list[ProducerState]:
-        """Transactions that are open in these partitions and that no coordinator will end.
+        """Find open transactions that no coordinator will end.
 
         Args:
-            now_ms: Unix milliseconds.
-            older_than_ms: Younger ones (since their last record) are passed over: they may be about to be ended.
-        Raises: KafkaError.
+            partitions: The partitions to search.
+            now_ms: The current time in Unix milliseconds.
+            older_than_ms: Skip transactions whose last record is more recent than this: they may be about to end.
+
+        Returns:
+            One entry for each hanging transaction and partition, to pass to `abort`.
+
+        Raises:
+            KafkaError: A partition or coordinator could not be queried.
         """
         listed = {t.producer_id: t.transactional_id for t in await self.list_transactions()}
         hanging = []
@@ -200,7 +225,11 @@ class TransactionsClient:
         return described.producer_id == producer.producer_id and producer.partition in described.partitions
 
     async def abort(self, producer: ProducerState) -> None:
-        """Write the marker that aborts a hanging transaction in one partition. Raises: KafkaError."""
+        """Abort a hanging transaction in one partition by writing its marker (WriteTxnMarkers).
+
+        Raises:
+            KafkaError: The partition does not exist, or its leader rejected the marker.
+        """
         partition = producer.partition
         marker = WritableTxnMarker(
             producer_id=producer.producer_id,
@@ -221,9 +250,13 @@ class TransactionsClient:
         await self._network.retrying(once)
 
     async def fence(self, transactional_id: str) -> tuple[int, int]:
-        """Abort what a transactional id has open, and shut its producer out; returns the producer id and epoch after.
+        """Fence the producer of a transactional id, and abort its open transaction (InitProducerId).
 
-        Raises: KafkaError.
+        Returns:
+            The new producer id and epoch.
+
+        Raises:
+            KafkaError: The coordinator rejected the request.
         """
 
         async def once() -> tuple[int, int]:
@@ -241,7 +274,7 @@ class TransactionsClient:
         return await self._network.retrying(once)
 
     async def _require_partition(self, partition: TopicPartition) -> None:
-        """A leader may be waited for; one of no partition would not come. Raises: KafkaError."""
+        """Raise `KafkaError` for a partition that does not exist, instead of waiting for its leader."""
         if self._network.view.leader(partition) is None:
             await self._network.refresh({partition.topic})
             topic = self._network.view.topics.get(partition.topic)

@@ -1,4 +1,4 @@
-"""x"""
+"""The part of a consumer that manages its assignment, positions and commits."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from ottla.errors import ErrorCode, KafkaError
 
 
 class ConsumerBase(Client):
-    """x"""
+    """The base class of `Consumer`: everything except reading records."""
 
     def __init__(
         self,
@@ -53,15 +53,25 @@ class ConsumerBase(Client):
 
     @property
     def group_id(self) -> str:
-        """Raises ValueError if there is none."""
+        """The consumer's group id.
+
+        Raises:
+            ValueError: The consumer has none.
+        """
         if self._options.group_id is None:
             raise ValueError("this consumer has no group_id")
         return self._options.group_id
 
-    # what to read
+    # assignment and positions
 
     async def subscribe(self, topics: str | Collection[str]) -> None:
-        """Share a topic, or several, with the other members of the group. Takes effect in the next `poll`."""
+        """Subscribe to topics, whose partitions the group divides among its members.
+
+        Replaces the previous subscription, and takes effect in the next `poll`.
+
+        Raises:
+            ValueError: The consumer has no `group_id`.
+        """
         if self._options.group_id is None:
             raise ValueError("subscribe needs a group_id; use assign to read without a group")
         reader, names = self._open_reader, sorted(set(topic_names(topics)))
@@ -69,60 +79,97 @@ class ConsumerBase(Client):
             reader.subscribe(names)
 
     async def assign(self, partitions: Collection[TopicPartition]) -> None:
-        """Read these partitions without a group's help; those that stay read on where they are.
+        """Read these partitions without group management. Partitions that stay assigned keep their positions.
 
-        Raises: NotFoundError if one does not appear within `request_timeout_ms`.
+        Raises:
+            NotFoundError: A partition does not appear within `request_timeout_ms`.
+            ValueError: The consumer has subscribed.
         """
         await self._open_reader.assign(topic_partitions(partitions))
 
     @locked
     def assignment(self) -> list[TopicPartition]:
+        """Return the currently assigned partitions, sorted."""
         return sorted(self._subscription.partitions)
 
     def generation_id(self) -> int:
-        """The group's generation, or the member's epoch, in which this member got its partitions; -1: none."""
+        """Return the group generation (classic) or member epoch (KIP-848); -1 if not a member."""
         return self.identity()[0] or -1
 
     @locked
     def position(self, partition: TopicPartition) -> int | None:
-        """The next offset to be handed out; None until it is known. Raises KeyError if not assigned."""
+        """Return the offset of the next record to be returned, or `None` until it is known.
+
+        Raises:
+            KeyError: The partition is not assigned.
+        """
         unread = (r.offset for r in reversed(self._subscription.unread) if (r.topic, r.partition) == partition)
         return next(unread, self._subscription.state(partition).position)
 
     @locked
     def high_watermark(self, partition: TopicPartition) -> int:
-        """As of the last fetch; -1 before it. Raises KeyError if not assigned."""
+        """Return the partition's high watermark as of the last fetch, or -1 before the first.
+
+        Raises:
+            KeyError: The partition is not assigned.
+        """
         return self._subscription.state(partition).high_watermark
 
     @locked
     def lag(self, partition: TopicPartition) -> int | None:
-        """How many offsets are ahead of the position, as of the last fetch; None until that is known.
+        """Return the number of offsets from the position to the end as of the last fetch, or `None` if unknown.
 
-        With isolation_level="read_committed" those of open transactions do not count. Raises KeyError if not assigned.
+        With `isolation_level="read_committed"`, the end is the last stable offset.
+
+        Raises:
+            KeyError: The partition is not assigned.
         """
         end_offset, position = self._subscription.state(partition).end_offset, self.position(partition)
         return None if position is None or end_offset < 0 else max(0, end_offset - position)
 
     @locked
     def seek(self, partition: TopicPartition, offset: int) -> None:
-        """Read on from `offset`. Raises KeyError if not assigned, ValueError if no record can have that offset."""
+        """Continue reading a partition at `offset`.
+
+        Raises:
+            KeyError: The partition is not assigned.
+            ValueError: The offset is negative or exceeds 63 bits.
+        """
         self._subscription.seek(partition, checked_offset(offset))
 
     async def seek_to_time(self, timestamp_ms: int, partitions: Collection[TopicPartition] | None = None) -> None:
-        """Read on from the first records that are as young (Unix time), or from the end where none is."""
+        """Seek to the first record at or after a timestamp, or to the end if all are older (KIP-79).
+
+        Args:
+            timestamp_ms: Unix milliseconds.
+            partitions: The default is all assigned partitions.
+
+        Raises:
+            KafkaError: The offsets could not be looked up.
+            KeyError: A partition is not assigned.
+        """
         found = await self._list_offsets(timestamp_ms, partitions)
         found |= await self._list_offsets(LATEST, [at for at, offset in found.items() if offset < 0])
         for partition, offset in found.items():
             self.seek(partition, offset)
 
     async def seek_to_beginning(self, partitions: Collection[TopicPartition] | None = None) -> None:
+        """Seek these partitions, or all assigned ones, to their start. Raises as `seek_to_time` does."""
         await self.seek_to_time(EARLIEST, partitions)
 
     async def seek_to_end(self, partitions: Collection[TopicPartition] | None = None) -> None:
+        """Seek these partitions, or all assigned ones, to their end. Raises as `seek_to_time` does."""
         await self.seek_to_time(LATEST, partitions)
 
     async def end_offsets(self, partitions: Collection[TopicPartition] | None = None) -> dict[TopicPartition, int]:
-        """The first offset that this consumer cannot read yet, of these partitions or of all that are assigned."""
+        """Look up the end of these partitions, or of all assigned ones (ListOffsets).
+
+        Returns:
+            By partition, the high watermark, or the last stable offset with `read_committed`.
+
+        Raises:
+            KafkaError: The offsets could not be looked up.
+        """
         return await self._list_offsets(LATEST, partitions)
 
     @on_client_thread
@@ -138,47 +185,65 @@ class ConsumerBase(Client):
 
     @locked
     def pause(self, *partitions: TopicPartition) -> None:
-        """Hand out nothing of these partitions, or of all that are assigned now, until `resume`."""
+        """Stop returning records of these partitions, or of all currently assigned ones, until `resume`.
+
+        Raises:
+            KeyError: A partition is not assigned.
+        """
         self._subscription.set_paused(topic_partitions(partitions) or self._subscription.partitions, True)
 
     @locked
     def resume(self, *partitions: TopicPartition) -> None:
+        """Resume these paused partitions, or all assigned ones.
+
+        Raises:
+            KeyError: A partition is not assigned.
+        """
         self._subscription.set_paused(topic_partitions(partitions) or self._subscription.partitions, False)
 
     def partition_scope(self, partition: TopicPartition) -> AbstractContextManager[anyio.CancelScope]:
-        """`with consumer.partition_scope(partition): ...` around work on a partition's records beside `poll`.
+        """Return a cancel scope for work on a partition that runs concurrently with `poll`.
 
-        When another member is to have the partition, the block is cancelled, and the other one waits until it is left.
+        When the partition is revoked, the `with` block is cancelled, and the rebalance waits until it has exited.
         """
         return self._scopes.enter(partition)
 
     @property
     def trouble(self) -> KafkaError | None:
-        """What keeps the consumer from reading now: brokers that are away, a missing topic, a partition's error."""
+        """The error that currently prevents reading, such as an unreachable broker or a missing topic, if any."""
         return self._open_reader.trouble
 
     # offsets
 
     @locked
     def positions(self) -> dict[TopicPartition, OffsetAndMetadata]:
-        """What `commit` commits: behind the last record handed out, where a position is known."""
+        """Return what `commit` would commit: the offset after the last returned record, by partition."""
         return self._subscription.positions()
 
     @locked
     def rewind(self, *, in_doubt: Mapping[TopicPartition, OffsetAndMetadata] | None = None) -> None:
-        """Read once more what was handed out and not committed.
+        """Seek back to the last commit or `seek`, so that uncommitted records are returned again.
 
         Args:
-            in_doubt: The offsets of a transaction that may have been committed; the consumer asks the coordinator.
+            in_doubt: The offsets of a transaction with an unknown outcome. The consumer queries the coordinator for it.
         """
         self._subscription.rewind(in_doubt)
 
     async def commit(self, offsets: Mapping[TopicPartition, OffsetAndMetadata | int] | None = None) -> None:
-        """Commit these offsets, or all positions. Raises KafkaError (also when the member was fenced)."""
+        """Commit offsets for the group (OffsetCommit). Commits are sent in call order.
+
+        Args:
+            offsets: The next offset to read, by partition. The default is `positions()`.
+
+        Raises:
+            FencedError: The group has evicted this member.
+            KafkaError: The coordinator rejected the commit or did not respond.
+            ValueError: The consumer has no `group_id`.
+        """
         await self._open_reader.commit(self._to_commit(offsets))
 
     def commit_nowait(self, offsets: Mapping[TopicPartition, OffsetAndMetadata | int] | None = None) -> None:
-        """Commit in the background, in order with other commits. A failure is logged."""
+        """Like `commit`, but in the background. A failure is logged."""
         self._open_reader.commit_soon(self._to_commit(offsets))
 
     def _to_commit(
@@ -194,21 +259,26 @@ class ConsumerBase(Client):
 
     @on_client_thread
     async def committed(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
-        """The group's committed offsets; partitions without one are absent."""
+        """Return the group's committed offsets (OffsetFetch). Partitions without one are omitted.
+
+        Raises:
+            KafkaError: The coordinator rejected the request or did not respond.
+            ValueError: The consumer has no `group_id`.
+        """
         return await self._open_reader.offsets.committed(self.group_id, topic_partitions(partitions))
 
     @locked
     def identity(self) -> tuple[int, str, str | None]:
-        """Generation or epoch, member id and instance id, as the coordinator knows this consumer."""
+        """Return the generation or member epoch, the member id and the instance id, for `commit_transaction`."""
         return self._reader.identity() if self._was_opened else (-1, "", None)
 
     @locked
     def on_committed(self, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
-        """These offsets were committed in a producer's transaction."""
+        """Record that a producer's transaction committed these offsets, so that `rewind` stops at them."""
         self._subscription.on_committed(offsets)
 
     def _enter_transaction(self) -> None:
-        """From now on only transactions commit: an automatic commit would count records of an aborted one."""
+        """Disable automatic commits, which would include the records of an aborted transaction."""
         _ = self.group_id  # raises without one
         self._open_reader.auto_commit = False
 

@@ -1,4 +1,4 @@
-"""SHELL. A consumer as the application calls it. `Reader` does the work, on the client thread."""
+"""The consumer's public interface. `Reader` does the background work on the client thread."""
 
 from __future__ import annotations
 
@@ -23,16 +23,17 @@ from ottla.client._records import K, V
 from ottla.client._security_settings import SecuritySettings
 
 CHECKPOINT_AFTER_S = 0.001
-"""So long `poll` goes on without letting other tasks run."""
+"""Maximum time `poll` runs without yielding to other tasks."""
 
 Batch = TypeVar("Batch", bound=Sized)
 
 
 class Consumer(ConsumerBase, Generic[K, V]):
-    """`async with Consumer("localhost:9092", group_id="g") as consumer: await consumer.subscribe("clicks")`.
+    """Reads records from topics, alone or as a member of a consumer group.
 
-    Then `async for record in consumer`, `async for records in consumer.batches()`, or `await consumer.poll()`. Without
-    a `group_id` use `assign`. Leaving the block commits (with auto commit on) and leaves the group.
+    Use it as `async with Consumer("localhost:9092", group_id="g") as consumer`. Call `subscribe` or `assign`, then
+    iterate over the consumer, or use `batches`, `poll` or `run`. Leaving the block commits, if automatic commits are
+    enabled and no exception was raised, and leaves the group.
     """
 
     @accepts_config(CONSUMER)
@@ -68,15 +69,43 @@ class Consumer(ConsumerBase, Generic[K, V]):
         dead_letter_topic: str | None = None,
         **security: Unpack[SecuritySettings],
     ) -> None:
-        """Args:
-        bootstrap_servers: "host:port,...", or settings by Kafka's names: {"bootstrap.servers": ..., "client.id": ...}.
-        group_protocol: "auto" is "consumer" (KIP-848: the broker assigns) where the broker has it and no `assignors`
-            are given, else "classic".
-        assignors: For a classic group: "range", "roundrobin", "sticky", "cooperative-sticky", or some of your own.
-        client_rack: Where this client is: brokers may send it to a replica in the same `broker.rack` (KIP-392).
-        key_deserializer, value_deserializer: Turn bytes into objects; see `ottla.client.serializers`.
-        on_decode_error: If one of them raises: "raise" DecodeError until the application seeks past the record, "skip"
-            the record, or write it to `dead_letter_topic` ("dead_letter").
+        """Configure the consumer. It connects on first use.
+
+        Args:
+            bootstrap_servers: `"host:port,..."`, a list of addresses, or a mapping of Kafka properties.
+            group_id: The group. Required for `subscribe` and for commits.
+            client_id: Identifies the client in broker logs and quotas.
+            group_instance_id: Makes this a static member, which can restart without a rebalance (KIP-345).
+            group_protocol: `"auto"` uses `"consumer"` (KIP-848) if the broker supports it and no `assignors` are given,
+                and `"classic"` otherwise.
+            group_remote_assignor: The broker-side assignor of the consumer protocol.
+            auto_offset_reset: Where to start without a valid committed offset. With `"none"`, `poll` raises.
+            enable_auto_commit: Commit positions periodically in `poll`, and on close.
+            auto_commit_interval_ms: Interval between automatic commits.
+            assignors: For the classic protocol: `"range"`, `"roundrobin"`, `"sticky"`, `"cooperative-sticky"`, or a
+                custom `lowlevel.Assignor`.
+            session_timeout_ms: Classic protocol: the coordinator evicts a member after this long without a heartbeat.
+            heartbeat_interval_ms: Classic protocol: interval between heartbeats.
+            max_poll_interval_ms: The consumer leaves its group after this long without a `poll` (KIP-62).
+            fetch_max_wait_ms: Maximum time a broker waits for `fetch_min_bytes`.
+            fetch_min_bytes: The amount of data that a broker waits for.
+            fetch_max_bytes: Soft limit for a fetch response.
+            max_partition_fetch_bytes: Soft limit for one partition in a fetch response.
+            isolation_level: `"read_committed"` hides open and aborted transactions.
+            allow_auto_create_topics: Let the broker create subscribed topics that do not exist.
+            client_rack: Lets brokers redirect fetches to a replica with the same `broker.rack` (KIP-392).
+            request_timeout_ms: Upper bound for a request, including retries.
+            metadata_max_age_ms: Interval between metadata refreshes.
+            max_poll_records: The default limit for `poll`.
+            key_deserializer: Converts keys from bytes; see `ottla.client.serializers`. Null keys bypass it.
+            value_deserializer: The same for values.
+            on_decode_error: If a deserializer fails, `"raise"` raises `DecodeError` until the application seeks past
+                the record, `"skip"` skips it, and `"dead_letter"` writes it to `dead_letter_topic`.
+            dead_letter_topic: The topic for `on_decode_error="dead_letter"`.
+            **security: TLS and SASL settings; see `SecuritySettings`.
+
+        Raises:
+            ValueError: A setting is unknown, invalid, or conflicts with another.
         """
         if group_protocol == "consumer" and assignors is not None:
             raise ValueError('assignors are for group_protocol="classic": with "consumer" the broker assigns')
@@ -118,9 +147,18 @@ class Consumer(ConsumerBase, Generic[K, V]):
         await self._decoder.aclose()
 
     async def poll(self, timeout_ms: int = 1_000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
-        """Return records as soon as there are some, or nothing when `timeout_ms` has passed.
+        """Return records as soon as some are available. A cancelled call consumes no record.
 
-        A poll that is cancelled has taken no record. Raises: KafkaError, DecodeError among them.
+        Args:
+            timeout_ms: Maximum time to wait.
+            max_records: The default is `max_poll_records`.
+
+        Returns:
+            Records in offset order within each partition; an empty list after the timeout.
+
+        Raises:
+            DecodeError: A deserializer failed, with `on_decode_error="raise"`.
+            KafkaError: A non-retriable error occurred, or no broker was ever reached.
         """
         deadline_s, subscription = time.monotonic() + timeout_ms / 1000, self._subscription
         limit = self._max_poll_records if max_records is None else max_records
@@ -141,14 +179,14 @@ class Consumer(ConsumerBase, Generic[K, V]):
                 return []
 
     async def _skip(self, record: ConsumerRecord, error: Exception) -> None:
-        """The next unread record cannot be decoded. It stays the next one until it is disposed of."""
+        """Apply `on_decode_error` to the next unread record. It stays unread until that succeeds."""
         await self._decoder.dispose(record, error)
         with self._lock:
             if self._subscription.unread and self._subscription.unread[-1] is record:
                 self._subscription.unread.pop()
 
     async def poll_raw(self, timeout_ms: int = 1_000, *, max_records: int = 10_000) -> RecordSlice:
-        """As `poll`, but of one topic, without deserializers, and without a Python object for each record."""
+        """Like `poll`, but return records of one topic, without deserializing or creating an object for each."""
         deadline_s = time.monotonic() + timeout_ms / 1000
         return await self._wait_for(self._subscription.take_slice, max_records, deadline_s) or RecordSlice([])
 
@@ -171,7 +209,7 @@ class Consumer(ConsumerBase, Generic[K, V]):
             self._checkpoint_s = time.monotonic()
 
     def __aiter__(self) -> Self:
-        """Hand records out one by one, without end. `commit` commits those that were handed out."""
+        """Iterate over records indefinitely. `commit` covers only those already returned."""
         return self
 
     async def __anext__(self) -> ConsumerRecord[K, V]:
@@ -187,7 +225,7 @@ class Consumer(ConsumerBase, Generic[K, V]):
         return records[0]
 
     def _next_unread(self) -> ConsumerRecord[Any, Any] | None:
-        """The quick way of an iteration; None: it must poll."""
+        """The fast path of iteration. Returns `None` if a poll is needed."""
         subscription = self._subscription
         if not subscription.unread or self._is_inherited:
             return None
@@ -204,11 +242,15 @@ class Consumer(ConsumerBase, Generic[K, V]):
         return None
 
     def batches(self, *, max_records: int | None = None) -> Batches[list[ConsumerRecord[K, V]]]:
-        """Hand out what is there, some records at a time, without end."""
+        """Iterate indefinitely over non-empty results of `poll`, each of at most `max_records`."""
         return Batches(partial(self.poll, max_records=max_records))
 
     def read_to_end(self) -> Batches[list[ConsumerRecord[K, V]]]:
-        """As `batches`, until the assigned partitions are read at least to where they end at the first batch."""
+        """Like `batches`, but stop once all partitions reach the end offsets they had at the first iteration.
+
+        Raises:
+            ValueError: During iteration, if the consumer has subscribed. Use `assign`.
+        """
         ends: list[dict[TopicPartition, int]] = []
 
         async def poll() -> list[ConsumerRecord[K, V]]:
@@ -223,13 +265,15 @@ class Consumer(ConsumerBase, Generic[K, V]):
         return Batches(poll)
 
     def arrow(self, schema: Any = None, *, max_records: int = 10_000) -> Batches[Any]:
-        """Hand out Arrow record batches, each of one topic, without end. Rust builds the columns.
-
-        A batch is a `pyarrow.RecordBatch`. Without pyarrow it is a `RecordSlice`, which Polars takes just as well.
+        """Iterate indefinitely over Arrow record batches, each of one topic.
 
         Args:
-            schema: A `pyarrow.Schema`: the values are JSON objects, whose fields become the columns. `on_decode_error`
-                says what happens to a value that does not fit.
+            schema: A `pyarrow.Schema` for JSON object values, whose fields become the columns. `on_decode_error`
+                applies to values that do not fit. By default the columns are the fields of the records.
+            max_records: Maximum rows per batch.
+
+        Returns:
+            An async iterator of `pyarrow.RecordBatch`. Without pyarrow it yields `RecordSlice`, which Polars accepts.
         """
         from ottla.client._consumer.arrow import longest_valid
 
@@ -261,13 +305,18 @@ class Consumer(ConsumerBase, Generic[K, V]):
     ) -> None:
         """Await `handler(record)` for each record, with bounded concurrency, until cancelled.
 
-        A record is committed when it and all before it are done with, whatever `enable_auto_commit` says.
+        A record is committed once it and all earlier ones are handled, regardless of `enable_auto_commit`.
 
         Args:
-            order: What is handled one after the other: the records of a "key", or of a "partition".
-            retry: How often a record is given to a handler again that raises.
-            dead_letter_topic: Where a record goes then. None: `run` raises the handler's error.
-        Raises: KafkaError, and what a handler raises.
+            handler: Processes one record. It is cancelled if its partition is revoked.
+            concurrency: Maximum number of concurrent handlers.
+            order: Records with the same `"key"`, or of the same `"partition"`, are handled sequentially.
+            retry: The number of retries after a handler raises, or a `Retry`.
+            dead_letter_topic: Receives a record whose retries are exhausted.
+
+        Raises:
+            Exception: The handler's last error, if there is no `dead_letter_topic`.
+            KafkaError: As for `poll`.
         """
         reader = self._open_reader
         was_automatic, reader.auto_commit = reader.auto_commit, False
@@ -283,12 +332,12 @@ class Consumer(ConsumerBase, Generic[K, V]):
                 commit_interval_ms=self._options.auto_commit_interval_ms,
             )
         finally:
-            self.rewind()  # what was not done with is not committed at the end of the block
+            self.rewind()  # unhandled records must not be committed on close
             reader.auto_commit = was_automatic
 
 
 class Batches(Generic[Batch]):
-    """`async for batch in ...`. It is no generator, so leaving the loop needs no cleanup."""
+    """An async iterator of non-empty batches. It is not a generator, so leaving the loop needs no cleanup."""
 
     def __init__(self, poll: Callable[[], Awaitable[Batch]]) -> None:
         self._poll = poll

@@ -1,4 +1,4 @@
-"""Deserializers of a consumer, and what happens to a record that they refuse."""
+"""Deserialization of consumed records, and the handling of records that fail it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ OnDecodeError = Literal["raise", "skip", "dead_letter"]
 
 
 class DecodeError(InvalidRecordError):
-    """A deserializer refused `record`, whose key and value are bytes. `__cause__` is the deserializer's error."""
+    """A deserializer failed on `record`, whose key and value are bytes. `__cause__` is its error."""
 
     def __init__(self, record: ConsumerRecord, message: str) -> None:
         super().__init__(ErrorCode.INVALID_RECORD, message)
@@ -29,7 +29,7 @@ class DecodeError(InvalidRecordError):
 
 
 class Decoder:
-    """Runs in the application's thread."""
+    """Applies deserializers, in the application's thread."""
 
     def __init__(
         self,
@@ -63,9 +63,15 @@ class Decoder:
         return decoded, None
 
     async def dispose(self, record: ConsumerRecord, error: Exception) -> None:
-        """Return when the consumer may pass over the record. Raises: DecodeError, KafkaError, ConnectionError."""
+        """Apply `on_decode_error`, and return if the record may be skipped.
+
+        Raises:
+            DecodeError: The policy is `"raise"`.
+            KafkaError: The dead letter was not written.
+            ConnectionError: The schema registry is unreachable.
+        """
         if isinstance(error, ConnectionError):
-            raise error  # a schema registry is away: the record may be sound
+            raise error  # the schema registry is unreachable: the record may be valid
         text = f"{record.topic}-{record.partition} at offset {record.offset} cannot be decoded: {error!r}"
         if self._on_error == "raise":
             raise DecodeError(record, f'{text}. on_decode_error="skip" or "dead_letter" skips it.') from error
@@ -90,7 +96,7 @@ def dead_letter_producer(client: Client) -> Producer:
 
 
 async def send_dead_letter(producer: Producer, topic: str, record: ConsumerRecord[Any, Any], error: Exception) -> None:
-    """Write the record as it was, with headers that say what happened, by the names of Kafka Connect."""
+    """Write the original record with headers that describe the error, named as in Kafka Connect."""
     about = {
         "topic": record.topic,
         "partition": str(record.partition),

@@ -1,4 +1,4 @@
-"""SHELL. A consumer's place in its group, in either protocol: `join` runs in `poll`, heartbeats beside the caller."""
+"""Drives group membership in either protocol: `poll` triggers `join`, and heartbeats run in the background."""
 
 from __future__ import annotations
 
@@ -23,15 +23,16 @@ from ottla.errors import ErrorCode, KafkaError
 
 
 def now_ms() -> int:
+    """Return the monotonic clock of group members, in milliseconds."""
     return int(time.monotonic() * 1000)
 
 
 async def _ignore_revocation(_: Collection[TopicPartition]) -> None:
-    """For members whose application ends its work by itself."""
+    """The default for applications that stop their work themselves."""
 
 
 class Member(ABC):
-    """`is_settled`: `join` has nothing to do, and what `assignment` names may be read."""
+    """A group member. Use it on the client thread."""
 
     def __init__(
         self,
@@ -43,19 +44,25 @@ class Member(ABC):
         on_news: Callable[[KafkaError | None], None],
         on_revoked: Callable[[Collection[TopicPartition]], Awaitable[None]] = _ignore_revocation,
     ) -> None:
-        """Args:
-        idle_ms: How long ago the application polled last.
-        on_news: Called when `join` has something to do, or with an error that no retry mends.
-        on_revoked: Awaited by `join` before others get these partitions (or after that, if this member was late).
+        """Configure the member.
+
+        Args:
+            network: The client's connections.
+            idle_ms: Returns the time since the application last polled.
+            max_poll_interval_ms: The member leaves when `idle_ms` exceeds this.
+            heartbeat_timeout_ms: Maximum wait for a heartbeat response.
+            on_news: Called with `None` when `join` is needed, or with a non-retriable error.
+            on_revoked: Awaited by `join` before these partitions are reassigned, or afterwards if the member was
+                evicted.
         """
         self._network = network
         self._idle_ms, self._max_poll_interval_ms = idle_ms, max_poll_interval_ms
         self._heartbeat_timeout_ms = heartbeat_timeout_ms
         self._on_news, self._on_revoked = on_news, on_revoked
         self._held: set[TopicPartition] = set()
-        """What the application may be working on."""
+        """The partitions that the application may be working on."""
         self._reschedule = Signal()
-        """A heartbeat may be due earlier than `run` thought."""
+        """Notified when a heartbeat may be due earlier than scheduled."""
 
     group_id: str
 
@@ -68,28 +75,28 @@ class Member(ABC):
     @property
     @abstractmethod
     def identity(self) -> tuple[int, str, str | None]:
-        """Generation or epoch, member id and instance id, as commits name them."""
+        """The generation or epoch, member id and instance id to send with commits."""
 
     @property
     @abstractmethod
     def losses(self) -> int:
-        """How often the group went on without this member."""
+        """How often the member has left or been evicted."""
 
     @abstractmethod
     def subscribe(self, topics: list[str]) -> None: ...
     @abstractmethod
     def on_partitions_changed(self) -> None:
-        """Topics of the subscription came, went or grew."""
+        """Report that subscribed topics were created, deleted or expanded."""
 
     @abstractmethod
     async def join(self) -> None:
-        """Go on until `is_settled`. Partitions that are not in `assignment` then belong to others."""
+        """Rebalance until `is_settled`. Afterwards the member owns only the partitions in `assignment`."""
 
     @abstractmethod
     def on_commit_error(self, code: ErrorCode) -> None: ...
     @abstractmethod
     async def catch_up(self, member_epoch: int) -> None:
-        """Learn of the epoch behind this one, where the coordinator has gone on to it."""
+        """Fetch the current member epoch, if the coordinator has advanced past this one."""
 
     @abstractmethod
     async def leave(self) -> None: ...
@@ -99,13 +106,13 @@ class Member(ABC):
     def _heartbeat_due_ms(self) -> int | None: ...
 
     async def _keep_only(self, partitions: Collection[TopicPartition]) -> None:
-        """Have the application end its work on all others."""
+        """Revoke all other partitions from the application."""
         if lost := self._held - set(partitions):
             self._held -= lost
             await self._on_revoked(lost)
 
     async def run(self) -> None:
-        """Keep the membership while the application polls; leave when it is stuck (KIP-62)."""
+        """Send heartbeats until cancelled, and leave the group if the application stops polling (KIP-62)."""
         while True:
             due_ms = self._heartbeat_due_ms()
             pause_ms = RETRY_BACKOFF_MS if due_ms is None else due_ms - now_ms()
@@ -130,7 +137,11 @@ class Member(ABC):
 
 
 class ClassicMember(Member):
-    """The members assign (KIP-62, KIP-429)."""
+    """Drives a `Membership` of the classic protocol, in which the leader assigns (KIP-62, KIP-429).
+
+    Run `run` as a task on the client thread, and call `join` whenever `is_settled` is false. The keyword arguments are
+    `idle_ms`, `max_poll_interval_ms`, `on_news` and `on_revoked`, as in `Member`.
+    """
 
     def __init__(self, network: Network, membership: Membership, **options: Any) -> None:
         super().__init__(
@@ -141,15 +152,17 @@ class ClassicMember(Member):
 
     @property
     def user_data(self) -> bytes | None:
-        """What the group's leader said besides the assignment."""
+        """The user data that the leader sent with the assignment."""
         return self._membership.user_data
 
     @property
     def is_settled(self) -> bool:
+        """Whether the rebalance is complete, so that `assignment` may be read."""
         return self._membership.state is MemberState.STABLE
 
     @property
     def assignment(self) -> list[TopicPartition]:
+        """The partitions from the last SyncGroup response."""
         return self._membership.assignment
 
     @property
@@ -162,6 +175,7 @@ class ClassicMember(Member):
         return self._membership.losses
 
     def subscribe(self, topics: list[str]) -> None:
+        """Replace the subscription. Takes effect in the next `join`."""
         self._membership.topics = topics
         self._membership.request_rejoin()
 
@@ -169,10 +183,11 @@ class ClassicMember(Member):
         self._membership.request_rejoin()
 
     def on_commit_error(self, code: ErrorCode) -> None:
+        """Report a rejected commit, which may require a rejoin."""
         self._membership.on_commit_error(code)
 
     async def catch_up(self, member_epoch: int) -> None:
-        """A generation ends only when the member joins again."""
+        """Do nothing: the generation changes only when the member rejoins."""
 
     async def join(self) -> None:
         membership = self._membership
@@ -192,7 +207,7 @@ class ClassicMember(Member):
     async def _join_step(self) -> Outcome:
         membership = self._membership
         if membership.state is MemberState.SYNCING:
-            # Answered when the leader has assigned, at the latest at the rebalance timeout.
+            # The response arrives once the leader has assigned, or at the rebalance timeout.
             limit_ms = membership.rebalance_timeout_ms + 5_000
             response = await self._send(ApiKey.SYNC_GROUP, membership.sync_request(), timeout_ms=limit_ms)
             if membership.state is not MemberState.SYNCING:
@@ -225,6 +240,7 @@ class ClassicMember(Member):
             self._on_news(None)
 
     async def leave(self) -> None:
+        """Leave the group (LeaveGroup). A static member only resets its local state. Raises `KafkaError`."""
         request = self._membership.leave_request()
         self._membership.on_left()
         if request is not None:
@@ -232,7 +248,7 @@ class ClassicMember(Member):
 
 
 class ConsumerMember(Member):
-    """The broker assigns (KIP-848)."""
+    """A member of the consumer protocol, in which the broker assigns (KIP-848)."""
 
     def __init__(self, network: Network, membership: ConsumerMembership, **options: Any) -> None:
         super().__init__(network, heartbeat_timeout_ms=network.request_timeout_ms, **options)
@@ -262,10 +278,10 @@ class ConsumerMember(Member):
         self._reschedule.notify()
 
     def on_partitions_changed(self) -> None:
-        """The broker sees that by itself."""
+        """Do nothing: the broker detects this itself."""
 
     def on_commit_error(self, code: ErrorCode) -> None:
-        """The next heartbeat says what has become of the member."""
+        """Do nothing: the next heartbeat reports the member's state."""
 
     async def catch_up(self, member_epoch: int) -> None:
         if self._membership.member_epoch == member_epoch:
@@ -294,7 +310,7 @@ class ConsumerMember(Member):
                     membership.on_reconciled(names)
                     self._reschedule.notify()
             else:
-                # A topic that was deleted and made again: the broker will name the new one.
+                # The topic was recreated: the broker will send its new id.
                 await anyio.sleep(RETRY_BACKOFF_MS / 1000)
                 if membership.heartbeat_due_ms() <= now_ms():
                     await self._heartbeat()

@@ -1,8 +1,8 @@
-"""SHELL. `Consumer.run`: records are handled beside one another, and committed when all before them are done with.
+"""`Consumer.run`: handles records concurrently, and commits each once all earlier ones are handled.
 
-A *lane* is what must stay in order: the records of a key, or of a partition. Each partition has a task with a scope of
-its own. When the group gives the partition to another member, its handlers are cancelled, what was done with is
-committed, and only then the other member begins.
+A *lane* is a sequence that must stay in order: the records of one key, or of one partition. Each partition has a task
+with its own cancel scope. When a partition is revoked, its handlers are cancelled and its progress is committed before
+the new owner starts.
 """
 
 from __future__ import annotations
@@ -37,16 +37,21 @@ Poll = Callable[..., Awaitable[list[ConsumerRecord[Any, Any]]]]
 Order = Literal["key", "partition"]
 
 WAITING_MAX: Final = 1_000
-"""Records that are taken and not done with. The partitions share that number, so a slow one holds up no other."""
+"""Limit for polled but unhandled records. It is divided among the partitions, so a slow one blocks no other."""
 COMMIT_TIMEOUT_S: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Retry:
-    """How often a handler that raises gets the same record again, and after which pause, which doubles each time."""
+    """The retry policy of `Consumer.run` for a handler that raises.
+
+    Attributes:
+        attempts: The number of retries after the first attempt.
+        backoff_ms: The delay before the first retry. It doubles each time.
+        backoff_max_ms: Upper bound for the later delays.
+    """
 
     attempts: int = 3
-    """After the first."""
     backoff_ms: int = 100
     backoff_max_ms: int = 10_000
 
@@ -59,9 +64,9 @@ class _Partition:
         self.progress = Progress()
         self.committed: int | None = None
         self.waiting = 0
-        """Records that are taken and not done with."""
+        """The number of polled but unhandled records."""
         self.wake_at = -1
-        """When so few wait, `poll` may take more."""
+        """Wake `poll` when `waiting` drops to this value."""
         self.lanes: dict[bytes | None, deque[ConsumerRecord]] = {}
         self.work: deque[bytes | None] = deque()
         """Lanes that have records and no task yet."""
@@ -104,7 +109,7 @@ class Runner:
         self._scope = anyio.CancelScope()
 
     async def run(self) -> None:
-        """Until cancelled. Raises: what a handler raised in the end; KafkaError."""
+        """Run until cancelled. Raises a handler's final error, or `KafkaError`."""
         self._consumer._subscription.capacity = self._capacity
         try:
             with self._scope:
@@ -125,7 +130,7 @@ class Runner:
         self._scope.cancel()
 
     def _capacity(self, at: TopicPartition) -> int:
-        """How many more records of a partition may wait. A full one gets none until half of them are done with."""
+        """Return how many more records a partition may queue. A full one gets none until half are handled."""
         share = max(WAITING_MAX // len(self._consumer._subscription.partitions), self._share_min)
         if (partition := self._partitions.get(at)) is None:
             return share
@@ -151,7 +156,7 @@ class Runner:
                         while partition.work:
                             tasks.start_soon(self._run_lane, partition, partition.work.popleft())
                         await partition.wakeup.wait()
-                # Only asyncio gets here. To go on would commit the records that waited behind that handler.
+                # Only asyncio gets here. Continuing would commit the records queued after that handler.
                 self._fail(
                     RuntimeError(f"a handler of {partition.partition} raised CancelledError without being cancelled")
                 )
@@ -177,7 +182,7 @@ class Runner:
         del partition.lanes[lane]
 
     async def _handle(self, record: ConsumerRecord) -> None:
-        """Raises: what the handler raises the last time, unless there is a topic for dead letters."""
+        """Handle a record with retries. Raises the last error unless there is a dead-letter topic."""
         left, delays_ms = self._retry.attempts, backoff(self._retry.backoff_ms, self._retry.backoff_max_ms)
         while True:
             try:
@@ -203,13 +208,13 @@ class Runner:
             await self._commit(list(self._partitions.values()))
 
     async def _commit(self, partitions: list[_Partition]) -> None:
-        """What fails is committed by the next one, or handled once more by another member."""
+        """Commit progress. After a failure, the next commit covers it, or another member repeats the records."""
         done = {p.partition: p.progress.next_offset for p in partitions if p.progress.next_offset != p.committed}
         offsets = {at: OffsetAndMetadata(offset) for at, offset in done.items() if offset is not None}
         if not offsets:
             return
         if self._consumer._options.group_id is None:
-            self._consumer.on_committed(offsets)  # a later `run` goes on from there
+            self._consumer.on_committed(offsets)  # a later `run` resumes there
             return
         try:
             await self._consumer.commit(offsets)

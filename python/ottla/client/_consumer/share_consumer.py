@@ -1,4 +1,4 @@
-"""SHELL. A consumer of a queue: the members of a share group get records one by one, and say what became of each."""
+"""The share consumer: group members acquire individual records and acknowledge each (KIP-932)."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ from ottla.errors import ErrorCode, KafkaError
 
 CLOSE_TIMEOUT_S: Final = 5.0
 UNASSIGNED_HEARTBEAT_MS: Final = 100.0
-"""Until the first look for an assignment, then twice as long each time."""
+"""The initial heartbeat interval while nothing is assigned. It doubles each time."""
 ACKNOWLEDGE_DELAY_S: Final = 1.0
-"""How long acknowledgements may wait for a fetch that takes them along."""
+"""Maximum time acknowledgements wait to be piggybacked on a fetch."""
 _SESSION_LOST: Final = frozenset(
     {
         ErrorCode.SHARE_SESSION_NOT_FOUND,
@@ -49,7 +49,7 @@ _SESSION_LOST: Final = frozenset(
 
 
 class _Leader:
-    """The session with one broker, and its one request under way."""
+    """The share session with one broker, which has at most one request in flight."""
 
     def __init__(self, node_id: int, group_id: str, member_id: str) -> None:
         self.node_id = node_id
@@ -57,13 +57,13 @@ class _Leader:
         self.lock = asyncio.Lock()
         self.is_fetching = False
         self.is_acknowledging = False
-        """Whether the fetch under way carries acknowledgements."""
+        """Whether the fetch in flight carries acknowledgements."""
         self.acknowledged_s = 0.0
         """When acknowledgements were sent last."""
 
 
 class _Acquired(NamedTuple):
-    """A record that this member has, and nobody else until `lock_ends_s` on the event loop's clock."""
+    """A record that is locked for this member until `lock_ends_s` on the monotonic clock."""
 
     leader: _Leader
     place: Place
@@ -73,11 +73,11 @@ class _Acquired(NamedTuple):
 
 
 class ShareConsumer(Client, Generic[K, V]):
-    """`async with ShareConsumer("localhost:9092", group_id="workers") as consumer: await consumer.subscribe("jobs")`.
+    """Consumes topics as queues: any number of group members share each partition (KIP-932).
 
-    Then `async for record in consumer`: a record counts as done when the loop asks for the next one, and is given to
-    somebody else if the block ends by an exception. `release`, `reject` and `renew` say otherwise. Any number of
-    members may share a partition.
+    Use it as `async with ShareConsumer("localhost:9092", group_id="workers") as consumer`, call `subscribe`, and
+    iterate. By default a record is accepted when the next one is requested, and is redelivered if the block exits with
+    an exception. `release`, `reject` and `renew` override that.
     """
 
     @accepts_config(SHARE_CONSUMER)
@@ -100,10 +100,17 @@ class ShareConsumer(Client, Generic[K, V]):
         dead_letter_topic: str | None = None,
         **security: Unpack[SecuritySettings],
     ) -> None:
-        """Args:
-        share_acknowledgement_mode: "implicit": what nothing is said about is accepted by the next `poll`. "explicit":
-            something must be said about each record before.
-        on_decode_error: As a `Consumer`'s. "raise" releases the record; "skip" and "dead_letter" reject it.
+        """Configure the consumer. It joins its group after `subscribe`.
+
+        Arguments that are not listed here are those of `Consumer`.
+
+        Args:
+            share_acknowledgement_mode: With `"implicit"`, each `poll` accepts the unacknowledged records of the
+                previous one. With `"explicit"`, every record must be acknowledged before the next `poll`.
+            on_decode_error: As for `Consumer`. `"raise"` releases the record; `"skip"` and `"dead_letter"` reject it.
+
+        Raises:
+            ValueError: A setting is unknown or invalid.
         """
         super().__init__(bootstrap_servers, client_id, request_timeout_ms, security)
         self._decoder = Decoder(key_deserializer, value_deserializer, on_decode_error, dead_letter_topic, self)
@@ -113,15 +120,15 @@ class ShareConsumer(Client, Generic[K, V]):
         member_id = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
         self._membership = ShareMembership(
             group_id=group_id, member_id=f"m{member_id[1:]}", rack_id=client_rack
-        )  # a dash in front would be an option to Kafka's tools
+        )  # Kafka's tools would parse a leading dash as an option
         self._leaders: dict[int, _Leader] = {}
         self._buffer: list[_Acquired] = []
-        """What is not handed out; the next one last."""
+        """Acquired records not yet returned, the next one last."""
         self._unacknowledged: dict[tuple[str, int, int], _Acquired] = {}
-        """What was handed out and nothing was said about, by topic, partition and offset."""
+        """Returned records that await an acknowledgement, by topic, partition and offset."""
         self._error: Exception | None = None
         self._rejected: KafkaError | None = None
-        """The first acknowledgement since the last `commit` that the broker did not take."""
+        """The first acknowledgement failure since the last `commit`."""
         self._wakeup = Signal()
         self._subscribed = Signal()
 
@@ -143,7 +150,7 @@ class ShareConsumer(Client, Generic[K, V]):
         await self._decoder.aclose()
 
     async def _leave(self) -> None:
-        """End the sessions, which gives back what nothing was said about, and leave the group."""
+        """Close the sessions, which releases unacknowledged records, and leave the group."""
         for leader in list(self._leaders.values()):
             with suppress(KafkaError):
                 await self._acknowledge(leader, is_last=True)
@@ -155,7 +162,7 @@ class ShareConsumer(Client, Generic[K, V]):
 
     @on_client_thread
     async def subscribe(self, topics: str | Collection[str]) -> None:
-        """Take part in a topic's queue, or in several."""
+        """Subscribe to one or more topics, replacing the previous subscription."""
         _ = self.network  # raises outside of the block
         self._membership.topics = tuple(sorted(set(topic_names(topics))))
         self._membership.interval_ms = 0
@@ -164,9 +171,18 @@ class ShareConsumer(Client, Generic[K, V]):
     # records
 
     async def poll(self, timeout_ms: int = 1_000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
-        """Return records that nobody else has meanwhile, or nothing when `timeout_ms` has passed.
+        """Acquire records, which are locked for this member until they are acknowledged or the lock expires.
 
-        Raises: KafkaError; RuntimeError (explicit mode: nothing was said about some of the records before).
+        Args:
+            timeout_ms: Maximum time to wait.
+            max_records: The default is `max_poll_records`.
+
+        Returns:
+            The records; an empty list after the timeout.
+
+        Raises:
+            KafkaError: A non-retriable error occurred, including `DecodeError`.
+            RuntimeError: In explicit mode, records of the previous poll are unacknowledged.
         """
         if self._unacknowledged and self._is_explicit:
             raise RuntimeError(
@@ -222,25 +238,29 @@ class ShareConsumer(Client, Generic[K, V]):
         return self
 
     async def __anext__(self) -> ConsumerRecord[K, V]:
-        """The next record; the one before it is accepted."""
+        """Return the next record. In implicit mode, this accepts the previous one."""
         while not (records := await self.poll(max_records=1)):
             pass
         return records[0]
 
     def delivery_count(self, record: ConsumerRecord[Any, Any]) -> int:
-        """How often a record was given to somebody, this time included. Raises: KeyError (it is done with)."""
+        """Return how often a record has been delivered, including this time.
+
+        Raises:
+            KeyError: The record is already acknowledged.
+        """
         return self._unacknowledged[_at(record)].delivery_count
 
     def accept(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """These records are done with. The next `poll` or `commit` says so."""
+        """Mark records as processed. The next `poll` or `commit` sends the acknowledgement."""
         self._settle(Acknowledgement.ACCEPT, records)
 
     def release(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """A member shall get these records once more."""
+        """Make records available for redelivery. The next `poll` or `commit` sends the acknowledgement."""
         self._settle(Acknowledgement.RELEASE, records)
 
     def reject(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """No member shall get these records any more."""
+        """Archive records without redelivery. The next `poll` or `commit` sends the acknowledgement."""
         self._settle(Acknowledgement.REJECT, records)
 
     @locked
@@ -256,7 +276,7 @@ class ShareConsumer(Client, Generic[K, V]):
                 one.leader.session.acknowledge(one.place, (at[2],), kind)
 
     def _flush_overdue(self, now_s: float) -> None:
-        """What is still to be handed out keeps nobody waiting for what is done: locks end."""
+        """Send acknowledgements that have waited too long for a fetch, before their locks expire."""
         for leader in self._leaders.values():
             if (
                 leader.session.has_acknowledgements
@@ -275,9 +295,10 @@ class ShareConsumer(Client, Generic[K, V]):
 
     @on_client_thread
     async def renew(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Have the locks of these records, or of all that nothing was said about, last longer from now on.
+        """Extend the locks of these records, or of all unacknowledged ones (KIP-1222).
 
-        Raises: KafkaError (a lock has ended: somebody else may have the record; the broker does not know this).
+        Raises:
+            KafkaError: A lock has expired, so another member may have the record, or the broker cannot renew locks.
         """
         by_leader: dict[int, list[tuple[Place, int]]] = {}
         for at in [_at(record) for record in records] or list(self._unacknowledged):
@@ -291,9 +312,10 @@ class ShareConsumer(Client, Generic[K, V]):
 
     @on_client_thread
     async def commit(self) -> None:
-        """Say now what became of records; in implicit mode that accepts those that nothing was said about.
+        """Send pending acknowledgements now (ShareAcknowledge). Implicit mode first accepts all returned records.
 
-        Raises: KafkaError, if the broker rejected an acknowledgement since the last `commit`.
+        Raises:
+            KafkaError: An acknowledgement failed since the last `commit`. Its records may be redelivered.
         """
         if not self._is_explicit:
             self._accept_unacknowledged()
@@ -358,7 +380,7 @@ class ShareConsumer(Client, Generic[K, V]):
             self._wakeup.notify()
 
     def _take(self, leader: _Leader, place: Place, topic: str, data: PartitionData, lock_ends_s: float) -> None:
-        """Keep what was acquired. Raises: KafkaError."""
+        """Buffer the acquired records of a partition. Raises `KafkaError`."""
         if data.acknowledge_error_code:
             self._on_rejected(topic, data.partition_index, ErrorCode(data.acknowledge_error_code))
         if data.error_code is not ErrorCode.NONE:
@@ -392,7 +414,7 @@ class ShareConsumer(Client, Generic[K, V]):
     async def _acknowledge(
         self, leader: _Leader, *, is_last: bool = False, renewed: Collection[tuple[Place, int]] = ()
     ) -> None:
-        """Raises: KafkaError, if the broker took nothing of it."""
+        """Send pending acknowledgements. Raises `KafkaError` if the whole request fails."""
         async with leader.lock:
             for place, offset in renewed:
                 leader.session.acknowledge(place, (offset,), Acknowledgement.RENEW)
@@ -409,7 +431,7 @@ class ShareConsumer(Client, Generic[K, V]):
                     self._on_rejected(names.get(topic.topic_id, ""), data.partition_index, data.error_code)
 
     async def _request(self, network: Network, leader: _Leader, api: ApiKey, request: object) -> Any:
-        """One request of a session. Raises: KafkaError; the session is over then."""
+        """Send one request of a session. A `KafkaError` ends the session."""
         has_response = False
         try:
             limit_ms = self._limits[0] + self._request_timeout_ms
@@ -429,7 +451,7 @@ class ShareConsumer(Client, Generic[K, V]):
                 self._unacknowledged = {at: one for at, one in self._unacknowledged.items() if one.leader is not leader}
 
     def _on_rejected(self, topic: str, partition: int, code: ErrorCode) -> None:
-        """Somebody else gets the records: what was done with them may be done twice."""
+        """Record a failed acknowledgement: the records may be processed twice."""
         text = f"{topic}-{partition}: the broker rejected an acknowledgement: {code.name}"
         log.warning("%s; the records may be delivered again", text)
         self._rejected = self._rejected or KafkaError(code, text)
@@ -472,7 +494,7 @@ class ShareConsumer(Client, Generic[K, V]):
                 await anyio.sleep(RETRY_BACKOFF_MS / 1000)
                 continue
             self._wakeup.notify()
-            # Partitions that nobody has read yet are assigned a moment after the first member has come.
+            # New partitions are assigned shortly after the first member joins.
             if membership.assignment:
                 delays_ms = backoff(UNASSIGNED_HEARTBEAT_MS)
             delay_ms = math.inf if membership.assignment else next(delays_ms)

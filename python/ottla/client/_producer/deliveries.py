@@ -1,4 +1,4 @@
-"""SHELL. Waits for a producer's records, and keeps the errors of waits that were cancelled."""
+"""Waiting for deliveries, and keeping the errors of waits that were cancelled."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def _parts(delivery: Delivery) -> list[Delivery]:
 
 
 class DeliveryWaits:
-    """The accumulator leaves a record's error to the first wait for it. If that is cancelled, the error stays here."""
+    """The accumulator reports an error to the first waiter. If that wait is cancelled, the error is kept here."""
 
     def __init__(self) -> None:
         self.is_inherited: bool = False
@@ -42,7 +42,7 @@ class DeliveryWaits:
         )
 
     async def wait(self, delivery: Delivery) -> None:
-        """Wait until all records of a delivery are acknowledged. Raises KafkaError: the first error there is."""
+        """Wait until all records of a delivery are acknowledged, or raise the first error."""
         if self.is_inherited:
             raise_forked()
         waiting, error = [delivery], None
@@ -67,7 +67,7 @@ class DeliveryWaits:
             raise copy.copy(error)  # a traceback on the original would keep this frame and the delivery for ever
 
     def take_unreported(self) -> tuple[BaseException, int] | None:
-        """The first error of the abandoned deliveries that are settled, and the number of their records."""
+        """Return the first error among the settled abandoned deliveries, and the number of failed records."""
         if not self._abandoned:
             return None
         failed = []
@@ -81,7 +81,7 @@ class DeliveryWaits:
 
     @property
     def has_settled(self) -> bool:
-        """Whether the oldest abandoned delivery is settled. This takes constant time, unlike `take_unheard`."""
+        """Whether the oldest abandoned delivery is settled. Takes constant time, unlike `take_unreported`."""
         for delivery in self._abandoned:
             return delivery.is_done
         return False
@@ -92,7 +92,7 @@ class DeliveryWaits:
 
 
 class Deliveries:
-    """Many records on their way. `await deliveries.wait()` says how many were written, or raises KafkaError."""
+    """The pending result of `send_many` or `send_arrow`. `len()` is the number of records."""
 
     def __init__(self, waits: DeliveryWaits) -> None:
         self._waits = waits
@@ -103,7 +103,7 @@ class Deliveries:
         return self._count
 
     def end_offsets(self) -> dict[TopicPartition, int]:
-        """For each partition, the offset behind the last of these records that is acknowledged."""
+        """Return, for each partition, the offset after the last of these records acknowledged so far."""
         ends: dict[TopicPartition, int] = {}
         for delivery in self._by_batch:
             if (place := delivery.place()) is not None:
@@ -112,7 +112,14 @@ class Deliveries:
         return ends
 
     async def wait(self) -> int:
-        """Wait until all are acknowledged. Raises KafkaError: the first error there is."""
+        """Wait until all records are acknowledged.
+
+        Returns:
+            The number of records.
+
+        Raises:
+            KafkaError: The error of the first record that failed.
+        """
         for delivery in self._by_batch:
             await self._waits.wait(delivery)
         return self._count

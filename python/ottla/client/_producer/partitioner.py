@@ -1,4 +1,4 @@
-"""Which partition a record belongs to."""
+"""The default partitioner."""
 
 from __future__ import annotations
 
@@ -6,5 +6,5 @@ from ottla._native import murmur2
 
 
 def partition_for(key: bytes, partitions: int) -> int:
-    """As producers choose it, Java's and this one, of a topic with so many partitions."""
+    """Return the partition of `key` among `partitions` partitions, as Java's producer does (Murmur2)."""
     return (murmur2(key) & 0x7FFFFFFF) % partitions

@@ -1,4 +1,4 @@
-"""SHELL. A producer: `send` hands a record over to the accumulator, `Sender` carries batches to the brokers."""
+"""The producer: `send` appends records to the accumulator, and `Sender` transmits its batches."""
 
 from __future__ import annotations
 
@@ -36,25 +36,24 @@ Row = tuple[str, int | None, bytes | None, bytes | None, int, Headers]
 """A whole record as a plain tuple: topic, partition, key, value, timestamp_ms, headers."""
 
 YIELD_BYTES = 1024 * 1024
-"""With more waiting, a blocking caller lets the client thread run at each checkpoint."""
+"""Above this many buffered bytes, a blocking caller yields to the client thread at each checkpoint."""
 ABORT_TIMEOUT_MS = 5_000
-"""How long a caller waits for an abort. The abort goes on after that."""
+"""How long a caller waits for an abort, which then continues in the background."""
 CLOSE_TIMEOUT_AFTER_ERROR_S = 1.0
-"""How long what was sent may take to be written when the block ends by an exception."""
+"""How long buffered records may take to be written when the block exits with an exception."""
 
 
 def _closed_append(*_: object) -> Literal["closed"]:
-    """What `append` is after the end, and outside of transactions."""
+    """Replaces `append` while the producer is closed, or outside a transaction."""
     return "closed"
 
 
 class Producer(Client, Generic[K, V]):
-    """`async with Producer("localhost:9092") as producer: await producer.send("topic", b"value", key=b"key")`.
+    """Writes records to topics, in batches.
 
-    `send` hands a record over and returns its delivery, which may be awaited. An error of a record whose delivery
-    nobody awaits is raised by the next `send`, by `flush` or at the end of the block, which flushes.
-
-    Idempotent unless told otherwise or acks is not "all": a batch that is sent again is written once (KIP-98).
+    Use it as `async with Producer("localhost:9092") as producer: await producer.send("topic", b"value")`. Leaving the
+    block flushes. If a record fails and its delivery is never awaited, the next `send` or `flush`, or the end of the
+    block, raises the error.
     """
 
     @accepts_config(PRODUCER)
@@ -83,16 +82,35 @@ class Producer(Client, Generic[K, V]):
         value_serializer: Callable[[V], bytes | None] | None = None,
         **security: Unpack[SecuritySettings],
     ) -> None:
-        """Args:
-        bootstrap_servers: "host:port,...", or settings by Kafka's names: {"bootstrap.servers": ..., "client.id": ...}.
-        linger_ms: So long a batch waits for more records, unless `batch_size` bytes are there.
-        buffer_memory_bytes: `send` waits while so much is neither acknowledged nor given up.
-        max_request_size: Larger records are refused at once. The topic's max.message.bytes decides after that.
-        retries: So often a batch is sent again, within `delivery_timeout_ms`.
-        max_block_ms: So long `send` waits for a topic or for room. None: `request_timeout_ms` for a topic, and for room
-            until earlier records are settled.
-        transactional_id: For `transaction`. A newer producer with the same one shuts this one out.
-        key_serializer, value_serializer: Turn objects into bytes; see `ottla.client.serializers`. None stays null.
+        """Configure the producer. It connects on the first `send`.
+
+        Args:
+            bootstrap_servers: `"host:port,..."`, a list of addresses, or a mapping of Kafka properties.
+            client_id: Identifies the client in broker logs and quotas.
+            acks: Wait for `"all"` in-sync replicas, for the leader only (1), or for no acknowledgement (0).
+            enable_idempotence: Write a retried batch only once (KIP-98). Enabled by default with `acks="all"`.
+            compression_type: The codec for batches.
+            compression_level: The codec's level (KIP-390). `None` uses its default.
+            linger_ms: Maximum time a batch waits for more records.
+            batch_size: A batch of this many bytes is sent at once.
+            buffer_memory_bytes: Limit for unacknowledged records. `send` waits while it is reached.
+            max_request_size: Records with more bytes are rejected at once. The topic's `max.message.bytes` also
+                applies.
+            request_timeout_ms: Maximum wait for a response.
+            delivery_timeout_ms: Maximum time from `send` to the acknowledgement, including retries (KIP-91).
+            retries: Maximum number of retries of a batch.
+            retry_backoff_ms: Delay before a retry.
+            max_block_ms: Maximum time `send` waits for metadata or buffer space. `None` waits `request_timeout_ms` for
+                metadata, and for space until earlier records are settled.
+            metadata_max_age_ms: Interval between metadata refreshes.
+            transactional_id: Enables transactions. A newer producer with the same id fences this one (KIP-98).
+            transaction_timeout_ms: The coordinator aborts a transaction that stays open for longer.
+            key_serializer: Converts keys to bytes; see `ottla.client.serializers`. `None` keys bypass it.
+            value_serializer: The same for values.
+            **security: TLS and SASL settings; see `SecuritySettings`.
+
+        Raises:
+            ValueError: A setting is unknown, invalid, or conflicts with another.
         """
         super().__init__(bootstrap_servers, client_id, request_timeout_ms, security)
         if enable_idempotence and acks != "all":
@@ -104,7 +122,7 @@ class Producer(Client, Generic[K, V]):
         self._key_serializer, self._value_serializer = key_serializer, value_serializer
         self._serializes = key_serializer is not None or value_serializer is not None
         self._is_plain = False
-        """Neither serializers nor tracing. `_send_slowly` checks that again, at least every millisecond."""
+        """Neither serializers nor tracing are in use. `_send_slow_path` rechecks this at least every millisecond."""
         self._max_block_ms = max_block_ms
         self._tuning = {
             "retries": retries,
@@ -137,6 +155,7 @@ class Producer(Client, Generic[K, V]):
         self._append: Callable[..., Delivery | str] = _closed_append
 
     def on_forked(self) -> None:
+        """Disable the copy of this producer in a forked child. Called automatically."""
         super().on_forked()
         self._waits.is_inherited = self._is_inherited
         self._append = _closed_append
@@ -190,7 +209,7 @@ class Producer(Client, Generic[K, V]):
     async def _shutdown(self, *, has_failed: bool) -> None:
         with anyio.move_on_after(CLOSE_TIMEOUT_AFTER_ERROR_S):
             if self._transactions is not None:
-                await self._transactions.abort(timeout_ms=ABORT_TIMEOUT_MS)  # readers would wait for an open one
+                await self._transactions.abort(timeout_ms=ABORT_TIMEOUT_MS)  # an open one blocks consumers
             await self._sender.flush()
         self._sender.close(
             KafkaError(ErrorCode.OPERATION_NOT_ATTEMPTED, "the producer was closed before the record was acknowledged")
@@ -211,10 +230,24 @@ class Producer(Client, Generic[K, V]):
         headers: Headers = (),
         timestamp_ms: int | None = None,
     ) -> Delivery:
-        """Hand a record over; waits only for metadata and for room.
+        """Enqueue a record. Waits only for topic metadata and for buffer space.
 
-        Records with the same key go to the same partition, as those of Java's producer do. Without `timestamp_ms`
-        (Unix time) it is now. Raises: KafkaError, also that of an earlier record whose delivery nobody awaited.
+        Args:
+            topic: The topic. It is created if the broker allows automatic creation.
+            value: The value. `None` writes a tombstone.
+            key: Records with the same key go to the same partition, the one that Java's producer chooses.
+            partition: Overrides the partitioner.
+            headers: A mapping, or (name, value) pairs.
+            timestamp_ms: Unix milliseconds. The default is the current time.
+
+        Returns:
+            The record's delivery. Await it for the `RecordMetadata`.
+
+        Raises:
+            KafkaError: The topic or partition is unavailable, the record is too large, `max_block_ms` expired, or an
+                earlier record failed and its delivery was not awaited.
+            TypeError: The key or value is not bytes, and there is no serializer.
+            ValueError: The timestamp is negative.
         """
         taken = (
             self._is_plain
@@ -262,7 +295,14 @@ class Producer(Client, Generic[K, V]):
         headers: Headers = (),
         timestamp_ms: int | None = None,
     ) -> RecordMetadata:
-        """`send`, then wait until the record is acknowledged."""
+        """Send a record as `send` does, and wait for its acknowledgement.
+
+        Returns:
+            The record's partition, offset and timestamp.
+
+        Raises:
+            KafkaError: The record was not written.
+        """
         delivery = await self.send(
             topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
         )
@@ -274,9 +314,17 @@ class Producer(Client, Generic[K, V]):
         *,
         topic: str | None = None,
     ) -> Deliveries:
-        """Hand many records over, at less cost than one by one: `await producer.send_many(values, topic="clicks")`.
+        """Enqueue many records, with less overhead than calling `send` for each.
 
-        With a `topic`, values or pairs of key and value do. Raises: KafkaError; what was taken before stays taken.
+        Args:
+            records: `ProducerRecord`s. With `topic`, also plain values or (key, value) pairs.
+            topic: The topic of records that name none.
+
+        Returns:
+            One object to wait for all records.
+
+        Raises:
+            KafkaError: As for `send`. Records that were already enqueued are still sent.
         """
         return await self._send_all(
             map(partial(self._serialize_record, topic is not None), records) if self._serializes else iter(records),
@@ -306,11 +354,14 @@ class Producer(Client, Generic[K, V]):
             await self._prepare(reason, own.topic or topic or "", own.partition)
 
     def transaction(self, consumer: ConsumerBase | None = None) -> Transaction:
-        """`async with producer.transaction():` commits what the block sends, or aborts it if the block raises.
+        """Return a context manager that commits what its block sends, or aborts if the block raises (KIP-98).
 
-        Needs a `transactional_id`. With a `consumer`, the transaction commits its positions too, and after an abort the
-        consumer reads the same records again. If the commit is cancelled or times out, the consumer asks the group
-        coordinator for the outcome before it reads on. Raises: KafkaError.
+        Requires a `transactional_id`. Entering and leaving the block can raise `KafkaError`.
+
+        Args:
+            consumer: A `Consumer` whose positions are committed with the transaction (KIP-447). After an abort it reads
+                the same records again. If the commit is cancelled or times out, it queries the group coordinator for
+                the outcome before it continues.
         """
         return Transaction(self.begin_transaction, self.commit_transaction, self.abort_transaction, consumer)
 
@@ -321,26 +372,40 @@ class Producer(Client, Generic[K, V]):
         return self._transactions
 
     async def init_transactions(self) -> None:
-        """Shut out an earlier producer with the same transactional id now, and have its transaction ended.
+        """Fence earlier producers with the same transactional id, and end their transaction (InitProducerId).
 
-        The first transaction does that too. Raises KafkaError.
+        The first transaction does this implicitly.
+
+        Raises:
+            KafkaError: The coordinator rejected the request or did not respond.
+            ValueError: The producer has no `transactional_id`.
         """
         await self._transactional().initialize()
 
     async def send_arrow(self, data: Any, *, topic: str | None = None) -> Deliveries:
-        """Hand the rows of an Arrow table, batch or stream over, be it of Polars, DuckDB, pandas or pyarrow.
+        """Enqueue each row of an Arrow table, batch or stream as a record. Requires pyarrow.
 
-        The columns `key`, `value`, `partition`, `timestamp`, `headers` and `topic` are what they say. Without a `value`
-        the other columns become a JSON object. Raises: KafkaError.
+        Args:
+            data: Data from Polars, DuckDB, pandas or pyarrow. The columns `key`, `value`, `partition`, `timestamp`,
+                `headers` and `topic` set those fields. Without `value`, the other columns form a JSON object.
+            topic: The topic of rows that name none.
+
+        Returns:
+            One object to wait for all records.
+
+        Raises:
+            KafkaError: As for `send_many`.
         """
         from ottla.client._consumer.arrow import producer_records
 
         return await self._send_all(producer_records(data, topic), topic)
 
     async def begin_transaction(self) -> None:
-        """For code that `transaction` does not fit. What follows ends with `commit_transaction` or `abort_transaction`.
+        """Begin a transaction explicitly. End it with `commit_transaction` or `abort_transaction`.
 
-        Raises KafkaError.
+        Raises:
+            KafkaError: A transaction is already open, or the producer was fenced.
+            ValueError: The producer has no `transactional_id`.
         """
         transactions = self._transactional()
         await transactions.prepare()
@@ -354,13 +419,16 @@ class Producer(Client, Generic[K, V]):
         offsets: Mapping[TopicPartition, OffsetAndMetadata] | None = None,
         identity: tuple[int, str, str | None] = (-1, "", None),
     ) -> None:
-        """Wait for all records, and commit them, with offsets of a group if there are any.
+        """Wait for all records of the open transaction, and commit it (EndTxn).
 
         Args:
-            identity: The generation, member id and instance id that the group's coordinator shall check: a member that
-                the group went on without is refused.
-        Raises: KafkaError. Call `abort_transaction` then. After REQUEST_TIMED_OUT or a cancellation the commit may
-            still succeed; calling this again waits for its outcome.
+            group_id: The group that `offsets` belong to.
+            offsets: Consumer offsets to commit with the transaction.
+            identity: The result of `Consumer.identity`. The coordinator rejects an evicted member (KIP-447).
+
+        Raises:
+            KafkaError: The commit failed; call `abort_transaction`. After `REQUEST_TIMED_OUT` or a cancellation the
+                commit may still succeed, and calling this method again waits for its outcome.
         """
         transactions = self._transactional()
         self._append = _closed_append
@@ -369,14 +437,17 @@ class Producer(Client, Generic[K, V]):
         await transactions.commit()
 
     async def abort_transaction(self) -> None:
-        """Never raises KafkaError: if the coordinator is away, the abort goes on and the next transaction waits."""
+        """Abort the open transaction (EndTxn). Never raises `KafkaError`.
+
+        If the coordinator is unavailable, the abort continues in the background and the next transaction waits for it.
+        """
         transactions = self._transactional()
         self._append = _closed_append
         timeout_ms = min(self._request_timeout_ms, ABORT_TIMEOUT_MS)
         await call(partial(transactions.abort, timeout_ms=timeout_ms), shielded=True)
 
     async def _prepare(self, rejection: str, topic: str, partition: int | None) -> None:
-        """Do what the accumulator needs before it takes a record. Raises KafkaError."""
+        """Resolve the reason why the accumulator did not accept a record, or raise `KafkaError`."""
         sender = self._open_sender
         if rejection == "closed" and self._transactions is None:
             raise ClosedClient("the producer is being closed")
@@ -407,7 +478,7 @@ class Producer(Client, Generic[K, V]):
 
     async def _wait_for_memory(self, sender: Sender) -> None:
         began_s = time.monotonic()
-        sender.wake()  # lingering is over
+        sender.wake()  # stop lingering
         while True:
             with client_thread().lock:
                 if self._accumulator.buffered_bytes < self._buffer_memory_bytes:
@@ -424,12 +495,12 @@ class Producer(Client, Generic[K, V]):
 
     def _take_unreported(self) -> tuple[BaseException, int] | None:
         if self._transactions is not None:
-            self._waits.forget()  # the commit raises their errors, and an abort must leave none behind
+            self._waits.forget()  # the commit raises these errors, and an abort must discard them
         found = [one for one in (self._accumulator.take_unheard(), self._waits.take_unreported()) if one is not None]
         return (found[0][0], sum(count for _, count in found)) if found else None
 
     def _raise_unreported(self) -> None:
-        """Raise the error of records whose deliveries nobody awaited."""
+        """Raise the error of failed records whose deliveries were not awaited."""
         if (unreported := self._take_unreported()) is not None:
             error, count = unreported
             error.add_note(f"{count} {'record was' if count == 1 else 'records were'} not written")
@@ -439,7 +510,7 @@ class Producer(Client, Generic[K, V]):
         self._sender.wake()
 
     def _on_interrupted(self) -> None:
-        """Ctrl-C may have cut `_on_earlier` short, and the accumulator does not call it twice."""
+        """Ctrl-C may have interrupted `_on_earlier`, and the accumulator does not call it twice."""
         if self._must_close:
             self._sender.wake()
 
@@ -449,9 +520,10 @@ class Producer(Client, Generic[K, V]):
         return waits.start(delivery)
 
     async def flush(self) -> None:
-        """Send all that was handed over without lingering, and wait until it is acknowledged or given up.
+        """Send all enqueued records without lingering, and wait until each is acknowledged or has failed.
 
-        Raises: KafkaError of a record whose delivery nobody awaited.
+        Raises:
+            KafkaError: A record failed and its delivery was not awaited.
         """
         await self._open_sender.flush()
         self._raise_unreported()

@@ -1,8 +1,8 @@
-"""SHELL. Carries a producer's batches from the accumulator to the leaders of their partitions.
+"""Sends a producer's batches from the accumulator to the partition leaders.
 
-An idempotent producer numbers its records in each partition (KIP-98). One batch of a partition is under way at a time,
-and keeps its numbers when it is sent again. When a batch is given up, the broker may or may not have it: a new producer
-id, which begins at 0 everywhere, leaves no gap.
+An idempotent producer assigns sequence numbers per partition (KIP-98). Each partition has at most one batch in flight,
+which keeps its numbers across retries. The broker may or may not have written an abandoned batch, so the producer then
+obtains a new producer id, which restarts all sequences at 0.
 """
 
 from __future__ import annotations
@@ -32,20 +32,20 @@ from ottla.client._network.thread import Tasks, check_may_wait, client_thread, l
 from ottla.errors import ErrorCode, KafkaError
 
 PRODUCE_VERSION_MAX = 11
-"""From 12 on a broker adds partitions to transactions by itself (KIP-890); from 13 on topics go by id."""
+"""Version 12 adds partitions to transactions implicitly (KIP-890); 13 identifies topics by id."""
 LENT_VERSION_MIN = 9
 """The accumulator writes only the flexible layout."""
 REQUEST_BYTES_MAX = 16 * 1024 * 1024
-"""A request takes no more batches from here on: brokers refuse more than 100 MiB."""
+"""No more batches are added to a request of this size. Brokers reject requests above 100 MiB."""
 
 _LOST_STATE = frozenset(
     {ErrorCode.UNKNOWN_PRODUCER_ID, ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode.INVALID_PRODUCER_EPOCH}
 )
-"""The partition does not know the producer as it knows itself, such as after `DeleteRecords`."""
+"""The partition's producer state differs from the producer's own, for example after `DeleteRecords`."""
 
 
 class _Loan:
-    """The connection to a leader, lent to the accumulator: `send` writes a record that may not linger by itself."""
+    """A leader connection lent to the accumulator, so that `send` writes directly when `linger_ms` is 0."""
 
     api = ApiKey.PRODUCE
 
@@ -113,18 +113,18 @@ class Sender:
         self._is_closed = False
         self._metadata_due_s = time.monotonic() + self._metadata_max_age_s
         self._last_error: Exception | None = None
-        """Why a batch was last sent again."""
+        """The cause of the last retry."""
         self.may_retry: bool = True
         """False while a transaction is being aborted."""
         self.failure: Exception | None = None
-        """Why a record of the transaction was given up."""
+        """The first failure of a record in the current transaction."""
         self.before_writing: Callable[[set[TopicPartition]], Awaitable[None]] | None = None
         """Adds partitions to the transaction."""
         self.settled: Signal = Signal()
-        """A batch was acknowledged or given up."""
+        """Notified when a batch is acknowledged or fails."""
 
     def wake(self) -> None:
-        """Look at the accumulator soon. From any thread."""
+        """Schedule a check of the accumulator. Thread-safe."""
         self._thread.call_soon(self._on_wake)
 
     def _on_wake(self) -> None:
@@ -161,7 +161,7 @@ class Sender:
             self._refresh_soon(accumulator.without_leader())
 
     async def flush(self) -> None:
-        """Wait until all that was taken before is acknowledged or given up, without lingering. From any thread."""
+        """Stop lingering, and wait until all earlier records are acknowledged or have failed. Thread-safe."""
         check_may_wait()
         mark, token = self._accumulator.mark(), object()
         try:
@@ -178,7 +178,7 @@ class Sender:
             self._flushing.discard(token)
 
     def close(self, error: KafkaError) -> None:
-        """Give up all batches, also those under way, and send no more."""
+        """Fail all batches, including those in flight, and stop sending."""
         self._reclaim()
         self._is_closed = True
         if self._timer is not None:
@@ -189,7 +189,7 @@ class Sender:
         self.settled.notify()
 
     def abandon_waiting(self, error: KafkaError) -> None:
-        """Give up the batches that are not under way."""
+        """Fail the batches that are not in flight."""
         for batch in self._accumulator.clear():
             if batch.attempts:  # it has sequence numbers, and the broker may have it
                 self._abandon(batch, error)
@@ -201,7 +201,7 @@ class Sender:
 
     @on_client_thread
     async def find_topic(self, topic: str, *, timeout_ms: int) -> None:
-        """Learn of a topic, which is created where the broker allows it. Raises KafkaError."""
+        """Fetch a topic's metadata, creating the topic if the broker allows it. Raises `KafkaError`."""
 
         async def once() -> None:
             await self._network.refresh([topic], auto_create=True)
@@ -214,7 +214,7 @@ class Sender:
 
     @on_client_thread
     async def refresh(self, topics: Iterable[str]) -> None:
-        """Raises KafkaError."""
+        """Refresh the leaders of these topics. Raises `KafkaError`."""
         requested = set(topics)
         # A broker that was replaced may lack a topic for which batches wait.
         await self._network.refresh(requested, auto_create=requested <= set(self._accumulator.without_leader()))
@@ -337,12 +337,12 @@ class Sender:
             self.set_identity(response.producer_id, response.producer_epoch)
 
     def set_identity(self, producer_id: int, producer_epoch: int) -> None:
-        """Number records from 0 on as this producer; -1: ask for a new id."""
+        """Restart sequence numbers at 0 under this producer id. With -1, the next batch requests a new id."""
         self._reclaim()  # `send` must not write a batch without numbers
         self.producer_id, self.producer_epoch = producer_id, producer_epoch
         self._accumulator.identify(producer_id, producer_epoch)
 
-    # answers
+    # responses
 
     def _on_result(self, batch: PendingBatch, result: PartitionProduceResponse | None) -> None:
         if result is None:
@@ -357,7 +357,7 @@ class Sender:
         if code is ErrorCode.MESSAGE_TOO_LARGE:
             self._on_too_large(batch, text)
         elif code in _LOST_STATE and batch.attempts == 1 and self._transactional_id is None:
-            # Refused at the first attempt, so nothing of it is there: it may come again under another id.
+            # Rejected on the first attempt, so it was not written and can be resent under a new id.
             self._accumulator.unnumber(batch, is_refused=False)
             self.set_identity(-1, -1)
             self._retry_or_abandon(batch, KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, text))
@@ -410,7 +410,7 @@ def _name(batch: PendingBatch) -> str:
 
 
 def _requests(batches: list[PendingBatch]) -> list[list[PendingBatch]]:
-    """What goes into one request each: batches for one leader, not too many bytes."""
+    """Group batches into requests by leader, each of limited size."""
     requests: list[list[PendingBatch]] = []
     filling: dict[int, tuple[list[PendingBatch], int]] = {}
     for batch in batches:

@@ -1,10 +1,10 @@
-"""SHELL. A producer's transactions (KIP-98): records in many partitions, and offsets of a consumer, count all or not.
+"""A producer's transactions (KIP-98): atomic writes to several partitions, together with consumer offsets.
 
-The producer names each partition to the transaction coordinator before it writes there. That is how all brokers since
-Kafka 0.11 know it; those that do it by themselves (KIP-890) take it, too.
+The producer registers each partition with the coordinator before writing to it. All brokers since Kafka 0.11 accept
+this, including those that add partitions implicitly (KIP-890).
 
-A task of its own ends a transaction, and asks until the coordinator answers. A caller that is cancelled or runs out of
-time does not stop that task, and the next transaction waits for it.
+A dedicated task ends each transaction, and retries until the coordinator responds. It outlives a caller that is
+cancelled or times out, and the next transaction waits for it.
 """
 
 from __future__ import annotations
@@ -44,9 +44,9 @@ if TYPE_CHECKING:
 
 KEY_TYPE_TRANSACTION: Final = 1
 ADD_PARTITIONS_VERSION_MAX: Final = 3
-"""From 4 on brokers talk to each other."""
+"""Later versions are for requests between brokers."""
 EXPLICIT_VERSION_MAX: Final = 4
-"""Of EndTxn and TxnOffsetCommit: from 5 on the client leaves it to the brokers what a transaction covers."""
+"""For EndTxn and TxnOffsetCommit. From version 5, brokers add partitions implicitly."""
 
 _MOVED = frozenset({ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE})
 _FENCED = frozenset({ErrorCode.PRODUCER_FENCED, ErrorCode.INVALID_PRODUCER_EPOCH})
@@ -74,13 +74,13 @@ class ProducerTransactions:
         self._ended: Event | None = None
         """Set by the task that ends the last transaction."""
         self._rejection: KafkaError | None = None
-        """Why the coordinator did not end it as asked."""
+        """The error with which the coordinator rejected the commit."""
         self._adding = asyncio.Lock()
         self.is_open: bool = False
 
     @on_client_thread
     async def initialize(self) -> None:
-        """Fence earlier producers with this transactional id, and have their transaction ended. Raises KafkaError."""
+        """Fence earlier producers with this transactional id, and end their transaction. Raises `KafkaError`."""
         await self._wait_ended()
         await self._new_epoch(-1, -1)
 
@@ -97,7 +97,7 @@ class ProducerTransactions:
 
     @on_client_thread
     async def prepare(self) -> None:
-        """Get ready for `begin`. Raises KafkaError: with PRODUCER_FENCED another producer has taken over."""
+        """Prepare for `begin`. Raises `KafkaError`: `PRODUCER_FENCED` if another producer has taken over."""
         self._check_closed()
         await self._wait_ended()
         sender = self._sender
@@ -119,7 +119,7 @@ class ProducerTransactions:
             raise KafkaError(ErrorCode.INVALID_TXN_STATE, "no transaction is open: call begin_transaction first")
 
     async def add(self, partitions: set[TopicPartition]) -> None:
-        """Name partitions that are about to be written to. Raises KafkaError."""
+        """Register partitions with the coordinator before writing to them. Raises `KafkaError`."""
         async with self._adding:
             new = partitions - self._partitions
             if not new:
@@ -140,7 +140,7 @@ class ProducerTransactions:
             def first_error(response: AddPartitionsToTxnResponse) -> ErrorCode:
                 results = [r for t in response.results_by_topic_v3_and_below for r in t.results_by_partition]
                 codes = [r.partition_error_code for r in results if r.partition_error_code is not ErrorCode.NONE]
-                # Where one partition is refused, the others are "not attempted".
+                # If one partition is rejected, the others are "not attempted".
                 return min(codes, key=lambda code: code is ErrorCode.OPERATION_NOT_ATTEMPTED, default=ErrorCode.NONE)
 
             await self._request(
@@ -158,7 +158,7 @@ class ProducerTransactions:
         """Commit a group's offsets with the transaction. Raises KafkaError: the member may have lost its partitions."""
         self._check_open()
         if self._ended is not None:
-            return  # a commit that is tried again has them already
+            return  # a retried commit already includes them
         sender, self._is_known = self._sender, True
         await self._request(
             ApiKey.ADD_OFFSETS_TO_TXN,
@@ -201,7 +201,7 @@ class ProducerTransactions:
 
     @on_client_thread
     async def commit(self) -> None:
-        """Raises KafkaError: of a record that was not written, or of the coordinator. The transaction is open then."""
+        """Commit. Raises the `KafkaError` of a failed record or of the coordinator; the transaction stays open."""
         self._check_open()
         if self._ended is None:
             await self._sender.flush()
@@ -214,7 +214,7 @@ class ProducerTransactions:
         self.is_open = False
 
     async def abort(self, *, timeout_ms: int) -> None:
-        """Abort, unless the commit is under way already. Waits for the coordinator so long at most."""
+        """Abort, unless the commit is already in flight. Waits at most `timeout_ms` for the coordinator."""
         if self.is_open and self._ended is None:
             self._start_ending(committed=False)
         self.is_open = False
@@ -241,13 +241,13 @@ class ProducerTransactions:
             sender.abandon_waiting(KafkaError(ErrorCode.OPERATION_NOT_ATTEMPTED, "the transaction was aborted"))
             await sender.flush()
             sender.may_retry = True
-            self._accumulator.take_unheard()  # the exception that aborts is the news
+            self._accumulator.take_unheard()  # the caller already has the exception that caused the abort
         if not committed or self._rejection is not None:
             await self._send_end(committed=False)
         ended.set()
 
     async def _send_end(self, *, committed: bool) -> KafkaError | None:
-        """Returns the coordinator's refusal."""
+        """Send EndTxn, and return the coordinator's error if it rejects the request."""
         message = EndTxnRequest(
             transactional_id=self._transactional_id,
             producer_id=self._sender.producer_id,
@@ -272,7 +272,7 @@ class ProducerTransactions:
         group_id: str | None = None,
         version_max: int | None = None,
     ) -> Any:
-        """Ask the transaction's coordinator, or a group's, until it answers. Raises KafkaError."""
+        """Send a request to the transaction or group coordinator, with retries. Raises `KafkaError`."""
         key, key_type = (self._transactional_id, KEY_TYPE_TRANSACTION) if group_id is None else (group_id, 0)
 
         async def once() -> Any:
@@ -301,7 +301,7 @@ class ProducerTransactions:
 
 
 class Transaction:
-    """The block of `Producer.transaction`."""
+    """The async context manager that `Producer.transaction` returns."""
 
     def __init__(
         self,
