@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import ast
 import inspect
+import re
 import subprocess
 import sys
 import textwrap
 from pathlib import Path
 
+from ottla import client
 from ottla.client import sync
 
 PATH = Path(sync.__file__).with_suffix(".pyi")
@@ -55,6 +57,9 @@ def generate() -> str:
     def signature(function: object) -> str:
         function = inspect.unwrap(function)
         node = ast.parse(textwrap.dedent(inspect.getsource(function))).body[0]
+        if found := re.search(r"\s+See `ottla\.client\.(\w+)\.(\w+)`\.", ast.get_docstring(node) or ""):
+            details = inspect.getdoc(getattr(getattr(client, found[1]), found[2])).partition("\n")[2]
+            node.body[0].value.value = f"{found.string[: found.start()]}\n{textwrap.indent(details, '    ')}\n    "
         node.body = node.body[:1] if ast.get_docstring(node) else ast.parse("...").body
         node.decorator_list = [one for one in node.decorator_list if ast.unparse(one) in ("contextmanager", "property")]
         if (module := function.__module__) not in by_module:

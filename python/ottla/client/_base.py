@@ -1,4 +1,4 @@
-"""SHELL. What producers, consumers and the admin client share: connections and tasks for the length of a block."""
+"""The base class of all clients: connections and background tasks that last for one block."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ottla.client._security_settings import SecuritySettings
 
 
 class Client:
-    """A client works inside one `async with` block. Different tasks may enter and leave it."""
+    """A client is usable inside one `async with` block. Different tasks may enter and leave it."""
 
     def __init__(self, servers: object, client_id: str, request_timeout_ms: int, security: SecuritySettings) -> None:
         self._servers = parse_servers(cast(str, servers))
@@ -26,6 +26,7 @@ class Client:
         watch(self)
 
     def on_forked(self) -> None:
+        """Disable the copy of this client in a forked child. Called automatically."""
         self._is_inherited = self._was_opened
 
     async def __aenter__(self) -> Self:
@@ -78,7 +79,12 @@ class Client:
 
     @property
     def network(self) -> Network:
-        """The client's connections. Raises: ClosedClient, ForkedClient."""
+        """The client's connections; see `ottla.client.lowlevel.Network`.
+
+        Raises:
+            ClosedClient: The client is not open.
+            ForkedClient: The client was opened in the parent process.
+        """
         if self._is_inherited:
             raise_forked()
         if self._network is None:
@@ -88,5 +94,5 @@ class Client:
 
     @locked
     def statistics(self) -> ClientStatistics:
-        """Connections and requests of this client so far."""
+        """Return the client's open connections and request counts."""
         return self.network.statistics()

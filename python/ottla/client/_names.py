@@ -1,4 +1,4 @@
-"""Names where a caller may give one or many."""
+"""Validation of topic, partition and offset arguments."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from ottla._common.topic_partition import TopicPartition
 
 
 def topic_names(names: str | Collection[str]) -> list[str]:
-    """One name is one topic, not a topic for each of its letters. Raises TypeError for what is no name."""
+    """Normalize one name or a collection of names to a list. Raises `TypeError` for anything else."""
     if isinstance(names, str):
         return [names]
     if isinstance(names, bytes) or not isinstance(names, Collection):
@@ -20,7 +20,7 @@ def topic_names(names: str | Collection[str]) -> list[str]:
 
 
 def topic_partitions(partitions: Collection[TopicPartition]) -> list[TopicPartition]:
-    """Plain pairs do as well. Raises TypeError for what is no partition."""
+    """Normalize partitions, which may be plain pairs. Raises `TypeError` for anything else."""
     found = []
     for partition in partitions:
         match partition:
@@ -32,7 +32,7 @@ def topic_partitions(partitions: Collection[TopicPartition]) -> list[TopicPartit
 
 
 def checked_offset(offset: int) -> int:
-    """Raises TypeError, or ValueError if no record can have that offset."""
+    """Return a valid offset unchanged. Raises `TypeError` or `ValueError`."""
     if not isinstance(offset, int):
         raise TypeError(f"an offset is an int, not {type(offset).__name__}")
     if not 0 <= offset < 2**63:

@@ -1,6 +1,6 @@
-"""Spans of OpenTelemetry, where the program has set it up: a record carries its trace from the producer to the handler.
+"""OpenTelemetry spans: a record's headers carry its trace from the producer to the handler.
 
-Nothing is imported for it. A program that traces has imported OpenTelemetry itself.
+Tracing is active only if the application has imported and configured OpenTelemetry.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def _tracer() -> Any:
-    """None: nobody traces."""
+    """Return the tracer, or `None` if tracing is not configured."""
     trace = sys.modules.get("opentelemetry.trace")
     provider = trace.get_tracer_provider() if trace else None
     return None if provider is None or type(provider).__name__ == "ProxyTracerProvider" else trace.get_tracer("ottla")  # type: ignore[union-attr]
@@ -27,12 +27,12 @@ def is_tracing() -> bool:
 
 
 def _attributes(operation: str, topic: str) -> dict[str, str]:
-    """By OpenTelemetry's conventions for messaging."""
+    """Follow OpenTelemetry's semantic conventions for messaging."""
     return {"messaging.system": "kafka", "messaging.operation.name": operation, "messaging.destination.name": topic}
 
 
 def traced(topic: str, headers: Headers) -> Headers:
-    """The headers of a record that is sent now, with its trace."""
+    """Record a send span, and return the headers with its trace context added."""
     if "opentelemetry.trace" not in sys.modules or (tracer := _tracer()) is None:
         return headers
     from opentelemetry import propagate, trace
@@ -48,7 +48,7 @@ def traced(topic: str, headers: Headers) -> Headers:
 
 @contextmanager
 def handling(record: ConsumerRecord) -> Iterator[None]:
-    """A span around what is done with a record, in the trace that it carries."""
+    """Wrap the processing of a record in a span of the trace that it carries."""
     if "opentelemetry.trace" not in sys.modules or (tracer := _tracer()) is None:
         yield
         return

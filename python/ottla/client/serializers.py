@@ -1,4 +1,4 @@
-"""Ready serializers and deserializers. Any other callable from an object to bytes, or back, does as well.
+"""Serializers and deserializers. Any other callable from an object to bytes, or back, works too.
 
 ```
 orders = serializers.pydantic(Order)

@@ -53,7 +53,7 @@ __all__ = [
 ]
 
 def event_loop() -> BlockingPortal:
-    """A portal to the event loop of the client thread. Nothing that runs there may block."""
+    """Return a portal to the event loop of the client thread. Code that runs there must not block."""
 
 class _Delivery(Protocol):
     @property
@@ -69,13 +69,13 @@ class _Delivery(Protocol):
         """Block until the record is acknowledged. Raises: KafkaError."""
 
 class Producer(Generic[K, V]):
-    """`with Producer("localhost:9092") as producer: producer.send("topic", b"value")`; see `ottla.client.Producer`."""
+    """The blocking version of `ottla.client.Producer`. Use it in a `with` block."""
     def __enter__(self) -> Self: ...
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None: ...
     def statistics(self) -> ClientStatistics:
-        """Connections and requests of this client so far."""
+        """Return the client's open connections and request counts."""
     def __init__(
         self,
         bootstrap_servers: str | Sequence[str] | Mapping[str, object],
@@ -101,16 +101,35 @@ class Producer(Generic[K, V]):
         value_serializer: Callable[[V], bytes | None] | None = None,
         **security: Unpack[SecuritySettings],
     ) -> None:
-        """Args:
-        bootstrap_servers: "host:port,...", or settings by Kafka's names: {"bootstrap.servers": ..., "client.id": ...}.
-        linger_ms: So long a batch waits for more records, unless `batch_size` bytes are there.
-        buffer_memory_bytes: `send` waits while so much is neither acknowledged nor given up.
-        max_request_size: Larger records are refused at once. The topic's max.message.bytes decides after that.
-        retries: So often a batch is sent again, within `delivery_timeout_ms`.
-        max_block_ms: So long `send` waits for a topic or for room. None: `request_timeout_ms` for a topic, and for room
-            until earlier records are settled.
-        transactional_id: For `transaction`. A newer producer with the same one shuts this one out.
-        key_serializer, value_serializer: Turn objects into bytes; see `ottla.client.serializers`. None stays null.
+        """Configure the producer. It connects on the first `send`.
+
+        Args:
+            bootstrap_servers: `"host:port,..."`, a list of addresses, or a mapping of Kafka properties.
+            client_id: Identifies the client in broker logs and quotas.
+            acks: Wait for `"all"` in-sync replicas, for the leader only (1), or for no acknowledgement (0).
+            enable_idempotence: Write a retried batch only once (KIP-98). Enabled by default with `acks="all"`.
+            compression_type: The codec for batches.
+            compression_level: The codec's level (KIP-390). `None` uses its default.
+            linger_ms: Maximum time a batch waits for more records.
+            batch_size: A batch of this many bytes is sent at once.
+            buffer_memory_bytes: Limit for unacknowledged records. `send` waits while it is reached.
+            max_request_size: Records with more bytes are rejected at once. The topic's `max.message.bytes` also
+                applies.
+            request_timeout_ms: Maximum wait for a response.
+            delivery_timeout_ms: Maximum time from `send` to the acknowledgement, including retries (KIP-91).
+            retries: Maximum number of retries of a batch.
+            retry_backoff_ms: Delay before a retry.
+            max_block_ms: Maximum time `send` waits for metadata or buffer space. `None` waits `request_timeout_ms` for
+                metadata, and for space until earlier records are settled.
+            metadata_max_age_ms: Interval between metadata refreshes.
+            transactional_id: Enables transactions. A newer producer with the same id fences this one (KIP-98).
+            transaction_timeout_ms: The coordinator aborts a transaction that stays open for longer.
+            key_serializer: Converts keys to bytes; see `ottla.client.serializers`. `None` keys bypass it.
+            value_serializer: The same for values.
+            **security: TLS and SASL settings; see `SecuritySettings`.
+
+        Raises:
+            ValueError: A setting is unknown, invalid, or conflicts with another.
         """
     def send(
         self,
@@ -122,7 +141,25 @@ class Producer(Generic[K, V]):
         headers: Headers = (),
         timestamp_ms: int | None = None,
     ) -> _Delivery:
-        """Hand a record over. `delivery.wait()` blocks until it is written."""
+        """Enqueue a record; `delivery.wait()` blocks until it is written.
+
+        Args:
+            topic: The topic. It is created if the broker allows automatic creation.
+            value: The value. `None` writes a tombstone.
+            key: Records with the same key go to the same partition, the one that Java's producer chooses.
+            partition: Overrides the partitioner.
+            headers: A mapping, or (name, value) pairs.
+            timestamp_ms: Unix milliseconds. The default is the current time.
+
+        Returns:
+            The record's delivery. Await it for the `RecordMetadata`.
+
+        Raises:
+            KafkaError: The topic or partition is unavailable, the record is too large, `max_block_ms` expired, or an
+                earlier record failed and its delivery was not awaited.
+            TypeError: The key or value is not bytes, and there is no serializer.
+            ValueError: The timestamp is negative.
+        """
     def send_and_wait(
         self,
         topic: str,
@@ -133,27 +170,67 @@ class Producer(Generic[K, V]):
         headers: Headers = (),
         timestamp_ms: int | None = None,
     ) -> RecordMetadata:
-        """`send`, then wait until the record is acknowledged."""
+        """Send a record and wait for its acknowledgement.
+
+        Returns:
+            The record's partition, offset and timestamp.
+
+        Raises:
+            KafkaError: The record was not written.
+        """
     def send_many(
         self,
         records: Iterable[ProducerRecord[K, V] | tuple[K | None, V | None] | V | None] | Iterable[_producer.Row],
         *,
         topic: str | None = None,
     ) -> Deliveries:
-        """Hand many records over; `deliveries.wait()` blocks until they are written."""
-    def send_arrow(self, data: Any, *, topic: str | None = None) -> Deliveries:
-        """Hand the rows of an Arrow table, batch or stream over; see `ottla.client.Producer.send_arrow`."""
-    def flush(self) -> None:
-        """Send all that was handed over without lingering, and wait for it; see `ottla.client.Producer.flush`."""
-    def init_transactions(self) -> None:
-        """Shut out an earlier producer with the same transactional id now, and have its transaction ended.
+        """Enqueue many records.
 
-        The first transaction does that too. Raises KafkaError.
+        Args:
+            records: `ProducerRecord`s. With `topic`, also plain values or (key, value) pairs.
+            topic: The topic of records that name none.
+
+        Returns:
+            One object to wait for all records.
+
+        Raises:
+            KafkaError: As for `send`. Records that were already enqueued are still sent.
+        """
+    def send_arrow(self, data: Any, *, topic: str | None = None) -> Deliveries:
+        """Enqueue the rows of an Arrow table, batch or stream.
+
+        Args:
+            data: Data from Polars, DuckDB, pandas or pyarrow. The columns `key`, `value`, `partition`, `timestamp`,
+                `headers` and `topic` set those fields. Without `value`, the other columns form a JSON object.
+            topic: The topic of rows that name none.
+
+        Returns:
+            One object to wait for all records.
+
+        Raises:
+            KafkaError: As for `send_many`.
+        """
+    def flush(self) -> None:
+        """Send all enqueued records and wait for them.
+
+        Raises:
+            KafkaError: A record failed and its delivery was not awaited.
+        """
+    def init_transactions(self) -> None:
+        """Fence earlier producers with the same transactional id, and end their transaction (InitProducerId).
+
+        The first transaction does this implicitly.
+
+        Raises:
+            KafkaError: The coordinator rejected the request or did not respond.
+            ValueError: The producer has no `transactional_id`.
         """
     def begin_transaction(self) -> None:
-        """For code that `transaction` does not fit. What follows ends with `commit_transaction` or `abort_transaction`.
+        """Begin a transaction explicitly. End it with `commit_transaction` or `abort_transaction`.
 
-        Raises KafkaError.
+        Raises:
+            KafkaError: A transaction is already open, or the producer was fenced.
+            ValueError: The producer has no `transactional_id`.
         """
     def commit_transaction(
         self,
@@ -161,35 +238,57 @@ class Producer(Generic[K, V]):
         offsets: Mapping[TopicPartition, OffsetAndMetadata] | None = None,
         identity: tuple[int, str, str | None] = (-1, "", None),
     ) -> None:
-        """Wait for all records, and commit them, with offsets of a group if there are any.
+        """Wait for all records of the open transaction, and commit it (EndTxn).
 
         Args:
-            identity: The generation, member id and instance id that the group's coordinator shall check: a member that
-                the group went on without is refused.
-        Raises: KafkaError. Call `abort_transaction` then. After REQUEST_TIMED_OUT or a cancellation the commit may
-            still succeed; calling this again waits for its outcome.
+            group_id: The group that `offsets` belong to.
+            offsets: Consumer offsets to commit with the transaction.
+            identity: The result of `Consumer.identity`. The coordinator rejects an evicted member (KIP-447).
+
+        Raises:
+            KafkaError: The commit failed; call `abort_transaction`. After `REQUEST_TIMED_OUT` or a cancellation the
+                commit may still succeed, and calling this method again waits for its outcome.
         """
     def abort_transaction(self) -> None:
-        """Never raises KafkaError: if the coordinator is away, the abort goes on and the next transaction waits."""
+        """Abort the open transaction (EndTxn). Never raises `KafkaError`.
+
+        If the coordinator is unavailable, the abort continues in the background and the next transaction waits for it.
+        """
     @contextmanager
     def transaction(self, consumer: Consumer[Any, Any] | None = None) -> Iterator[None]:
-        """`with producer.transaction(consumer): ...`: all or nothing."""
+        """Commit what the `with` block sends, or abort if it raises.
+
+        Requires a `transactional_id`. Entering and leaving the block can raise `KafkaError`.
+
+        Args:
+            consumer: A `Consumer` whose positions are committed with the transaction (KIP-447). After an abort it reads
+                the same records again. If the commit is cancelled or times out, it queries the group coordinator for
+                the outcome before it continues.
+        """
 
 class Deliveries:
-    """Many records on their way."""
+    """The blocking version of `ottla.client.Deliveries`."""
     def __len__(self) -> int: ...
-    def end_offsets(self) -> dict[TopicPartition, int]: ...
+    def end_offsets(self) -> dict[TopicPartition, int]:
+        """Return, for each partition, the offset after the last of these records acknowledged so far."""
     def wait(self) -> int:
-        """Wait until all are acknowledged. Raises KafkaError: the first error there is."""
+        """Wait until all records are acknowledged.
+
+        Returns:
+            The number of records.
+
+        Raises:
+            KafkaError: The error of the first record that failed.
+        """
 
 class Consumer(Generic[K, V]):
-    """`with Consumer("localhost:9092", group_id="g") as consumer`; see `ottla.client.Consumer`."""
+    """The blocking version of `ottla.client.Consumer`. Use it in a `with` block."""
     def __enter__(self) -> Self: ...
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None: ...
     def statistics(self) -> ClientStatistics:
-        """Connections and requests of this client so far."""
+        """Return the client's open connections and request counts."""
     def __init__(
         self,
         bootstrap_servers: str | Sequence[str] | Mapping[str, object],
@@ -222,72 +321,178 @@ class Consumer(Generic[K, V]):
         dead_letter_topic: str | None = None,
         **security: Unpack[SecuritySettings],
     ) -> None:
-        """Args:
-        bootstrap_servers: "host:port,...", or settings by Kafka's names: {"bootstrap.servers": ..., "client.id": ...}.
-        group_protocol: "auto" is "consumer" (KIP-848: the broker assigns) where the broker has it and no `assignors`
-            are given, else "classic".
-        assignors: For a classic group: "range", "roundrobin", "sticky", "cooperative-sticky", or some of your own.
-        client_rack: Where this client is: brokers may send it to a replica in the same `broker.rack` (KIP-392).
-        key_deserializer, value_deserializer: Turn bytes into objects; see `ottla.client.serializers`.
-        on_decode_error: If one of them raises: "raise" DecodeError until the application seeks past the record, "skip"
-            the record, or write it to `dead_letter_topic` ("dead_letter").
-        """
-    def subscribe(self, topics: str | Collection[str]) -> None:
-        """Share a topic, or several, with the other members of the group. Takes effect in the next `poll`."""
-    def assign(self, partitions: Collection[TopicPartition]) -> None:
-        """Read these partitions without a group's help; those that stay read on where they are.
-
-        Raises: NotFoundError if one does not appear within `request_timeout_ms`.
-        """
-    def seek_to_time(self, timestamp_ms: int, partitions: Collection[TopicPartition] | None = None) -> None:
-        """Read on from the first records that are as young (Unix time), or from the end where none is."""
-    def seek_to_beginning(self, partitions: Collection[TopicPartition] | None = None) -> None: ...
-    def seek_to_end(self, partitions: Collection[TopicPartition] | None = None) -> None: ...
-    def end_offsets(self, partitions: Collection[TopicPartition] | None = None) -> dict[TopicPartition, int]:
-        """The first offset that this consumer cannot read yet, of these partitions or of all that are assigned."""
-    def commit(self, offsets: Mapping[TopicPartition, OffsetAndMetadata | int] | None = None) -> None:
-        """Commit these offsets, or all positions. Raises KafkaError (also when the member was fenced)."""
-    def committed(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
-        """The group's committed offsets; partitions without one are absent."""
-    def assignment(self) -> list[TopicPartition]: ...
-    def generation_id(self) -> int:
-        """The group's generation, or the member's epoch, in which this member got its partitions; -1: none."""
-    def identity(self) -> tuple[int, str, str | None]:
-        """Generation or epoch, member id and instance id, as the coordinator knows this consumer."""
-    def position(self, partition: TopicPartition) -> int | None:
-        """The next offset to be handed out; None until it is known. Raises KeyError if not assigned."""
-    def positions(self) -> dict[TopicPartition, OffsetAndMetadata]:
-        """What `commit` commits: behind the last record handed out, where a position is known."""
-    def high_watermark(self, partition: TopicPartition) -> int:
-        """As of the last fetch; -1 before it. Raises KeyError if not assigned."""
-    def lag(self, partition: TopicPartition) -> int | None:
-        """How many offsets are ahead of the position, as of the last fetch; None until that is known.
-
-        With isolation_level="read_committed" those of open transactions do not count. Raises KeyError if not assigned.
-        """
-    def seek(self, partition: TopicPartition, offset: int) -> None:
-        """Read on from `offset`. Raises KeyError if not assigned, ValueError if no record can have that offset."""
-    def pause(self, *partitions: TopicPartition) -> None:
-        """Hand out nothing of these partitions, or of all that are assigned now, until `resume`."""
-    def resume(self, *partitions: TopicPartition) -> None: ...
-    def rewind(self, *, in_doubt: Mapping[TopicPartition, OffsetAndMetadata] | None = None) -> None:
-        """Read once more what was handed out and not committed.
+        """Configure the consumer. It connects on first use.
 
         Args:
-            in_doubt: The offsets of a transaction that may have been committed; the consumer asks the coordinator.
+            bootstrap_servers: `"host:port,..."`, a list of addresses, or a mapping of Kafka properties.
+            group_id: The group. Required for `subscribe` and for commits.
+            client_id: Identifies the client in broker logs and quotas.
+            group_instance_id: Makes this a static member, which can restart without a rebalance (KIP-345).
+            group_protocol: `"auto"` uses `"consumer"` (KIP-848) if the broker supports it and no `assignors` are given,
+                and `"classic"` otherwise.
+            group_remote_assignor: The broker-side assignor of the consumer protocol.
+            auto_offset_reset: Where to start without a valid committed offset. With `"none"`, `poll` raises.
+            enable_auto_commit: Commit positions periodically in `poll`, and on close.
+            auto_commit_interval_ms: Interval between automatic commits.
+            assignors: For the classic protocol: `"range"`, `"roundrobin"`, `"sticky"`, `"cooperative-sticky"`, or a
+                custom `lowlevel.Assignor`.
+            session_timeout_ms: Classic protocol: the coordinator evicts a member after this long without a heartbeat.
+            heartbeat_interval_ms: Classic protocol: interval between heartbeats.
+            max_poll_interval_ms: The consumer leaves its group after this long without a `poll` (KIP-62).
+            fetch_max_wait_ms: Maximum time a broker waits for `fetch_min_bytes`.
+            fetch_min_bytes: The amount of data that a broker waits for.
+            fetch_max_bytes: Soft limit for a fetch response.
+            max_partition_fetch_bytes: Soft limit for one partition in a fetch response.
+            isolation_level: `"read_committed"` hides open and aborted transactions.
+            allow_auto_create_topics: Let the broker create subscribed topics that do not exist.
+            client_rack: Lets brokers redirect fetches to a replica with the same `broker.rack` (KIP-392).
+            request_timeout_ms: Upper bound for a request, including retries.
+            metadata_max_age_ms: Interval between metadata refreshes.
+            max_poll_records: The default limit for `poll`.
+            key_deserializer: Converts keys from bytes; see `ottla.client.serializers`. Null keys bypass it.
+            value_deserializer: The same for values.
+            on_decode_error: If a deserializer fails, `"raise"` raises `DecodeError` until the application seeks past
+                the record, `"skip"` skips it, and `"dead_letter"` writes it to `dead_letter_topic`.
+            dead_letter_topic: The topic for `on_decode_error="dead_letter"`.
+            **security: TLS and SASL settings; see `SecuritySettings`.
+
+        Raises:
+            ValueError: A setting is unknown, invalid, or conflicts with another.
+        """
+    def subscribe(self, topics: str | Collection[str]) -> None:
+        """Subscribe to topics, whose partitions the group divides among its members.
+
+        Replaces the previous subscription, and takes effect in the next `poll`.
+
+        Raises:
+            ValueError: The consumer has no `group_id`.
+        """
+    def assign(self, partitions: Collection[TopicPartition]) -> None:
+        """Read these partitions without group management. Partitions that stay assigned keep their positions.
+
+        Raises:
+            NotFoundError: A partition does not appear within `request_timeout_ms`.
+            ValueError: The consumer has subscribed.
+        """
+    def seek_to_time(self, timestamp_ms: int, partitions: Collection[TopicPartition] | None = None) -> None:
+        """Seek to the first record at or after a timestamp, or to the end if all are older (KIP-79).
+
+        Args:
+            timestamp_ms: Unix milliseconds.
+            partitions: The default is all assigned partitions.
+
+        Raises:
+            KafkaError: The offsets could not be looked up.
+            KeyError: A partition is not assigned.
+        """
+    def seek_to_beginning(self, partitions: Collection[TopicPartition] | None = None) -> None:
+        """Seek these partitions, or all assigned ones, to their start. Raises as `seek_to_time` does."""
+    def seek_to_end(self, partitions: Collection[TopicPartition] | None = None) -> None:
+        """Seek these partitions, or all assigned ones, to their end. Raises as `seek_to_time` does."""
+    def end_offsets(self, partitions: Collection[TopicPartition] | None = None) -> dict[TopicPartition, int]:
+        """Look up the end of these partitions, or of all assigned ones (ListOffsets).
+
+        Returns:
+            By partition, the high watermark, or the last stable offset with `read_committed`.
+
+        Raises:
+            KafkaError: The offsets could not be looked up.
+        """
+    def commit(self, offsets: Mapping[TopicPartition, OffsetAndMetadata | int] | None = None) -> None:
+        """Commit offsets for the group (OffsetCommit). Commits are sent in call order.
+
+        Args:
+            offsets: The next offset to read, by partition. The default is `positions()`.
+
+        Raises:
+            FencedError: The group has evicted this member.
+            KafkaError: The coordinator rejected the commit or did not respond.
+            ValueError: The consumer has no `group_id`.
+        """
+    def committed(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Return the group's committed offsets (OffsetFetch). Partitions without one are omitted.
+
+        Raises:
+            KafkaError: The coordinator rejected the request or did not respond.
+            ValueError: The consumer has no `group_id`.
+        """
+    def assignment(self) -> list[TopicPartition]:
+        """Return the currently assigned partitions, sorted."""
+    def generation_id(self) -> int:
+        """Return the group generation (classic) or member epoch (KIP-848); -1 if not a member."""
+    def identity(self) -> tuple[int, str, str | None]:
+        """Return the generation or member epoch, the member id and the instance id, for `commit_transaction`."""
+    def position(self, partition: TopicPartition) -> int | None:
+        """Return the offset of the next record to be returned, or `None` until it is known.
+
+        Raises:
+            KeyError: The partition is not assigned.
+        """
+    def positions(self) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Return what `commit` would commit: the offset after the last returned record, by partition."""
+    def high_watermark(self, partition: TopicPartition) -> int:
+        """Return the partition's high watermark as of the last fetch, or -1 before the first.
+
+        Raises:
+            KeyError: The partition is not assigned.
+        """
+    def lag(self, partition: TopicPartition) -> int | None:
+        """Return the number of offsets from the position to the end as of the last fetch, or `None` if unknown.
+
+        With `isolation_level="read_committed"`, the end is the last stable offset.
+
+        Raises:
+            KeyError: The partition is not assigned.
+        """
+    def seek(self, partition: TopicPartition, offset: int) -> None:
+        """Continue reading a partition at `offset`.
+
+        Raises:
+            KeyError: The partition is not assigned.
+            ValueError: The offset is negative or exceeds 63 bits.
+        """
+    def pause(self, *partitions: TopicPartition) -> None:
+        """Stop returning records of these partitions, or of all currently assigned ones, until `resume`.
+
+        Raises:
+            KeyError: A partition is not assigned.
+        """
+    def resume(self, *partitions: TopicPartition) -> None:
+        """Resume these paused partitions, or all assigned ones.
+
+        Raises:
+            KeyError: A partition is not assigned.
+        """
+    def rewind(self, *, in_doubt: Mapping[TopicPartition, OffsetAndMetadata] | None = None) -> None:
+        """Seek back to the last commit or `seek`, so that uncommitted records are returned again.
+
+        Args:
+            in_doubt: The offsets of a transaction with an unknown outcome. The consumer queries the coordinator for it.
         """
     def commit_nowait(self, offsets: Mapping[TopicPartition, OffsetAndMetadata | int] | None = None) -> None:
-        """Commit in the background, in order with other commits. A failure is logged."""
+        """Like `commit`, but in the background. A failure is logged."""
     @property
     def group_id(self) -> str:
-        """Raises ValueError if there is none."""
+        """The consumer's group id. Raises `ValueError` if it has none."""
     @property
     def trouble(self) -> KafkaError | None:
-        """What keeps the consumer from reading now: brokers that are away, a missing topic, a partition's error."""
+        """The error that currently prevents reading, such as an unreachable broker or a missing topic, if any."""
     def poll(self, timeout_ms: int = 1000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
-        """Return records as soon as there are some, or nothing when `timeout_ms` has passed."""
+        """Return records as soon as some are available.
+
+        Args:
+            timeout_ms: Maximum time to wait.
+            max_records: The default is `max_poll_records`.
+
+        Returns:
+            Records in offset order within each partition; an empty list after the timeout.
+
+        Raises:
+            DecodeError: A deserializer failed, with `on_decode_error="raise"`.
+            KafkaError: A non-retriable error occurred, or no broker was ever reached.
+        """
     def poll_raw(self, timeout_ms: int = 1000, *, max_records: int = 10000) -> RecordSlice:
-        """As `poll`, but of one topic, without deserializers, and without a Python object for each record."""
+        """Like `poll`, but return records of one topic, without deserializing or creating an object for each."""
     def run(
         self,
         handler: Callable[[ConsumerRecord[K, V]], object],
@@ -297,24 +502,51 @@ class Consumer(Generic[K, V]):
         retry: Retry | int = 0,
         dead_letter_topic: str | None = None,
     ) -> None:
-        """Call `handler(record)` for each record, in so many threads at a time; see `ottla.client.Consumer.run`."""
+        """Call `handler(record)` for each record, in up to `concurrency` threads.
+
+        A record is committed once it and all earlier ones are handled, regardless of `enable_auto_commit`.
+
+        Args:
+            handler: Processes one record. It is cancelled if its partition is revoked.
+            concurrency: Maximum number of concurrent handlers.
+            order: Records with the same `"key"`, or of the same `"partition"`, are handled sequentially.
+            retry: The number of retries after a handler raises, or a `Retry`.
+            dead_letter_topic: Receives a record whose retries are exhausted.
+
+        Raises:
+            Exception: The handler's last error, if there is no `dead_letter_topic`.
+            KafkaError: As for `poll`.
+        """
     def __iter__(self) -> Iterator[ConsumerRecord[K, V]]:
-        """Hand records out one by one, without end."""
+        """Iterate over records indefinitely."""
     def batches(self, *, max_records: int | None = None) -> Iterator[list[ConsumerRecord[K, V]]]:
-        """Hand out what is there, some records at a time, without end."""
+        """Iterate indefinitely over non-empty results of `poll`, each of at most `max_records`."""
     def read_to_end(self) -> Iterator[list[ConsumerRecord[K, V]]]:
-        """As `batches`, until the assigned partitions are read to their present end."""
+        """Like `batches`, but stop at the current end offsets.
+
+        Raises:
+            ValueError: During iteration, if the consumer has subscribed. Use `assign`.
+        """
     def arrow(self, schema: Any = None, *, max_records: int = 10000) -> Iterator[Any]:
-        """Hand out Arrow record batches, each of one topic, without end."""
+        """Iterate indefinitely over Arrow record batches.
+
+        Args:
+            schema: A `pyarrow.Schema` for JSON object values, whose fields become the columns. `on_decode_error`
+                applies to values that do not fit. By default the columns are the fields of the records.
+            max_records: Maximum rows per batch.
+
+        Returns:
+            An async iterator of `pyarrow.RecordBatch`. Without pyarrow it yields `RecordSlice`, which Polars accepts.
+        """
 
 class ShareConsumer(Generic[K, V]):
-    """`with ShareConsumer("localhost:9092", group_id="workers") as consumer`; see `ottla.client.ShareConsumer`."""
+    """The blocking version of `ottla.client.ShareConsumer`. Use it in a `with` block."""
     def __enter__(self) -> Self: ...
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None: ...
     def statistics(self) -> ClientStatistics:
-        """Connections and requests of this client so far."""
+        """Return the client's open connections and request counts."""
     def __init__(
         self,
         bootstrap_servers: str | Sequence[str] | Mapping[str, object],
@@ -334,47 +566,97 @@ class ShareConsumer(Generic[K, V]):
         dead_letter_topic: str | None = None,
         **security: Unpack[SecuritySettings],
     ) -> None:
-        """Args:
-        share_acknowledgement_mode: "implicit": what nothing is said about is accepted by the next `poll`. "explicit":
-            something must be said about each record before.
-        on_decode_error: As a `Consumer`'s. "raise" releases the record; "skip" and "dead_letter" reject it.
+        """Configure the consumer. It joins its group after `subscribe`.
+
+        Arguments that are not listed here are those of `Consumer`.
+
+        Args:
+            share_acknowledgement_mode: With `"implicit"`, each `poll` accepts the unacknowledged records of the
+                previous one. With `"explicit"`, every record must be acknowledged before the next `poll`.
+            on_decode_error: As for `Consumer`. `"raise"` releases the record; `"skip"` and `"dead_letter"` reject it.
+
+        Raises:
+            ValueError: A setting is unknown or invalid.
         """
     def subscribe(self, topics: str | Collection[str]) -> None:
-        """Take part in a topic's queue, or in several."""
+        """Subscribe to one or more topics, replacing the previous subscription."""
     def renew(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """Have the locks of these records, or of all that nothing was said about, last longer from now on.
+        """Extend the locks of these records, or of all unacknowledged ones (KIP-1222).
 
-        Raises: KafkaError (a lock has ended: somebody else may have the record; the broker does not know this).
+        Raises:
+            KafkaError: A lock has expired, so another member may have the record, or the broker cannot renew locks.
         """
     def commit(self) -> None:
-        """Say now what became of records; in implicit mode that accepts those that nothing was said about.
+        """Send pending acknowledgements now (ShareAcknowledge). Implicit mode first accepts all returned records.
 
-        Raises: KafkaError, if the broker rejected an acknowledgement since the last `commit`.
+        Raises:
+            KafkaError: An acknowledgement failed since the last `commit`. Its records may be redelivered.
         """
     def delivery_count(self, record: ConsumerRecord[Any, Any]) -> int:
-        """How often a record was given to somebody, this time included. Raises: KeyError (it is done with)."""
+        """Return how often a record has been delivered, including this time.
+
+        Raises:
+            KeyError: The record is already acknowledged.
+        """
     def accept(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """These records are done with. The next `poll` or `commit` says so."""
+        """Mark records as processed. The next `poll` or `commit` sends the acknowledgement."""
     def release(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """A member shall get these records once more."""
+        """Make records available for redelivery. The next `poll` or `commit` sends the acknowledgement."""
     def reject(self, *records: ConsumerRecord[Any, Any]) -> None:
-        """No member shall get these records any more."""
+        """Archive records without redelivery. The next `poll` or `commit` sends the acknowledgement."""
     def poll(self, timeout_ms: int = 1000, *, max_records: int | None = None) -> list[ConsumerRecord[K, V]]:
-        """Return records that no other member has meanwhile, or nothing when `timeout_ms` has passed."""
+        """Acquire records for this member.
+
+        Args:
+            timeout_ms: Maximum time to wait.
+            max_records: The default is `max_poll_records`.
+
+        Returns:
+            The records; an empty list after the timeout.
+
+        Raises:
+            KafkaError: A non-retriable error occurred, including `DecodeError`.
+            RuntimeError: In explicit mode, records of the previous poll are unacknowledged.
+        """
     def __iter__(self) -> Iterator[ConsumerRecord[K, V]]:
-        """Hand records out one by one; each is accepted when the next one is asked for."""
+        """Iterate over records. In implicit mode, each is accepted when the next is requested."""
 
 class Topics:
+    """The blocking version of `ottla.client.TopicsClient`."""
     def list_topics(self, *, internal: bool = False) -> list[TopicView]:
-        """All topics in the order of their names."""
+        """Return all topics, ordered by name; internal topics only with `internal` (Metadata).
+
+        Raises:
+            ConnectionLost: No broker responded.
+        """
     def describe(self, names: str | Collection[str]) -> list[TopicView]:
-        """Raises KafkaError for a topic that does not exist."""
+        """Return the partitions, leaders and replicas of the named topics, in the given order (Metadata).
+
+        Raises:
+            KafkaError: A topic does not exist or is not accessible. `errors` has the error of each such topic.
+        """
     def create(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False, timeout_ms: int = 30000
     ) -> list[CreatedTopic]:
-        """Raises KafkaError, whose `errors` has the refused topics by name; the others were created."""
+        """Create topics (CreateTopics).
+
+        Args:
+            topics: The topics to create.
+            validate_only: Check the request without applying it.
+            timeout_ms: How long the controller may take.
+
+        Returns:
+            One entry for each topic.
+
+        Raises:
+            KafkaError: `errors` has the error of each rejected topic, by name. The others were created.
+        """
     def delete(self, names: str | Collection[str], *, timeout_ms: int = 30000) -> None:
-        """Raises KafkaError, whose `errors` has the refused topics by name; the others were deleted."""
+        """Delete the named topics (DeleteTopics). The controller may take `timeout_ms`.
+
+        Raises:
+            KafkaError: `errors` has the error of each rejected topic, by name. The others were deleted.
+        """
     def set_partition_count(
         self,
         name: str,
@@ -384,15 +666,47 @@ class Topics:
         validate_only: bool = False,
         timeout_ms: int = 30000,
     ) -> None:
-        """Add partitions; there is no way back. Raises KafkaError INVALID_PARTITIONS unless `count` is larger."""
+        """Add partitions to a topic (CreatePartitions). This cannot be undone.
+
+        Args:
+            name: The topic.
+            count: The new total number of partitions.
+            assignments: The broker ids of each new partition. By default the controller chooses.
+            validate_only: Check the request without applying it.
+            timeout_ms: How long the controller may take.
+
+        Raises:
+            KafkaError: `INVALID_PARTITIONS` unless `count` exceeds the current count.
+        """
     def delete_records(self, offsets: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
-        """Drop what is below these offsets (-1: the high watermark). Returns the new log start offsets."""
+        """Delete all records before an offset in each partition (DeleteRecords, KIP-107).
+
+        Args:
+            offsets: The first offset to keep, by partition. -1 means the high watermark.
+
+        Returns:
+            The new log start offset of each partition.
+
+        Raises:
+            KafkaError: `errors` has the error of each failed partition. The others were truncated.
+        """
 
 class Configs:
+    """The blocking version of `ottla.client.ConfigsClient`."""
     def describe(
         self, kind: ResourceType, name: str, *, keys: Collection[str] | None = None, documentation: bool = False
     ) -> list[ConfigEntry]:
-        """All keys, or these, with values and sources. Raises KafkaError."""
+        """Return a resource's configuration, ordered by key (DescribeConfigs).
+
+        Args:
+            kind: The resource type.
+            name: The resource name. For a broker, its id, or `""` for the cluster-wide defaults.
+            keys: The keys to return. `None` returns all.
+            documentation: Include each key's documentation.
+
+        Raises:
+            KafkaError: The resource does not exist, or the broker rejected the request.
+        """
     def alter(
         self,
         kind: ResourceType,
@@ -401,37 +715,79 @@ class Configs:
         *,
         validate_only: bool = False,
     ) -> None:
-        """Change single keys (KIP-339): to a value, back to the default (None), or by an operation.
+        """Change individual keys of a resource atomically (IncrementalAlterConfigs, KIP-339).
 
-        Raises KafkaError; nothing is changed then.
+        Args:
+            kind: The resource type.
+            name: The resource name, as for `describe`.
+            changes: By key: a new value, `None` to restore the default, or an (operation, value) pair.
+            validate_only: Check the request without applying it.
+
+        Raises:
+            KafkaError: The resource does not exist, or a key or value is invalid. Nothing was changed.
         """
     def list_resources(self, *kinds: ResourceType) -> list[tuple[ResourceType, str]]:
-        """The resources that have a configuration, of these kinds or of all (KIP-1142). Raises KafkaError."""
+        """List the configurable resources of the given types, or of all types (KIP-1142).
+
+        Returns:
+            Sorted (type, name) pairs.
+
+        Raises:
+            KafkaError: The broker rejected the request.
+        """
 
 class Offsets:
+    """The blocking version of `ottla.client.OffsetsClient`."""
     def list_offsets(
         self, timestamps: Mapping[TopicPartition, int], *, read_committed: bool = False
     ) -> dict[TopicPartition, ListedOffset]:
-        """Ask each leader; the values are timestamps in Unix milliseconds, or LATEST, EARLIEST, MAX_TIMESTAMP."""
+        """Find the first offset at or after a timestamp in each partition (ListOffsets, KIP-79).
+
+        Args:
+            timestamps: By partition: Unix milliseconds, `EARLIEST`, `LATEST` or `MAX_TIMESTAMP` (KIP-734).
+            read_committed: Treat the last stable offset as the end of the log.
+
+        Returns:
+            One entry for each partition.
+
+        Raises:
+            KafkaError: A lookup failed, or retries ran out. `errors` has the error of each partition.
+        """
     def list_offsets_patiently(
         self, timestamps: Mapping[TopicPartition, int], *, patience_ms: int
     ) -> tuple[dict[TopicPartition, ListedOffset], dict[TopicPartition, KafkaError]]:
-        """As `list_offsets`, but partitions that cannot tell after a while keep nobody waiting for the others.
+        """Like `list_offsets`, but retry for at most `patience_ms` and return partial results.
 
-        Returns what was found and what failed.
+        Returns:
+            The offsets that were found, and the errors of the other partitions.
+
+        Raises:
+            ConnectionLost: A leader did not respond.
         """
     def list_offsets_once(
         self, timestamps: Mapping[TopicPartition, int], *, read_committed: bool
     ) -> tuple[dict[TopicPartition, ListedOffset], dict[TopicPartition, KafkaError]]:
-        """One attempt; returns what was found and what failed. Raises ConnectionLost."""
+        """Like `list_offsets`, but without retries.
+
+        Returns:
+            The offsets that were found, and the errors of the other partitions.
+
+        Raises:
+            ConnectionLost: A leader did not respond.
+        """
     def committed(
         self, group_id: str, partitions: Collection[TopicPartition] | None, *, require_stable: bool = True
     ) -> dict[TopicPartition, OffsetAndMetadata]:
-        """A group's committed offsets, of these partitions or of all (None).
+        """Return a group's committed offsets (OffsetFetch). Partitions without one are omitted.
 
         Args:
-            require_stable: Wait for transactions that hold newer offsets. A reader that goes on from the offsets needs
-                that. A tool that only looks does not, and a busy application would keep it waiting.
+            group_id: The group.
+            partitions: The partitions to query. `None` queries all.
+            require_stable: Wait for open transactions that hold newer offsets (KIP-447). A consumer that resumes from
+                the offsets needs this. A monitoring tool does not, and a busy application would keep it waiting.
+
+        Raises:
+            KafkaError: The coordinator rejected the request, or retries ran out.
         """
     def commit(
         self,
@@ -442,31 +798,95 @@ class Offsets:
         member_id: str = "",
         group_instance_id: str | None = None,
     ) -> None:
-        """Commit, once. Raises KafkaError; without a member id the group must be empty."""
+        """Commit offsets in a single attempt (OffsetCommit).
+
+        Args:
+            group_id: The group.
+            offsets: The next offset to read, by partition.
+            generation_id: The member's generation or epoch.
+            member_id: The committing member. Without one, the group must be empty.
+            group_instance_id: The id of a static member (KIP-345).
+
+        Raises:
+            KafkaError: `errors` has the error of each rejected partition.
+        """
 
 class Groups:
+    """The blocking version of `ottla.client.GroupsClient`."""
     def list_groups(self, *, states: Collection[str] = (), kinds: Collection[str] = ()) -> list[GroupListing]:
-        """All groups of all brokers, or those in these states and of these types."""
+        """List the groups of all brokers, ordered by id (ListGroups).
+
+        Args:
+            states: Only groups in these states, such as `"Stable"` (KIP-518).
+            kinds: Only groups of these types, such as `"consumer"` (KIP-848).
+
+        Raises:
+            KafkaError: A broker rejected the request or did not respond.
+        """
     def describe(self, group_id: str) -> GroupDescription:
-        """Raises KafkaError GROUP_ID_NOT_FOUND for a group that nobody knows."""
+        """Return the state and members of a group of any type.
+
+        Raises:
+            KafkaError: `GROUP_ID_NOT_FOUND` if the group does not exist.
+        """
     def lag(self, description: GroupDescription) -> list[PartitionLag]:
-        """How far the group is beside the ends of the logs, for all partitions committed or assigned."""
+        """Compare the offsets of a group, given by the result of `describe`, with the log end offsets.
+
+        Returns:
+            One entry for each committed or assigned partition that has a leader, sorted by partition.
+
+        Raises:
+            KafkaError: The offsets could not be read.
+        """
     def set_offsets(self, group_id: str, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
-        """Set committed offsets from outside. Raises KafkaError UNKNOWN_MEMBER_ID while members are there."""
+        """Overwrite the committed offsets of an empty group (OffsetCommit).
+
+        Raises:
+            KafkaError: `UNKNOWN_MEMBER_ID` while the group has members. `errors` has the error of each partition.
+        """
     def delete_offsets(self, group_id: str, partitions: Collection[TopicPartition]) -> None:
-        """Raises KafkaError GROUP_SUBSCRIBED_TO_TOPIC for topics that members read."""
+        """Delete a group's committed offsets for these partitions (OffsetDelete, KIP-496).
+
+        Raises:
+            KafkaError: `GROUP_SUBSCRIBED_TO_TOPIC` for topics that members subscribe to.
+        """
     def share_offsets(self, group_id: str) -> dict[TopicPartition, int]:
-        """The start offsets of a share group."""
+        """Return the start offset of each initialized partition of a share group (KIP-932).
+
+        Raises:
+            KafkaError: The coordinator rejected the request.
+        """
     def delete_share_offsets(self, group_id: str, topics: str | Collection[str]) -> None:
-        """Make a share group forget topics. Raises KafkaError NON_EMPTY_GROUP while members are there."""
+        """Delete a share group's state for these topics (DeleteShareGroupOffsets, KIP-932).
+
+        Raises:
+            KafkaError: `NON_EMPTY_GROUP` while the group has members.
+        """
     def set_share_offsets(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> None:
-        """Set the start offsets of a share group. Raises KafkaError NON_EMPTY_GROUP while members are there."""
+        """Set the start offsets of an empty share group (AlterShareGroupOffsets, KIP-932).
+
+        Raises:
+            KafkaError: `NON_EMPTY_GROUP` while the group has members.
+        """
     def remove_members(self, group_id: str, group_instance_ids: Collection[str] | None = None) -> None:
-        """Remove these static members, or all members, without waiting for their sessions to end. Raises KafkaError."""
+        """Remove members without waiting for their sessions to expire (LeaveGroup, KIP-345).
+
+        Args:
+            group_id: The group.
+            group_instance_ids: The static members to remove. `None` removes all members.
+
+        Raises:
+            KafkaError: `errors` has the error of each member that was not removed.
+        """
     def delete(self, group_id: str) -> None:
-        """Raises KafkaError NON_EMPTY_GROUP, GROUP_ID_NOT_FOUND."""
+        """Delete an empty group and its offsets (DeleteGroups).
+
+        Raises:
+            KafkaError: `NON_EMPTY_GROUP` or `GROUP_ID_NOT_FOUND`.
+        """
 
 class Transactions:
+    """The blocking version of `ottla.client.TransactionsClient`."""
     def list_transactions(
         self,
         *,
@@ -475,36 +895,63 @@ class Transactions:
         older_than_ms: int = -1,
         pattern: str | None = None,
     ) -> list[TransactionListing]:
-        """All transactional ids of all brokers, or those that are asked for.
+        """List the transactional ids of all brokers, ordered by id (ListTransactions).
 
         Args:
-            older_than_ms: Only those whose transaction was begun longer ago than this.
-            pattern: Only ids that this regular expression matches as a whole.
-        Raises: KafkaError, also for a state that does not exist.
+            states: Only ids in these states, such as `"Ongoing"`.
+            producer_ids: Only ids with these producer ids.
+            older_than_ms: Only transactions that have been running for longer than this (KIP-994).
+            pattern: Only ids that fully match this regular expression.
+
+        Raises:
+            KafkaError: A state is unknown, or a broker rejected the request.
         """
     def describe(self, transactional_id: str) -> TransactionDescription:
-        """Raises: KafkaError (TRANSACTIONAL_ID_NOT_FOUND)."""
+        """Return the state and partitions of a transactional id (DescribeTransactions).
+
+        Raises:
+            KafkaError: `TRANSACTIONAL_ID_NOT_FOUND` if the coordinator does not know the id.
+        """
     def producers(self, partition: TopicPartition) -> list[ProducerState]:
-        """Whom a partition remembers as a producer, as its leader says. Raises: KafkaError."""
+        """Return the producers that a partition's leader tracks (DescribeProducers).
+
+        Raises:
+            KafkaError: The partition does not exist, or its leader rejected the request.
+        """
     def find_hanging(
         self, partitions: Iterable[TopicPartition], *, now_ms: int, older_than_ms: int
     ) -> list[ProducerState]:
-        """Transactions that are open in these partitions and that no coordinator will end.
+        """Find open transactions that no coordinator will end.
 
         Args:
-            now_ms: Unix milliseconds.
-            older_than_ms: Younger ones (since their last record) are passed over: they may be about to be ended.
-        Raises: KafkaError.
+            partitions: The partitions to search.
+            now_ms: The current time in Unix milliseconds.
+            older_than_ms: Skip transactions whose last record is more recent than this: they may be about to end.
+
+        Returns:
+            One entry for each hanging transaction and partition, to pass to `abort`.
+
+        Raises:
+            KafkaError: A partition or coordinator could not be queried.
         """
     def abort(self, producer: ProducerState) -> None:
-        """Write the marker that aborts a hanging transaction in one partition. Raises: KafkaError."""
-    def fence(self, transactional_id: str) -> tuple[int, int]:
-        """Abort what a transactional id has open, and shut its producer out; returns the producer id and epoch after.
+        """Abort a hanging transaction in one partition by writing its marker (WriteTxnMarkers).
 
-        Raises: KafkaError.
+        Raises:
+            KafkaError: The partition does not exist, or its leader rejected the marker.
+        """
+    def fence(self, transactional_id: str) -> tuple[int, int]:
+        """Fence the producer of a transactional id, and abort its open transaction (InitProducerId).
+
+        Returns:
+            The new producer id and epoch.
+
+        Raises:
+            KafkaError: The coordinator rejected the request.
         """
 
 class Access:
+    """The blocking version of `ottla.client.AccessClient`."""
     def acls(
         self,
         *,
@@ -513,41 +960,122 @@ class Access:
         pattern: AclPattern | None = None,
         principal: str | None = None,
         operation: AclOperation | None = None,
-    ) -> list[Acl]: ...
-    def create_acls(self, acls: Sequence[Acl]) -> None: ...
-    def delete_acls(self, acls: Sequence[Acl | AclFilter]) -> int: ...
+    ) -> list[Acl]:
+        """List the ACLs that match all given filters (DescribeAcls). `None` matches every value.
+
+        Args:
+            resource: The resource type.
+            name: The resource name or prefix, as the ACL states it.
+            pattern: The pattern type. `MATCH` selects every ACL that applies to `name`, including wildcards and
+                prefixes.
+            principal: Such as `User:ann`.
+            operation: The operation.
+
+        Raises:
+            KafkaError: `SECURITY_DISABLED` if the brokers have no authorizer.
+        """
+    def create_acls(self, acls: Sequence[Acl]) -> None:
+        """Create ACLs (CreateAcls). Existing ones are left unchanged.
+
+        Raises:
+            KafkaError: `errors` maps the index of each rejected ACL to its error. The others were created.
+        """
+    def delete_acls(self, acls: Sequence[Acl | AclFilter]) -> int:
+        """Delete the given ACLs, and all that match the given filters (DeleteAcls).
+
+        Returns:
+            The number of deleted ACLs.
+
+        Raises:
+            KafkaError: `errors` maps the index of each rejected entry to its error. The others were applied.
+        """
     def users(self, *names: str) -> dict[str, dict[str, int]]:
-        """The mechanisms of SCRAM users, or of these, with the iterations of each."""
+        """List the SCRAM credentials of the named users, or of all users (DescribeUserScramCredentials).
+
+        Returns:
+            The iteration count by user and mechanism, such as `{"ann": {"SCRAM-SHA-512": 8192}}`.
+
+        Raises:
+            KafkaError: `RESOURCE_NOT_FOUND` if a named user has no credentials.
+        """
     def set_password(self, user: str, password: str, *, mechanism: str = "SCRAM-SHA-512") -> None:
-        """Create a SCRAM user, or change the password. It is not sent: the broker keeps what proves it."""
-    def delete_user(self, user: str, *, mechanism: str = "SCRAM-SHA-512") -> None: ...
+        """Create a SCRAM credential or change its password (AlterUserScramCredentials).
+
+        Args:
+            user: The user name, without `User:`.
+            password: The new password. Only a salted hash is sent.
+            mechanism: `SCRAM-SHA-256` or `SCRAM-SHA-512`.
+
+        Raises:
+            KafkaError: The broker rejected the change.
+        """
+    def delete_user(self, user: str, *, mechanism: str = "SCRAM-SHA-512") -> None:
+        """Delete a user's SCRAM credential for one mechanism (AlterUserScramCredentials).
+
+        Raises:
+            KafkaError: `RESOURCE_NOT_FOUND` if there is no such credential.
+        """
     def quotas(self) -> dict[tuple[tuple[str, str | None], ...], dict[str, float]]:
-        """All quotas by whose they are: `(("user", "ann"), ("client-id", None))`; None is the default of that kind."""
+        """List all client quotas (DescribeClientQuotas).
+
+        Returns:
+            The quota values by entity. An entity is a tuple of (type, name) pairs, such as `(("user", "ann"),
+            ("client-id", None))`, where `None` is the default of that type.
+
+        Raises:
+            KafkaError: The broker rejected the request.
+        """
     def set_quotas(self, entity: Mapping[str, str | None], quotas: Mapping[str, float | None]) -> None:
-        """`set_quotas({"user": "ann"}, {"producer_byte_rate": 1e6})`; None takes a quota back. Raises KafkaError."""
+        """Set or remove quotas of one entity (AlterClientQuotas).
+
+        Args:
+            entity: Names by entity type, such as `{"user": "ann"}`. `None` names the default of that type.
+            quotas: Values by quota name, such as `{"producer_byte_rate": 1e6}` (bytes/s). `None` removes a quota.
+
+        Raises:
+            KafkaError: The entity, a name or a value is invalid.
+        """
 
 class Replicas:
+    """The blocking version of `ottla.client.ReplicasClient`."""
     def elect_leaders(
         self, partitions: Collection[TopicPartition] | None = None, *, unclean: bool = False, timeout_ms: int = 30000
     ) -> Errors:
-        """Have the preferred replicas lead, of these partitions or of all.
+        """Elect the preferred replicas as leaders (ElectLeaders, KIP-460).
 
         Args:
-            unclean: Where no replica of the ISR is alive, have another one lead, which lacks records.
-        Raises: KafkaError, if the request as a whole was refused.
+            partitions: The partitions. `None` means all.
+            unclean: Instead, elect an out-of-sync replica where no in-sync replica is alive. This can lose records.
+            timeout_ms: How long the controller may take.
+
+        Returns:
+            The error of each partition whose election failed.
         """
     def reassign(self, replicas: Mapping[TopicPartition, Sequence[int] | None], *, timeout_ms: int = 30000) -> Errors:
-        """Have other brokers hold partitions; None gives up a reassignment that is under way. Raises: as above."""
+        """Start moving partitions to other brokers (AlterPartitionReassignments, KIP-455).
+
+        Args:
+            replicas: The target broker ids by partition. `None` cancels an ongoing reassignment.
+            timeout_ms: How long the controller may take to accept the request.
+
+        Returns:
+            The error of each rejected partition.
+        """
     def reassignments(self) -> dict[TopicPartition, Reassignment]:
-        """Those under way."""
+        """Return the ongoing reassignments by partition (ListPartitionReassignments, KIP-455)."""
     def log_dirs(self, node_id: int, partitions: Collection[TopicPartition] | None = None) -> list[ReplicaLogDir]:
-        """The replicas on a broker, of these partitions or of all. Raises: KafkaError."""
+        """Return the directories of a broker's replicas, for these partitions or for all (DescribeLogDirs)."""
     def move_to_log_dir(self, node_id: int, partitions: Collection[TopicPartition], path: str) -> Errors:
-        """Have a broker move its replicas of these partitions to another of its log directories."""
+        """Move a broker's replicas to its log directory `path` (AlterReplicaLogDirs, KIP-113).
+
+        Returns:
+            The error of each rejected partition.
+        """
 
 class Cluster:
+    """The blocking version of `ottla.client.ClusterClient`."""
     def features(self) -> dict[str, Feature]:
-        """By name, such as `metadata.version` (KIP-584)."""
+        """Return the supported features by name, such as `metadata.version` (ApiVersions, KIP-584)."""
     def update_features(
         self,
         levels: Mapping[str, int],
@@ -555,29 +1083,57 @@ class Cluster:
         downgrade: Literal["safe", "unsafe"] | None = None,
         validate_only: bool = False,
     ) -> None:
-        """Raise levels, or lower them with `downgrade`. An "unsafe" downgrade may lose metadata."""
+        """Change finalized feature levels (UpdateFeatures, KIP-584).
+
+        Args:
+            levels: The new level by feature name.
+            downgrade: Required to lower a level. An `"unsafe"` downgrade may lose metadata.
+            validate_only: Check the request without applying it.
+        """
     def describe_quorum(self) -> QuorumDescription:
-        """The controllers, and how far each has replicated the metadata log."""
+        """Return the voters and observers of the metadata log, with their progress (DescribeQuorum)."""
     def add_voter(self, node_id: int, directory_id: uuid.UUID, listeners: Mapping[str, tuple[str, int]]) -> None:
-        """Add a controller to the quorum (KIP-853). `listeners` has host and port by the listener's name."""
-    def remove_voter(self, node_id: int, directory_id: uuid.UUID) -> None: ...
+        """Add a controller to the quorum (AddRaftVoter, KIP-853).
+
+        Args:
+            node_id: The controller's node id.
+            directory_id: The id of its metadata directory; see `QuorumDescription.directory_id`.
+            listeners: Its host and port by listener name.
+        """
+    def remove_voter(self, node_id: int, directory_id: uuid.UUID) -> None:
+        """Remove the controller with this node id and directory id from the quorum (RemoveRaftVoter, KIP-853)."""
     def unregister_broker(self, node_id: int) -> None:
-        """Forget a broker that is gone for good. Its replicas are not reassigned."""
+        """Unregister a permanently stopped broker (UnregisterBroker). Its replicas are not reassigned."""
 
 class Tokens:
+    """The blocking version of `ottla.client.TokensClient`."""
     def create(
         self, *, owner: str | None = None, renewers: Collection[str] = (), max_lifetime_ms: int = -1
     ) -> DelegationToken:
-        """Without an `owner` the token is the caller's. -1 takes the broker's lifetime."""
+        """Create a token (CreateDelegationToken).
+
+        Args:
+            owner: The principal that the token authenticates (KIP-373). The default is the caller.
+            renewers: Other principals that may renew it.
+            max_lifetime_ms: Upper bound for renewals. -1 uses the broker's setting.
+        """
     def describe(self, *owners: str) -> list[DelegationToken]:
-        """The tokens of these owners, or all that the caller may see."""
+        """Return the tokens of these owners, or all that the caller may see (DescribeDelegationToken)."""
     def renew(self, hmac: bytes, *, period_ms: int = -1) -> int:
-        """Returns when the token expires now. -1 takes the broker's period."""
+        """Extend a token by `period_ms` from now; -1 uses the broker's setting (RenewDelegationToken).
+
+        Returns:
+            The new expiry time in Unix milliseconds.
+        """
     def expire(self, hmac: bytes, *, after_ms: int = -1) -> int:
-        """Returns when the token expires now. -1 ends it at once."""
+        """Expire a token `after_ms` from now; -1 expires it immediately (ExpireDelegationToken).
+
+        Returns:
+            The new expiry time in Unix milliseconds.
+        """
 
 class Admin:
-    """`with Admin("localhost:9092") as admin: admin.topics.list_topics()`; see `ottla.client.Admin`."""
+    """The blocking version of `ottla.client.Admin`. Use it in a `with` block."""
 
     topics: Topics
     configs: Configs
@@ -593,7 +1149,7 @@ class Admin:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None: ...
     def statistics(self) -> ClientStatistics:
-        """Connections and requests of this client so far."""
+        """Return the client's open connections and request counts."""
     def __init__(
         self,
         bootstrap_servers: str | Sequence[str] | Mapping[str, object],
@@ -601,7 +1157,27 @@ class Admin:
         client_id: str = "ottla-admin",
         request_timeout_ms: int = 30000,
         **security: Unpack[SecuritySettings],
-    ) -> None: ...
-    def describe_cluster(self) -> ClusterDescription: ...
+    ) -> None:
+        """Configure the client. It connects on the first request.
+
+        Args:
+            bootstrap_servers: `"host:port,..."`, a list of addresses, or a mapping of Kafka properties.
+            client_id: Identifies the client in broker logs and quotas.
+            request_timeout_ms: Upper bound for a request, including retries.
+            **security: TLS and SASL settings; see `SecuritySettings`.
+
+        Raises:
+            ValueError: A setting is unknown or invalid.
+        """
+    def describe_cluster(self) -> ClusterDescription:
+        """Return the cluster id, the controller and the live brokers (DescribeCluster, KIP-700).
+
+        Raises:
+            KafkaError: The broker rejected the request.
+        """
     def describe_log_dirs(self) -> list[LogDirDescription]:
-        """All log directories of all brokers."""
+        """Return the log directories of all live brokers, ordered by broker id (DescribeLogDirs).
+
+        Raises:
+            ConnectionLost: A broker did not respond.
+        """

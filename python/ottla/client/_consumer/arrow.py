@@ -26,7 +26,7 @@ _HAS_PYARROW: Final = find_spec("pyarrow") is not None
 
 @functools.cache
 def load_pyarrow() -> Any:
-    """Raises: ModuleNotFoundError that says how to install it."""
+    """Import pyarrow, or raise `ModuleNotFoundError` with installation advice."""
     with needs_extra("arrow", "this call"):
         import pyarrow.json
 
@@ -37,9 +37,8 @@ def record_batch(records: RecordSlice, schema: Any = None) -> Any:
     """Records of one topic as a `pyarrow.RecordBatch`, whose metadata name the topic.
 
     Args:
-        schema: Of JSON objects in the values, which become the columns instead. No value, or a field that is missing,
-            is null.
-    Raises: ValueError (a value is no JSON, or does not fit the schema).
+        schema: For JSON object values, whose fields become the columns. A null value or missing field is null.
+    Raises: ValueError (a value is not JSON, or does not fit the schema).
     """
     pa = load_pyarrow()
     if schema is None:
@@ -62,7 +61,7 @@ def record_batch(records: RecordSlice, schema: Any = None) -> Any:
 
 
 def longest_valid(raw: RecordSlice, schema: Any) -> tuple[Any, list[ConsumerRecord], Exception | None]:
-    """A batch of leading records that convert, and the rest; or None, all records, and the error of the first."""
+    """Convert a valid prefix, and return it with the rest; or `None`, all records and the first one's error."""
     if schema is None and not _HAS_PYARROW:
         return raw, [], None
     rest: list[ConsumerRecord] = []
@@ -78,11 +77,7 @@ def longest_valid(raw: RecordSlice, schema: Any) -> tuple[Any, list[ConsumerReco
 
 
 def producer_records(data: Any, topic: str | None) -> Iterator[object]:
-    """The records in a table, a batch or a stream of Arrow, whoever made it.
-
-    `key`, `value`, `partition`, `timestamp`, `headers` and `topic` are what they say. Without a `value` the other
-    columns become a JSON object.
-    """
+    """Yield the records of any Arrow table, batch or stream; see `Producer.send_arrow`."""
     pa = load_pyarrow()
     batches = pa.RecordBatchReader.from_stream(data) if hasattr(data, "__arrow_c_stream__") else [pa.record_batch(data)]
     for batch in batches:
@@ -118,7 +113,7 @@ def _bytes(value: Any) -> bytes | None:
 
 
 def _as_text(value: object) -> str:
-    """What JSON has no type for. Bytes become Base64, as in Kafka Connect."""
+    """Convert a value that JSON lacks to text. Bytes become Base64, as in Kafka Connect."""
     return base64.b64encode(value).decode() if isinstance(value, bytes) else str(value)
 
 

@@ -1,7 +1,7 @@
-"""SHELL. Fetches for a consumer: one request a broker at a time, for all partitions with nothing left in the buffer.
+"""A consumer's fetches: one request per broker at a time, for all partitions whose buffer is empty.
 
-Before a partition is read from a new leader, its position is checked: a leader that was elected without having all of
-the log has other records there, or none (KIP-320).
+Before reading from a new leader, the position is validated, because an unclean election may have truncated the log
+(KIP-320).
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from ottla.client._network.thread import Tasks, log
 from ottla.errors import ErrorCode, KafkaError
 
 FETCH_VERSION_MAX = 12
-"""Topics by name; from 13 on they go by id."""
+"""The last version that identifies topics by name."""
 HELD_WAIT_MS = 20
-"""So long a fetch waits at a broker whose other partitions are held back: they may need it again at any time."""
+"""Maximum fetch wait at a broker whose other partitions are held back and may need a fetch at any time."""
 PREFERRED_REPLICA_MS = 300_000
-"""So long a replica is read from that the leader has named, before the leader is asked again."""
+"""How long to read from a preferred replica before checking with the leader again."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,17 +67,15 @@ class Fetcher:
         self._fetching: set[int] = set()
         self._sessions: dict[int, FetchSession] = {}
         self._preferred: dict[TopicPartition, tuple[int, float]] = {}
-        """Replicas that leaders have named (KIP-392), and until when to read from them."""
+        """Each partition's preferred read replica (KIP-392) and its expiry time."""
         self.trouble: KafkaError | None = None
-        """What a leader said last instead of records."""
+        """The last fetch error."""
 
     def start(self, *, include_buffered: bool = True) -> None:
-        """Fetch for all partitions that need it, beside the caller.
+        """Start background fetches for all partitions that need one.
 
-        A fetch does not wait at a broker whose other partitions have records in the buffer: they need it again soon.
-
-        Args:
-            beside_buffered: Whether such brokers are asked at all.
+        A fetch does not wait at a broker whose other partitions have buffered records, because they need a fetch soon.
+        Such brokers are skipped unless `include_buffered` is set.
         """
         view = self._network.view
         buffered: set[int | None] = set()
@@ -110,7 +108,7 @@ class Fetcher:
                 self._tasks.start_soon(self._fetch, node_id, partitions, min(wait_ms, self._options.max_wait_ms))
 
     def _node(self, partition: TopicPartition, leader: int) -> int:
-        """Whom to read from."""
+        """Return the node to fetch from."""
         node_id, until_s = self._preferred.get(partition, (leader, 0.0))
         if until_s > time.monotonic() and node_id in self._network.view.brokers:
             return node_id
@@ -126,7 +124,7 @@ class Fetcher:
             if at in self._subscription.partitions
         }
         if any(at in session.known and self._subscription.partitions[at].high_watermark < 0 for at in wanted):
-            session.on_lost()  # assigned anew: the session would not repeat its high watermark
+            session.on_lost()  # reassigned: the session would not repeat its high watermark
         request = session.request(
             wanted,
             max_wait_ms=wait_ms,
@@ -164,7 +162,7 @@ class Fetcher:
         await anyio.sleep(RETRY_BACKOFF_MS / 1000)
 
     def _on_fetched(self, response: FetchResponse, wanted: dict[TopicPartition, FetchPosition]) -> bool:
-        """Returns False if the response has errors and no records. Raises: KafkaError, if an error will not pass."""
+        """Buffer a response. Returns `False` if it has only errors. Raises non-retriable errors."""
         self.trouble, has_records = None, False
         if response.error_code is not ErrorCode.NONE:
             self.trouble = KafkaError(response.error_code, f"Fetch: {response.error_code.name}")
@@ -197,10 +195,10 @@ class Fetcher:
         return has_records or self.trouble is None
 
     def _on_rejected(self, partition: TopicPartition, code: ErrorCode) -> None:
-        """Raises: KafkaError, if that will not pass."""
+        """Handle a partition's error, and raise it if it is not retriable."""
         was_preferred = self._preferred.pop(partition, None) is not None
         if was_preferred and code is ErrorCode.OFFSET_OUT_OF_RANGE:
-            return  # the replica may be behind: the leader knows
+            return  # the replica may be lagging: retry at the leader
         self.trouble = KafkaError(code, f"{partition}: {code.name}")
         if self._subscription.on_fetch_error(partition, code, self._options.reset):
             self._on_stale_metadata()
@@ -209,7 +207,7 @@ class Fetcher:
             log.warning(text, partition, self._subscription.state(partition).fetch_offset, self._options.reset.value)
 
     async def _validate(self, leader: int, partitions: list[TopicPartition]) -> None:
-        """Ask a new leader whether its log has what was read of the old one's."""
+        """Check that a new leader's log contains the records read from the previous leader."""
         topics: dict[str, list[OffsetForLeaderPartition]] = {}
         epochs = {at: self._network.view.leader_epoch(at) for at in partitions}
         states = self._subscription.partitions

@@ -1,4 +1,4 @@
-"""SHELL. How a consumer enters its group: by the newest protocol that it may use and the broker has."""
+"""Joins a group with the newest protocol that both the settings and the broker allow."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class GroupOptions:
 
 
 def chosen_assignors(assignors: Sequence[Assignor | str] | None) -> tuple[Assignor, ...]:
-    """Raises: ValueError."""
+    """Resolve assignor names. Raises `ValueError` for an unknown one."""
     found = []
     for assignor in assignors or (RANGE, COOPERATIVE_STICKY):
         if not isinstance(assignor, Assignor) and assignor not in ASSIGNORS:
@@ -56,7 +56,7 @@ async def enter_group(
     on_news: Callable[[KafkaError | None], None],
     on_revoked: Callable[[Collection[TopicPartition]], Awaitable[None]],
 ) -> Member:
-    """Returns: A member whose heartbeats `tasks` sends. Raises: KafkaError."""
+    """Create a member whose heartbeats run in `tasks`. Raises `KafkaError`."""
     member: Member
     if options.protocol != "classic":
         member = ConsumerMember(

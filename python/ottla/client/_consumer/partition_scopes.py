@@ -1,4 +1,4 @@
-"""SHELL. Work on a partition ends before another member gets it."""
+"""Cancel scopes that stop the work on a partition before it is reassigned."""
 
 from __future__ import annotations
 

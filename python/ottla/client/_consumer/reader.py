@@ -1,9 +1,9 @@
-"""SHELL. The half of a consumer that runs on the client thread: metadata, group, positions, commits.
+"""The part of a consumer that runs on the client thread: metadata, membership, positions and commits.
 
-Only `poll` starts a rebalance or an automatic commit, because only then are the earlier records known to be processed.
-Both go on when `poll` has returned. During a rebalance the consumer hands out nothing.
+Only `poll` starts a rebalance or an automatic commit, because only then are earlier records known to be processed. Both
+continue after `poll` returns. During a rebalance the consumer returns no records.
 
-Application threads call the plain methods under the client thread's lock.
+Application threads call the synchronous methods under the client thread's lock.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from ottla.errors import ErrorCode, FencedError, KafkaError
 
 CLOSE_TIMEOUT_MS = 5_000
 CLOSE_TIMEOUT_AFTER_ERROR_MS = 1_000
-"""How long leaving may take, and how long after an exception or while brokers do not answer."""
+"""The shorter limit for closing after an exception, or while brokers are unreachable."""
 
 Offsets = Mapping[TopicPartition, OffsetAndMetadata]
 
@@ -72,10 +72,10 @@ class Reader:
         self.wakeup: Signal = Signal()
         """Wakes `poll`."""
         self.wants_poll: bool = False
-        """Tells an iteration to poll before its next record."""
+        """Makes an iteration poll before its next record."""
         self.auto_commit: bool = options.enable_auto_commit and options.group_id is not None
         self._topics: list[str] | None = None
-        """The subscription; None: partitions are assigned by hand."""
+        """The subscription, or `None` with manual assignment."""
         self._member: Member | None = None
         self._losses = 0
         """The member's losses at the time of the assignment."""
@@ -123,7 +123,7 @@ class Reader:
         self.wakeup.notify()
 
     def on_poll(self) -> bool:
-        """The application has processed all it got. Returns whether it may take more. Raises what went wrong."""
+        """Note that all returned records are processed, and return whether more may be taken. Raises pending errors."""
         self._last_poll_ms = at_ms = now_ms()
         if self._error is not None:
             error, self._error = self._error, None
@@ -153,7 +153,7 @@ class Reader:
         return self._member.identity if self._member is not None else (-1, "", None)
 
     def check_membership(self) -> None:
-        """Raises FencedError if the group has dropped this member. Without a member id, no broker would refuse it."""
+        """Raise `FencedError` if the member was evicted. Brokers may accept a commit without a member id."""
         if self._has_lost():
             text = f"group {self._options.group_id!r} evicted this consumer, and other members may own its partitions"
             raise FencedError(ErrorCode.UNKNOWN_MEMBER_ID, f"{text}: poll more often, or raise max_poll_interval_ms")
@@ -262,7 +262,7 @@ class Reader:
             await self._commit_quietly(subscription.positions())
         await member.join()
         if self._has_lost():
-            # Committed offsets rule, also for partitions that come back: another member may have read on.
+            # Restart from committed offsets, even for regained partitions: others may have advanced them.
             losses = member.losses
             await self._on_revoked(list(subscription.partitions))
             self._losses = losses
@@ -271,7 +271,7 @@ class Reader:
 
     async def _on_revoked(self, partitions: Collection[TopicPartition]) -> None:
         await self._scopes.end(partitions)
-        async with self._committing:  # commits that are under way come first
+        async with self._committing:  # commits in flight come first
             self._subscription.revoke(partitions)
 
     def _idle_ms(self) -> int:
@@ -286,7 +286,7 @@ class Reader:
         with anyio.move_on_after(limit_s):
             await asyncio.sleep(0)  # a task of `commit_soon` takes its place in the queue
             await self._commit_quietly(self._subscription.positions() if self.auto_commit and not has_failed else {})
-        await self._tasks.aclose()  # a rebalance under way must not join again
+        await self._tasks.aclose()  # a rebalance in progress must not rejoin
         if self._member is not None:
             with suppress(KafkaError), anyio.move_on_after(limit_s):
                 await self._member.leave()
@@ -324,7 +324,7 @@ class Reader:
             try:
                 await self._commit_once(offsets)
             except KafkaError as error:
-                # The group went on in this moment: a heartbeat says to where.
+                # The epoch has just advanced: a heartbeat fetches the new one.
                 if error.code is not ErrorCode.STALE_MEMBER_EPOCH or self._member is None:
                     raise
                 await self._member.catch_up(epoch)

@@ -1,4 +1,4 @@
-"""SHELL. One connection to one broker: negotiates versions, then many callers share it."""
+"""One multiplexed connection to one broker, with version negotiation and authentication."""
 
 from __future__ import annotations
 
@@ -24,18 +24,18 @@ if TYPE_CHECKING:
     from ottla.client._network.security import Security
 
 NEXT_CANDIDATE_S = 1.0
-"""So long a silent address keeps the client from trying the next one."""
+"""How long to wait for one address before also trying the next."""
 _VERSIONS_MIN = {ApiKey.PRODUCE: 3, ApiKey.OFFSET_FETCH: 8}
-"""Earlier versions have another layout than this client fills in. OffsetFetch 8 came with Kafka 3.0."""
+"""Earlier versions have a layout that this client does not support. OffsetFetch 8 needs Kafka 3.0."""
 REAUTHENTICATE_FRACTION = 0.85
-"""Of a session's lifetime; then the client proves again who it is, as Java's do."""
+"""Re-authenticate after this fraction of the session lifetime, as Java's clients do."""
 LOAN_S = 1.0
-"""A connection looks so often whether its borrower has written a request that is not answered."""
+"""Interval at which a connection checks whether its borrower has a request in flight."""
 SOFTWARE_NAME, SOFTWARE_VERSION = "ottla", "0.1.0"
 
 
 OnResponse = Callable[[Any], None]
-"""Gets the response, or a ConnectionLost."""
+"""Receives the response, or a `ConnectionLost`."""
 
 
 class Borrower(Protocol):
@@ -49,10 +49,10 @@ class Borrower(Protocol):
         """The descriptor may be written to until `end`. The first request has this header."""
 
     def receive(self, socket: int, data: bytes) -> OnResponse | None:
-        """Take bytes that are one whole response without an error, and return what to call next. None: they are not."""
+        """Consume one complete, successful response and return the follow-up callback; otherwise `None`."""
 
     def end(self, socket: int) -> tuple[OnResponse, float, bytes] | None:
-        """If it has written: who gets the response, the seconds since, and the bytes that are still to be written."""
+        """End the loan. For a request in flight, return its callback, its age in seconds, and its unwritten bytes."""
 
 
 async def await_response(submit: Callable[[OnResponse], None]) -> Any:
@@ -76,13 +76,13 @@ class Connection(asyncio.BufferedProtocol):
         self._pending: deque[tuple[ApiKey, float, OnResponse]] = deque()
         """API, time limit in milliseconds and receiver of each request."""
         self._deadline_s = math.inf
-        """Of the oldest request. Its time counts from the response before it."""
+        """The deadline of the oldest request, counted from the previous response."""
         self._timer: asyncio.TimerHandle | None = None
         self.versions: dict[int, tuple[int, int]] = {}
         self.is_closed: bool = False
         self._reason = ""
         self._response_count = 0
-        """Requests, since the versions are known."""
+        """Responses received since version negotiation."""
         self._must_flush = False
         self._security: Security | None = None
         self._authenticating = asyncio.Lock()
@@ -110,7 +110,7 @@ class Connection(asyncio.BufferedProtocol):
         return not self.is_closed and self._loop.time() < self._authenticate_again_s
 
     def submit(self, api: ApiKey, version: int, message: Any, timeout_ms: float, on_response: OnResponse) -> None:
-        """Send a request. A response that is late ends the connection. Raises ConnectionLost."""
+        """Send a request. A timeout closes the connection. Raises `ConnectionLost`."""
         if self.is_closed:
             raise ConnectionLost(self._reason)
         self.reclaim()
@@ -135,7 +135,7 @@ class Connection(asyncio.BufferedProtocol):
             self._loan_timer = self._loop.call_later(min(LOAN_S, borrower.timeout_ms / 1000), self._renew_loan)
 
     def reclaim(self) -> None:
-        """End the loan, if there is one. The borrower's request becomes one like any other."""
+        """End any loan. The borrower's request in flight becomes an ordinary request."""
         borrower, self._borrower = self._borrower, None
         if borrower is not None and (written := borrower.end(self._socket)) is not None:
             on_response, waited_s, rest = written
@@ -172,7 +172,7 @@ class Connection(asyncio.BufferedProtocol):
         try:
             lifetime_ms = await security.authenticate(self._name, partial(self._request, timeout_ms=timeout_ms))
         except BaseException:
-            self.close()  # the broker takes nothing else in the middle of an exchange
+            self.close()  # the broker accepts no other request during the exchange
             raise
         self._security = security
         self._authenticate_again_s = self._loop.time() + REAUTHENTICATE_FRACTION * (lifetime_ms or math.inf) / 1000
@@ -185,7 +185,7 @@ class Connection(asyncio.BufferedProtocol):
                     await self.authenticate(self._security, timeout_ms)
 
     async def negotiate(self, timeout_ms: float) -> None:
-        """Learn the versions that the broker speaks (ApiVersions, down to version 0 for an old one)."""
+        """Fetch the broker's API versions, falling back to ApiVersions 0 for old brokers."""
         message = ApiVersionsRequest(client_software_name=SOFTWARE_NAME, client_software_version=SOFTWARE_VERSION)
         request = partial(self._request, ApiKey.API_VERSIONS, message, timeout_ms=timeout_ms)
         response: ApiVersionsResponse = await request(version=4)
@@ -196,7 +196,7 @@ class Connection(asyncio.BufferedProtocol):
         self._response_count = 0
         self.versions = {k.api_key: (k.min_version, k.max_version) for k in response.api_keys}
         if ApiKey.PRODUCE in self.versions:
-            self.version(ApiKey.PRODUCE)  # refuses a broker from before record batches (Kafka 0.11)
+            self.version(ApiKey.PRODUCE)  # rejects brokers that predate record batches (Kafka 0.11)
 
     @property
     def waiting_s(self) -> float:
@@ -238,7 +238,7 @@ class Connection(asyncio.BufferedProtocol):
             api, timeout_ms, _ = self._pending[0]
             self._fail(f"{self._name}: {api.name} timed out after {timeout_ms} ms")
 
-    # asyncio's calls
+    # asyncio protocol callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -276,7 +276,7 @@ class Connection(asyncio.BufferedProtocol):
 
 
 async def first_connection(candidates: Sequence[Callable[[], Awaitable[Connection]]]) -> Connection:
-    """Try the candidates in turn; a silent one stays in the race while the next starts. Raises the last error."""
+    """Race the candidates with staggered starts. If all fail, raise the most informative error."""
     if len(candidates) == 1:
         return await candidates[0]()
     waiting, running = deque(candidates), set[asyncio.Future[Connection]]()
@@ -297,7 +297,7 @@ async def first_connection(candidates: Sequence[Callable[[], Awaitable[Connectio
                     return attempt.result()
                 except (ConnectionLost, OSError) as error:
                     errors.append(error)
-        # An address at which something answered says more than one that refused.
+        # An error from a peer is more informative than a refused connection.
         raise max(reversed(errors), key=lambda error: not isinstance(error, OSError))
     finally:
         for attempt in running:
@@ -308,9 +308,11 @@ async def first_connection(candidates: Sequence[Callable[[], Awaitable[Connectio
 async def open_connection(
     host: str, port: int, *, client_id: str, timeout_ms: int, security: Security | None = None
 ) -> Connection:
-    """Connect, negotiate, authenticate.
+    """Connect, negotiate versions and authenticate.
 
-    Raises: ConnectionLost (NotKafka: it is of no use to try again), KafkaError (one side does not trust the other).
+    Raises:
+        ConnectionLost: The broker is unreachable; `NotKafka` if the peer is not a broker.
+        KafkaError: TLS verification or authentication failed.
     """
 
     def factory() -> Connection:
@@ -345,7 +347,7 @@ async def open_connection(
 
 
 async def _explain(host: str, port: int, lost: ConnectionLost, security: Security | None) -> None:
-    """Why the first request was not answered. Raises: NotKafka, KafkaError (the broker does not know this client)."""
+    """Raise a specific error if the failed first request is due to the protocol or the client certificate."""
     if security is not None and security.context is not None:
         if "certificate" in str(lost).lower() or "unknown ca" in str(lost).lower():
             text = f"{host}:{port} does not accept the client's certificate (ssl_certificate_location): {lost}"
@@ -358,7 +360,7 @@ async def _explain(host: str, port: int, lost: ConnectionLost, security: Securit
 
 
 def _text(error: BaseException) -> str:
-    """What the system says, without what event loops put in its place."""
+    """Return the operating system's error text, which event loops replace with their own."""
     if isinstance(error, OSError) and error.strerror:
         return os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror
     return str(error) or "timed out"

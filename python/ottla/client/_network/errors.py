@@ -6,7 +6,7 @@ from ottla.errors import ErrorCode, KafkaError
 
 
 class ConnectionLost(KafkaError):
-    """The broker went away, or never was there. A request under way may or may not have been carried out."""
+    """A broker is unreachable or did not respond. A request in flight may or may not have been applied."""
 
     def __init__(self, message: str) -> None:
         super().__init__(ErrorCode.NETWORK_EXCEPTION, message)
@@ -16,6 +16,6 @@ class ConnectionLost(KafkaError):
 
 
 class NotKafka(ConnectionLost):
-    """What listens there speaks something else, and will go on to do so."""
+    """The peer speaks another protocol, so retrying cannot help."""
 
     retriable = False

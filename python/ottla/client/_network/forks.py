@@ -1,4 +1,4 @@
-"""A client of the parent process raises in a forked child: both would write into the same connections."""
+"""Fork safety: an inherited client raises in the child, because both processes would write to its connections."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from weakref import WeakSet
 
 
 class ForkedClient(RuntimeError):
-    """A client was used in a forked child that did not make it."""
+    """A client that was opened in the parent process was used in a forked child."""
 
 
 class Inherited(Protocol):
-    """What is told in a forked child that it is a copy."""
+    """An object that is notified in a forked child."""
 
     def on_forked(self) -> None: ...
 
@@ -26,7 +26,7 @@ def watch(client: Inherited) -> None:
 
 
 def raise_forked(*_: object) -> NoReturn:
-    """Raises: ForkedClient."""
+    """Raise `ForkedClient`."""
     raise ForkedClient("this client was opened before the process was forked: create a new one in the child")
 
 

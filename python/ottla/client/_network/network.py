@@ -1,4 +1,4 @@
-"""SHELL. All connections of one client: to the bootstrap servers first, then to brokers by node id."""
+"""All connections of one client: to the bootstrap servers first, then to brokers by node id."""
 
 from __future__ import annotations
 
@@ -33,29 +33,28 @@ T = TypeVar("T")
 BOOTSTRAP_NODE = -1
 RETRY_BACKOFF_MS = 100
 RETRY_BACKOFF_MIN_MS = 10
-"""The first pause of `retrying`: a new topic or the end of a transaction is there within milliseconds."""
+"""The first delay of `retrying`. Topic creation and transaction completion take milliseconds."""
 RETRY_BACKOFF_MAX_MS = 1_000
 LONG_POLLS: Final = frozenset({ApiKey.FETCH, ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP, ApiKey.SHARE_FETCH})
-"""Requests that a broker answers when something happens. It answers a connection in order: each of these kinds has one
-of its own, so that nothing else waits behind it."""
+"""Requests that can wait at the broker. Responses are ordered, so each type gets a dedicated connection."""
 LOOKUPS: Final = frozenset({ApiKey.METADATA, ApiKey.FIND_COORDINATOR})
-"""Any broker answers these at once. A silent broker gets a third of the time limit, which leaves time for another."""
+"""Any broker serves these immediately. Each attempt gets a third of the timeout, leaving time for other brokers."""
 OVERDUE_S: Final = 2.0
-"""While a response takes longer, the client asks other brokers this often whether the cluster still has that broker."""
+"""When a response takes longer than this, the client checks with other brokers whether its broker is fenced."""
 
 
 class ClosedClient(RuntimeError):
-    """A client was used before or after its block."""
+    """A client was used outside its `async with` or `with` block."""
 
 
 class InvalidServers(ValueError):
-    """A text that names no bootstrap server."""
+    """The bootstrap servers are not a list of `host:port` addresses."""
 
 
 def parse_servers(servers: str | Sequence[str]) -> list[tuple[str, int]]:
-    """`host:port[,host:port]` or a list of them; IPv6 in brackets. Raises InvalidServers.
+    """Parse `host:port[,host:port]` or a list of addresses. Raises `InvalidServers`.
 
-    As in Kafka `PLAINTEXT://` may stand before it, which is how listeners are written.
+    IPv6 hosts are in brackets. As in Kafka, a `PLAINTEXT://` prefix is accepted.
     """
     parts = servers.split(",") if isinstance(servers, str) else list(servers)
     found = []
@@ -74,29 +73,31 @@ def parse_servers(servers: str | Sequence[str]) -> list[tuple[str, int]]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestStatistics:
-    """Requests of one API so far. The seconds include the waiting of those that wait for something to happen."""
+    """Request counts and latencies of one API. Times include waiting at the broker, as in a long poll."""
 
     count: int
     failed: int
-    """Without an answer."""
+    """Requests that received no response."""
     seconds: float
     seconds_max: float
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientStatistics:
-    """What a client has done so far."""
+    """A snapshot of a client's connections and requests."""
 
     connections: int
-    """Open now."""
+    """The number of open connections."""
     requests: Mapping[str, RequestStatistics]
-    """By API, such as FETCH."""
+    """By API name, such as `"FETCH"`."""
 
 
 def read_security(settings: SecuritySettings, servers: Sequence[tuple[str, int]]) -> Security | None:
-    """What connections need for TLS and SASL; None: nothing. Without any setting, the environment decides.
+    """Build the TLS and SASL configuration; from the environment if there are no settings.
 
-    Raises: ValueError, OSError (a file of certificates).
+    Raises:
+        ValueError: The settings are invalid.
+        OSError: A certificate file cannot be read.
     """
     if not settings:
         return default_security(servers)
@@ -106,7 +107,10 @@ def read_security(settings: SecuritySettings, servers: Sequence[tuple[str, int]]
 
 
 class Network:
-    """Connections by node, the metadata view, and retries. Its coroutines may be awaited on any event loop."""
+    """A client's connections, cached metadata (`view`) and retry logic. Get it from `client.network`.
+
+    Its coroutines may be awaited on any event loop.
+    """
 
     def __init__(
         self,
@@ -125,26 +129,27 @@ class Network:
         self._opening: dict[tuple[int, ApiKey | None], asyncio.Lock] = {}
         self._coordinators: dict[tuple[int, str], int] = {}
         self._lost_nodes: set[int] = set()
-        self._is_refreshing_after_disconnect = False
         """Brokers that failed a request: they may have lost their partitions, or have a new address."""
+        self._is_refreshing_after_disconnect = False
         self.trouble: ConnectionLost | None = None
-        """Why the last request was not answered; None when it was."""
+        """Why the last request received no response, or `None` if it received one."""
         self._calls: dict[ApiKey, list[float]] = {}
-        """Requests, failures, seconds in all and at most."""
+        """By API: requests, failures, total seconds and maximum seconds."""
         self._is_inherited = self._is_closed = False
         self._tasks = Tasks(lambda error: log.error("watching brokers failed", exc_info=error))
         self._is_watching = False
         self._advertised: set[tuple[str, int]] = set()
         """Addresses that were in the metadata. A bootstrap server may have another."""
         self._connecting: dict[anyio.CancelScope, tuple[tuple[str, int], float]] = {}
-        """Where to, and since when."""
+        """The address and start time of each connection attempt."""
         watch(self)
 
     def on_forked(self) -> None:
+        """Disable the copy of this object in a forked child. Called automatically."""
         self._is_inherited = True
 
     def is_transient(self, error: Exception) -> bool:
-        """Whether a consumer rides an error out. If no broker has ever answered, the address may be wrong."""
+        """Return whether a consumer should keep retrying. Not before any connection: the address may be wrong."""
         return isinstance(error, KafkaError) and error.retriable and bool(self._connections)
 
     def _check_open(self) -> None:
@@ -154,13 +159,13 @@ class Network:
             raise ClosedClient(f"{self.client_id} is used outside its `async with` block (or `with` block)")
 
     def ready(self, node_id: int, api: ApiKey | None) -> Connection | None:
-        """The connection for `submit`, if it is open and logged in."""
+        """Return the connection for `submit` if it is open and authenticated."""
         connection = self._connections.get((node_id, api if api in LONG_POLLS else None))
         return connection if connection is not None and connection.is_ready else None
 
     @on_client_thread
     async def connection(self, node_id: int, api: ApiKey | None = None) -> Connection:
-        """The connection to a node for requests of this kind, opened on first use. Raises ConnectionLost."""
+        """Return the connection to a node for this API, opening it on first use. Raises `ConnectionLost`."""
         self._check_open()
         key = (node_id, api if api in LONG_POLLS else None)
         try:
@@ -185,7 +190,7 @@ class Network:
         broker = self.view.brokers.get(node_id)
         if broker is None:
             raise ConnectionLost(f"broker {node_id} is not known")
-        is_alone = len(self.view.brokers) == 1  # in a cluster, metadata must not wait behind a stuck request
+        is_alone = len(self.view.brokers) == 1  # in a cluster, a stuck request must not delay metadata
         if (
             is_alone
             and api not in LONG_POLLS
@@ -232,14 +237,14 @@ class Network:
         version_max: int | None = None,
         timeout_ms: int | None = None,
     ) -> None:
-        """`send` without a task, on the client thread. Raises KafkaError; `on_answer` is not called then."""
+        """Like `send`, but with a callback, on the client thread. If it raises `KafkaError`, there is no callback."""
         if timeout_ms is None:
             timeout_ms = self._lookup_timeout_ms() if api in LOOKUPS else self.request_timeout_ms
         count = partial(self.on_response, node_id, api, time.monotonic(), on_response)
         connection.submit(api, connection.version(api, at_most=version_max), message, timeout_ms, count)
 
     def on_response(self, node_id: int, api: ApiKey, began_s: float, then: OnResponse, response: Any) -> None:
-        """Count a request that began at `time.monotonic()` seconds, and pass its answer on."""
+        """Record statistics for a request that began at monotonic time `began_s`, and forward its response."""
         calls = self._calls.get(api) or self._calls.setdefault(api, [0, 0, 0.0, 0.0])
         took_s = time.monotonic() - began_s
         calls[0] += 1
@@ -256,7 +261,22 @@ class Network:
     async def send(
         self, node_id: int, api: ApiKey, message: Any, *, version_max: int | None = None, timeout_ms: int | None = None
     ) -> Any:
-        """One request to one node, once. Raises ConnectionLost (also when it times out), KafkaError."""
+        """Send one request to one node, without retries.
+
+        Args:
+            node_id: A broker in `view`, or -1 for any broker.
+            api: The request type.
+            message: The request.
+            version_max: Upper bound for the negotiated version.
+            timeout_ms: The default is `request_timeout_ms`, or a third of it for lookups in a cluster.
+
+        Returns:
+            The response. The caller checks its error codes.
+
+        Raises:
+            ConnectionLost: The connection failed or the request timed out.
+            KafkaError: Authentication failed, or the broker does not support the API.
+        """
         self._check_open()
         connection = self.ready(node_id, api) or await self.connection(node_id, api)
         return await await_response(
@@ -264,6 +284,7 @@ class Network:
         )
 
     def statistics(self) -> ClientStatistics:
+        """Return the open connections and request counts."""
         return ClientStatistics(
             connections=len({id(one) for one in self._connections.values() if not one.is_closed}),
             requests={
@@ -273,15 +294,22 @@ class Network:
         )
 
     async def send_any(self, api: ApiKey, message: Any, *, version_max: int | None = None) -> Any:
-        """One request to whichever broker answers, tried again while connections fail."""
+        """Like `send`, but to any broker, retrying connection failures for up to `request_timeout_ms`."""
         return await self.retrying(lambda: self.send(BOOTSTRAP_NODE, api, message, version_max=version_max))
 
     async def retrying(self, call: Callable[[], Awaitable[T]], *, timeout_ms: int | None = None, silent: str = "") -> T:
-        """Repeat while retriable errors come, for `timeout_ms` at most, also if calls retry by themselves.
+        """Await `call()` until it succeeds, retrying retriable errors with exponential backoff.
 
         Args:
-            silent: Stands before the text of the error that says that nothing at all came.
-        Raises: KafkaError: the first that is not retriable, or the last one when the time is up.
+            call: One attempt.
+            timeout_ms: Upper bound for all attempts, including nested retries. The default is `request_timeout_ms`.
+            silent: The message prefix if the time runs out without any response.
+
+        Returns:
+            The result of the successful attempt.
+
+        Raises:
+            KafkaError: The first non-retriable error, or the last error when the time runs out.
         """
         limit_ms = self.request_timeout_ms if timeout_ms is None else timeout_ms
         last: KafkaError | None = None
@@ -308,23 +336,24 @@ class Network:
     async def _refresh_after_disconnect(self) -> None:
         lost, self._lost_nodes = self._lost_nodes, set()
         topics = self.view.topics.values()
-        self._is_refreshing_after_disconnect = (
-            True  # the refresh retries too, and must not begin another one inside itself
-        )
+        self._is_refreshing_after_disconnect = True  # the refresh retries too, and must not nest
         try:
             await self.refresh([t.name for t in topics if any(p.leader_id in lost for p in t.partitions.values())])
         finally:
             self._is_refreshing_after_disconnect = False
 
     async def reach(self, *, timeout_ms: int) -> None:
-        """Connect to one of the bootstrap servers. Raises ConnectionLost."""
+        """Connect to any bootstrap server within `timeout_ms`. Raises `ConnectionLost`."""
         servers = ", ".join(f"{host}:{port}" for host, port in self._servers)
         silent = f"{servers} cannot be reached: "
         await self.retrying(lambda: self.connection(BOOTSTRAP_NODE), timeout_ms=timeout_ms, silent=silent)
 
     @on_client_thread
     async def refresh(self, topics: Collection[str] | None, *, auto_create: bool = False) -> None:
-        """Ask for metadata: of all topics (None), or of these."""
+        """Update `view` with the brokers and these topics, or all topics for `None` (Metadata).
+
+        With `auto_create`, the broker may create missing topics. Raises `ConnectionLost` if no broker responds.
+        """
         requested = None if topics is None else tuple(MetadataRequestTopic(name=t) for t in sorted(topics))
         message = MetadataRequest(topics=requested, allow_auto_topic_creation=auto_create)
         response: MetadataResponse = await self.send_any(ApiKey.METADATA, message)
@@ -335,7 +364,7 @@ class Network:
             self._tasks.start_soon(self._watch_brokers)
 
     async def _watch_brokers(self) -> None:
-        """Give up a broker that hangs as soon as the cluster has fenced it, not only when the request times out."""
+        """Disconnect from an unresponsive broker as soon as it is fenced, before its requests time out."""
         while True:
             await asyncio.sleep(OVERDUE_S / 2)
             overdue = [one for one in self._connections.values() if one.waiting_s > OVERDUE_S]
@@ -360,7 +389,11 @@ class Network:
 
     @on_client_thread
     async def refresh_until_known(self, topics: Collection[str], *, auto_create: bool, timeout_ms: int) -> None:
-        """Ask until each topic is there with leaders. Raises KafkaError of the first that stays away."""
+        """Refresh metadata until every topic exists and all its partitions have leaders.
+
+        Raises:
+            KafkaError: The error of the first topic that is still unavailable after `timeout_ms`.
+        """
 
         async def once() -> None:
             await self.refresh(topics, auto_create=auto_create)
@@ -373,7 +406,11 @@ class Network:
         await self.retrying(once, timeout_ms=timeout_ms)
 
     async def coordinator(self, key: str, *, key_type: int = 0) -> int:
-        """The node that coordinates a group (key_type 0) or transactional id (1), found once and kept."""
+        """Return the cached node id of the coordinator of a group (`key_type` 0) or transactional id (1).
+
+        Raises:
+            KafkaError: FindCoordinator failed.
+        """
         known = self._coordinators.get((key_type, key))
         if known is not None:
             return known
@@ -407,16 +444,17 @@ class Network:
         return node_id
 
     def forget_coordinator(self, key: str, *, key_type: int = 0) -> None:
+        """Evict a cached coordinator, for example after `NOT_COORDINATOR`."""
         self._coordinators.pop((key_type, key), None)
 
     async def send_to_coordinator(
         self, group_id: str, api: ApiKey, message: Any, *, timeout_ms: int | None = None
     ) -> Any:
-        """One request to a group's coordinator, once. A lost connection forgets the coordinator."""
+        """Like `send`, but to a group's coordinator. A lost connection evicts the cached coordinator."""
         return await self.send(await self.coordinator(group_id), api, message, timeout_ms=timeout_ms)
 
     async def aclose(self) -> None:
-        """End all connections, on the client thread."""
+        """Close all connections. Call it on the client thread."""
         self._is_closed = True
         await self._tasks.aclose()
         for connection in list(self._connections.values()):

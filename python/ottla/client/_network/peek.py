@@ -1,4 +1,4 @@
-"""SHELL. Small, bounded reads for tools. None waits at the broker, and none leaves a fetch session there."""
+"""Small, bounded reads for tools. They neither wait at the broker nor create a fetch session."""
 
 from __future__ import annotations
 
@@ -27,7 +27,17 @@ FETCH_VERSION_MAX: Final = 12
 async def list_offsets(
     network: Network, partitions: Iterable[TopicPartition], timestamp: int, *, read_committed: bool = False
 ) -> dict[TopicPartition, ListOffsetsPartitionResponse]:
-    """Ask each leader once, in small requests. Partitions without an answer are left out, and delay no others."""
+    """Look up one timestamp in many partitions, with small requests and without retries (ListOffsets).
+
+    Args:
+        network: Connections whose `view` already has the partitions.
+        partitions: The partitions.
+        timestamp: Unix milliseconds, `EARLIEST`, `LATEST` or `MAX_TIMESTAMP`.
+        read_committed: Treat the last stable offset as the end of the log.
+
+    Returns:
+        The response row of each partition. Partitions that fail are omitted.
+    """
     by_leader: dict[int, list[TopicPartition]] = {}
     for partition in partitions:
         if (leader := network.view.leader(partition)) is not None:
@@ -51,7 +61,21 @@ async def list_offsets(
 async def fetch(
     network: Network, partition: TopicPartition, offset: int, *, bytes_max: int, read_committed: bool = False
 ) -> PartitionData:
-    """Batches from the one that holds `offset`. The first comes whole, whatever its size. Raises: KafkaError."""
+    """Fetch record batches of one partition, without retries (Fetch).
+
+    Args:
+        network: Connections whose `view` already has the partition.
+        partition: The partition.
+        offset: The result starts with the batch that contains this offset.
+        bytes_max: Soft limit: the first batch is returned whole, whatever its size.
+        read_committed: Stop at the last stable offset, and list aborted transactions.
+
+    Returns:
+        The partition's response, for `records_of`.
+
+    Raises:
+        KafkaError: The partition has no leader, the fetch is throttled, or the leader returned an error.
+    """
     leader = network.view.leader(partition)
     if leader is None:
         raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE, f"{partition} has no leader")
@@ -68,7 +92,14 @@ async def fetch(
 
 
 def records_of(partition: TopicPartition, offset: int, data: PartitionData) -> tuple[list[ConsumerRecord], int]:
-    """The records that `fetch` brought from `offset` on, and where to fetch next. Raises: KafkaError."""
+    """Decode the result of `fetch`, skipping aborted records and those before `offset`.
+
+    Returns:
+        The records, and the offset to fetch next.
+
+    Raises:
+        KafkaError: `CORRUPT_MESSAGE` if the first batch is corrupt.
+    """
     aborted = sorted(((t.producer_id, t.first_offset) for t in data.aborted_transactions or ()), key=lambda t: t[1])
     fetched = FetchedRecords(*partition, data.records or b"", offset, aborted)
     if fetched.next_offset <= offset and fetched.error is not None:

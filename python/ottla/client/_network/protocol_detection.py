@@ -1,4 +1,4 @@
-"""What listens where a broker was expected: told by the first bytes that it answers."""
+"""Identifies a server that is not a Kafka broker by the first bytes of its response."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ TLS_ALERT, TLS_HANDSHAKE, TLS_MAJOR_VERSION = 21, 22, 3
 
 
 async def detect_protocol(host: str, port: int) -> str | None:
-    """Say what is wrong with an address, by asking there as a TLS client, then as a web browser.
+    """Probe an address with TLS, then with HTTP, and describe what is wrong with it.
 
-    None: nobody answers, as a Kafka broker would not.
+    Returns `None` if neither probe gets a response, which is how a Kafka broker behaves.
     """
     for probe in (_client_hello(), HTTP_REQUEST):
         with anyio.move_on_after(RESPONSE_TIMEOUT_S):
@@ -44,10 +44,10 @@ async def is_plaintext_broker(host: str, port: int) -> bool:
 
 
 def describe_peer(response: bytes) -> str:
-    """Say in words who begins an answer like this."""
+    """Describe the kind of server whose response starts with these bytes."""
     if response[:1] in (bytes([TLS_ALERT]), bytes([TLS_HANDSHAKE])) and response[1:2] == bytes([TLS_MAJOR_VERSION]):
         return "expects TLS: set security_protocol or OTTLA_CLIENT_CONFIG, or use a plaintext port"
-    if response.upper().startswith((b"HTTP/", b"<!DOCTYPE", b"<HTML")):  # without a head, as HTTP 0.9 had it
+    if response.upper().startswith((b"HTTP/", b"<!DOCTYPE", b"<HTML")):  # HTTP 0.9 has no status line
         return "is a web server (HTTP), not a Kafka broker"
     return f"is not a Kafka broker: it responded with {response[:40]!r}"
 

@@ -1,4 +1,4 @@
-"""How a client proves who it is, and who the broker is: TLS and SASL, by Kafka's names."""
+"""TLS and SASL for client connections, built from settings with Kafka's names."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from ottla.client._security_settings import GetToken, Mechanism, Protocol, Secur
 
 @dataclass(frozen=True, slots=True)
 class Security:
-    """What a connection needs to know. The default: neither TLS nor SASL."""
+    """The TLS and SASL configuration of a connection. The default is neither."""
 
     context: ssl.SSLContext | None = None
     checks_hostname: bool = True
@@ -32,13 +32,17 @@ class Security:
     tokens: TokenSource | None = field(default=None, repr=False)
 
     async def authenticate(self, name: str, request: Callable[[ApiKey, Any], Awaitable[Any]]) -> int:
-        """Prove to a broker who this is.
+        """Authenticate with a broker.
 
         Args:
             name: The broker, as host:port.
-            ask: Sends the broker a request and returns its response.
-        Returns: So many milliseconds the session lasts; 0: for ever.
-        Raises: KafkaError (SASL_AUTHENTICATION_FAILED, UNSUPPORTED_SASL_MECHANISM).
+            request: Sends a request to the broker and returns its response.
+
+        Returns:
+            The session lifetime in milliseconds, or 0 for unlimited.
+
+        Raises:
+            KafkaError: `SASL_AUTHENTICATION_FAILED` or `UNSUPPORTED_SASL_MECHANISM`.
         """
         assert self.mechanism is not None
         assert self.begin is not None
@@ -118,7 +122,7 @@ def _converted(
 
 
 def _load_own_certificate(context: ssl.SSLContext, settings: SecuritySettings) -> None:
-    with tempfile.TemporaryDirectory(prefix="ottla-") as directory:  # nobody else may look into it
+    with tempfile.TemporaryDirectory(prefix="ottla-") as directory:  # readable only by this user
 
         def file_of(name: str) -> str | Path | None:
             """Where it is; what was given as text is put into a file, as the library reads only those."""
@@ -135,7 +139,7 @@ def _load_own_certificate(context: ssl.SSLContext, settings: SecuritySettings) -
                 raise ValueError("a TLS key is set without a certificate: set ssl_certificate_location")
             return
         try:
-            # Without a password the library would ask for one at the terminal.
+            # Without a password, OpenSSL would prompt on the terminal.
             context.load_cert_chain(certificate, key, password=settings.get("ssl_key_password") or "")
         except ssl.SSLError as error:
             reason = f"{error.reason or error}".lower().replace("_", " ")

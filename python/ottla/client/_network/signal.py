@@ -1,6 +1,7 @@
-"""SHELL. Waiting across threads: under asyncio, under Trio, or in a thread without an event loop.
+"""Waiting across threads: under asyncio, under Trio, or in a thread without an event loop.
 
-A coroutine that suspends only through this module serves both faces of the client. `block` runs it without a loop.
+A coroutine that suspends only through this module serves both the async and the blocking client. `block` runs it
+without an event loop.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ def scheduler() -> Callable[[Callable[[], object]], None]:
 
 
 async def checkpoint() -> None:
-    """Let the caller's other tasks run, and let a cancellation in."""
+    """Yield to the caller's other tasks, and allow cancellation."""
     if not _mode.blocks:
         trio = _running_trio()
         await (trio.lowlevel.checkpoint() if trio else asyncio.sleep(0))
@@ -78,7 +79,7 @@ def shield() -> AbstractContextManager[object]:
 
 
 class Event:
-    """Happens once. Any thread may set it or wait for it."""
+    """A one-shot event that any thread may set or wait for, under asyncio or Trio. `is_set` is its state."""
 
     __slots__ = ("_wakers", "is_set")
 
@@ -87,17 +88,18 @@ class Event:
         self._wakers: dict[Callable[[], object], None] = {}
 
     def set(self) -> None:
+        """Set the event and wake all waiters."""
         if not self.is_set:
             self.is_set = True
             for wake in self._wakers.copy():
                 wake()
 
     async def wait(self, timeout_s: float | None = None) -> None:
-        """Return when the event is set or the time is over."""
+        """Return when the event is set, or after `timeout_s` seconds."""
         wake, sleep = _thread_waiter() if _mode.blocks else _task_waiter()
         self._wakers[wake] = None
         try:
-            if not self.is_set:  # looked at after the waker is in place: `set` cannot slip in between
+            if not self.is_set:  # checked after registering the waker, so `set` cannot be missed
                 await sleep(timeout_s)
         finally:
             del self._wakers[wake]
@@ -145,9 +147,9 @@ def _task_waiter() -> _Waiter:
 
 
 class Signal:
-    """Wakes all tasks that wait for news. Look for the news first: `notify` wakes only those that wait already.
+    """A condition notification. Check the condition first: `notify` wakes only tasks that are already waiting.
 
-    Across threads, look for the news and call `next` under one lock, and wait for the event outside of it.
+    Across threads, check the condition and call `next` under one lock, then wait for the event outside it.
     """
 
     __slots__ = ("_event",)

@@ -1,4 +1,4 @@
-"""SHELL. The client thread: it runs the connections, heartbeats, fetches and batches of all clients of a process.
+"""The client thread: it runs the connections, heartbeats, fetches and batches of all clients of a process.
 
 The thread holds one lock, except while it sleeps. An application thread that takes the lock therefore sees every
 client between two steps, as a task on the same loop would. docs/decisions/client-thread.md gives the reasons.
@@ -69,7 +69,7 @@ class ClientThread:
         self.loop: asyncio.AbstractEventLoop = asyncio.SelectorEventLoop(self._selector)
         self._tasks: set[asyncio.Task[None]] = set()
         # glibc keeps freed buffers up to the size of the largest it has unmapped. Otherwise the kernel would clear the
-        # pages of each request and response anew. These pages are never touched.
+        # pages of every request and response again. These pages are never touched.
         bytes(16 * 1024 * 1024)
         thread = threading.Thread(target=Context().run, args=(self._run,), name="ottla-client", daemon=True)
         thread.start()
@@ -138,10 +138,9 @@ os.register_at_fork(before=_starting.acquire, after_in_parent=_starting.release,
 
 
 async def call(function: Callable[[], Awaitable[T]], *, shielded: bool = False) -> T:
-    """Await `function()` on the client thread. A caller that is cancelled cancels it, and waits for its end.
+    """Await `function()` on the client thread. Cancelling the caller cancels it and waits for it to finish.
 
-    Args:
-        shielded: The function runs to its end in any case, so it needs a time limit of its own.
+    With `shielded`, the function always runs to completion, so it needs its own timeout.
     """
     thread = client_thread()
     if thread.is_current and not shielded:
@@ -238,7 +237,7 @@ class Tasks:
     """The background tasks of one client. Use it on the client thread."""
 
     def __init__(self, on_error: Callable[[Exception], None]) -> None:
-        """Args: on_error: Gets what a task raises."""
+        """`on_error` receives any exception that a task raises."""
         self._on_error = on_error
         self._running: set[asyncio.Task[object]] = set()
         self._is_closed = False

@@ -1,4 +1,4 @@
-"""SHELL. Connections in TLS, and in plain words why there is none."""
+"""TLS connections, with clear messages for handshake failures."""
 
 from __future__ import annotations
 
@@ -17,7 +17,13 @@ P = TypeVar("P", bound=asyncio.BaseProtocol)
 
 
 async def connect_tls(factory: Callable[[], P], address: str, host: str, port: int, context: ssl.SSLContext) -> P:
-    """Raises: OSError (nobody is there), ConnectionLost, NotKafka (it is not TLS), KafkaError (no trust)."""
+    """Open a TLS connection to `address`, verifying it as `host`.
+
+    Raises:
+        OSError: The address is unreachable.
+        ConnectionLost: The handshake was interrupted; `NotKafka` if the peer has no compatible TLS.
+        KafkaError: The peer's certificate is not trusted.
+    """
     name = f"{host}:{port}"
     try:
         loop = asyncio.get_running_loop()

@@ -1,4 +1,4 @@
-"""SHELL. Calls the application's token provider for OAUTHBEARER, away from the client thread."""
+"""Calls the application's token provider for OAUTHBEARER, away from the client thread."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class TokenSource:
             self._loop = anyio.lowlevel.current_token()
 
     async def get(self) -> str:
-        """Raises: ConnectionLost, so that the client tries again; KafkaError if the provider's refusal is final."""
+        """Return a token. Provider failures raise the retriable `ConnectionLost`, unless they are final."""
         try:
             return await in_daemon_thread(self._get)
         except Exception as error:

@@ -1,7 +1,7 @@
-"""The assignors of classic groups, which the group's leader runs.
+"""The assignors of classic groups, which the group leader runs.
 
-Kafka: `RangeAssignor`, `RoundRobinAssignor`, `StickyAssignor`, `CooperativeStickyAssignor`. The names and the user data
-are Java's, so that members of both kinds share a group. Who gets what may differ where Kafka promises nothing.
+Names and user data match Kafka's `RangeAssignor`, `RoundRobinAssignor`, `StickyAssignor` and
+`CooperativeStickyAssignor`, so Java members can share the group. Results may differ where Kafka guarantees nothing.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def assign_range(subscriptions: Subscriptions, counts: Mapping[str, int]) -> Ass
 
 
 def assign_round_robin(subscriptions: Subscriptions, counts: Mapping[str, int]) -> Assignment:
-    """All partitions in order, dealt around to the members that want their topic."""
+    """Assign all partitions in order, cycling through the members that subscribe to each topic."""
     assignment: Assignment = {member: [] for member in subscriptions}
     members = sorted(subscriptions)
     turn = 0
@@ -53,7 +53,7 @@ def assign_round_robin(subscriptions: Subscriptions, counts: Mapping[str, int]) 
 
 
 def assign_sticky(subscriptions: Subscriptions, counts: Mapping[str, int]) -> Assignment:
-    """As even as the subscriptions allow; a partition changes its owner only for that."""
+    """Balance as evenly as subscriptions allow, moving a partition only to improve the balance."""
     readers = {t: sorted(m for m, s in subscriptions.items() if t in s.topics) for t in _topics(subscriptions)}
     partitions = {TopicPartition(topic, p) for topic in readers for p in range(counts.get(topic, 0))}
     assignment: dict[str, set[TopicPartition]] = {member: set() for member in subscriptions}
@@ -78,7 +78,7 @@ def assign_sticky(subscriptions: Subscriptions, counts: Mapping[str, int]) -> As
 def _move(
     assignment: Mapping[str, set[TopicPartition]], readers: Mapping[str, list[str]]
 ) -> tuple[TopicPartition, str, str] | None:
-    """A partition that a member with many should give to one with fewer, who wants it; None: it is even."""
+    """Find a (partition, from, to) move that improves the balance, or `None` if there is none."""
     lightest = {topic: min(members, key=lambda m: len(assignment[m])) for topic, members in readers.items()}
     for giver in sorted(assignment, key=lambda m: len(assignment[m]), reverse=True):
         for topic, taker in lightest.items():
@@ -90,7 +90,7 @@ def _move(
 
 
 def _owners(subscriptions: Subscriptions) -> dict[TopicPartition, str]:
-    """Who owns what: of several that say so, the one of the newest generation; of equals, none."""
+    """Resolve ownership claims: the newest generation wins, and a tie leaves the partition unowned."""
     claims: dict[TopicPartition, list[tuple[int, str]]] = {}
     for member, subscription in subscriptions.items():
         for partition in subscription.owned:
@@ -104,7 +104,7 @@ def _owners(subscriptions: Subscriptions) -> dict[TopicPartition, str]:
 
 
 def assign_eager_sticky(subscriptions: Subscriptions, counts: Mapping[str, int]) -> Assignment:
-    """`assign_sticky` for members that gave everything up before they joined: user data says what they had."""
+    """`assign_sticky` for members that revoke everything first; user data lists what they owned."""
     return assign_sticky({member: _with_user_data(s) for member, s in subscriptions.items()}, counts)
 
 
@@ -116,7 +116,7 @@ def _with_user_data(subscription: MemberSubscription) -> MemberSubscription:
         owned = tuple(reader.partitions())
         generation_id = reader.unpack("i") if reader.position < len(subscription.user_data) else NO_GENERATION
     except MalformedSubscription:
-        return subscription  # of another kind of assignor: the member begins anew
+        return subscription  # another assignor's format: treat the member as new
     return replace(subscription, owned=owned, generation_id=generation_id)
 
 
@@ -140,11 +140,14 @@ def _no_user_data(owned: list[TopicPartition], generation_id: int) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Assignor:
-    """An assignor by the name under which members of other clients know it.
+    """A partition assignor for classic groups.
 
-    `user_data` makes what `assign` finds in the member's subscription, from partitions and generation it had last.
-    `assigned_user_data` says what a member is told besides its partitions, after `assign` was called.
-    `is_cooperative`: members keep their partitions during a rebalance, if that is so for all their assignors.
+    Attributes:
+        name: The protocol name, which all members must share.
+        assign: Maps subscriptions and partition counts by topic to each member's partitions. Runs on the client thread.
+        is_cooperative: Members keep their partitions during a rebalance if all their assignors set this (KIP-429).
+        user_data: Builds a member's subscription user data from its previous partitions and generation.
+        assigned_user_data: Builds the assignment user data for a member id, after `assign`.
     """
 
     name: str

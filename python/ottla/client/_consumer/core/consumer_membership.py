@@ -1,7 +1,7 @@
-"""A member of a group of the consumer protocol (KIP-848): the broker assigns, and heartbeats carry everything.
+"""Membership in the consumer protocol (KIP-848): the broker assigns, and heartbeats carry all state.
 
-The member says what it subscribes to. An answer may bring a new target. The member gives up what is not in the target,
-then takes what is new, and says what it has: only then does the broker give the former to others.
+A response may bring a new target assignment. The member revokes what is not in the target, takes the new partitions,
+and reports what it owns. Only then does the broker reassign the revoked ones.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ class ConsumerMembership:
     """0: not joined."""
     assignment: list[TopicPartition] = field(default_factory=list)
     target: Target | None = None
-    """What is to be taken over by `on_reconciled`; None: nothing new."""
+    """The assignment that `on_reconciled` will apply, or `None` if there is no new one."""
     losses: int = 0
-    """How often the group went on without this member: what it had read then may have been read by others."""
+    """How often the member has left or been evicted. Others may then have read the same records."""
     _owned: Target = ()
     _must_send_topics: bool = True
     _must_send_owned: bool = True
@@ -54,7 +54,7 @@ class ConsumerMembership:
 
     @property
     def is_settled(self) -> bool:
-        """Whether the member has what the broker wants it to have, as far as it knows."""
+        """Whether the member has joined and reconciled its latest target."""
         return self.member_epoch > 0 and self.target is None
 
     def subscribe(self, topics: list[str]) -> None:
@@ -65,9 +65,9 @@ class ConsumerMembership:
         return self._due_ms
 
     def heartbeat_request(self, *, now_ms: int) -> ConsumerGroupHeartbeatRequest:
-        """What has not changed since the last answer is left out."""
+        """Build a heartbeat, omitting fields that are unchanged since the last response."""
         self._due_ms = now_ms + self._interval_ms
-        # A lost answer may have carried an assignment: only a full request makes the coordinator repeat it.
+        # A lost response may have carried an assignment: only a full request makes the coordinator repeat it.
         joins = self.member_epoch == 0 or not self._has_response
         self._has_response, self._sent_owned = False, self._owned
         owned: dict[uuid.UUID, list[int]] = {}
@@ -92,7 +92,7 @@ class ConsumerMembership:
     def on_heartbeat(
         self, request: ConsumerGroupHeartbeatRequest, response: ConsumerGroupHeartbeatResponse, *, now_ms: int
     ) -> None:
-        """Take an answer in. Raises: KafkaError, retriable if the coordinator has moved or is loading."""
+        """Apply a response. Raises `KafkaError`, retriable if the coordinator has moved or is loading."""
         code = response.error_code
         if code in _FENCED or (code is ErrorCode.GROUP_ID_NOT_FOUND and request.member_epoch > 0):
             if request.member_epoch == self.member_epoch:
@@ -114,13 +114,13 @@ class ConsumerMembership:
         if response.assignment is not None:
             target = tuple(sorted((t.topic_id or uuid.UUID(int=0), p) for t in response.assignment.topic_partitions
                                   for p in t.partitions))  # fmt: skip
-            # Said again, it may ask for nothing but an answer.
+            # A repeated target only needs an acknowledgement.
             self.target = target
             if target == self._owned:
                 self._reconciled()
 
     def on_reconciled(self, names: Mapping[uuid.UUID, str]) -> None:
-        """The member has given up what the target lacks, and begins with the rest. Topics without a name wait."""
+        """Apply the target after revocation. Topics whose names are unknown are left out."""
         if self.target is None:
             return
         self._owned = tuple((topic_id, p) for topic_id, p in self.target if topic_id in names)
@@ -132,13 +132,13 @@ class ConsumerMembership:
         self._must_send_owned, self._due_ms = True, 0
 
     def on_lost(self) -> None:
-        """The group goes on without this member: it has nothing any more, and joins anew."""
+        """Drop the assignment after an eviction, and rejoin with the next heartbeat."""
         self.member_epoch, self._due_ms, self.losses = 0, 0, self.losses + 1
         self.assignment, self._owned, self.target = [], (), None
         self._must_send_topics = self._must_send_owned = True
 
     def leave_request(self) -> ConsumerGroupHeartbeatRequest | None:
-        """What says goodbye; a static member may come back. None: it never joined."""
+        """Build the leave heartbeat, or `None` if the member never joined. A static member may return."""
         if self.member_epoch == 0 and self._has_response:
             return None
         static = self.group_instance_id is not None

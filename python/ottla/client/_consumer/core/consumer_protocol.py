@@ -1,7 +1,7 @@
-"""What members of a classic group tell each other through the coordinator (Kafka: `ConsumerProtocol`).
+"""The embedded protocol between members of a classic group (Kafka: `ConsumerProtocol`).
 
-A subscription is version, topics, user data, and from version 1 on the partitions that the member owns, from 2 on the
-generation that it got them in. An assignment is version, partitions, user data.
+A subscription has a version, topics and user data; version 1 adds the owned partitions, and version 2 their generation.
+An assignment has a version, partitions and user data.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ NO_GENERATION: Final = -1
 
 
 class MalformedSubscription(Exception):
-    """A member's metadata or assignment that does not parse."""
+    """A member's subscription or assignment cannot be parsed."""
 
 
 @dataclass(frozen=True, slots=True)
 class MemberSubscription:
-    """What an assignor knows of a member. `owned` are partitions that it reads now."""
+    """A member's subscription, as assignors see it. It has owned `owned` since `generation_id`."""
 
     topics: tuple[str, ...]
     owned: tuple[TopicPartition, ...] = ()
@@ -86,7 +86,11 @@ def encode_subscription(subscription: MemberSubscription) -> bytes:
 
 
 def decode_subscription(data: bytes) -> MemberSubscription:
-    """A subscription of any version. Raises MalformedSubscription."""
+    """Parse a member's JoinGroup metadata, of any version.
+
+    Raises:
+        MalformedSubscription: The data is not a consumer subscription.
+    """
     reader = Reader(data)
     version = reader.unpack("h")
     topics = tuple(reader.string() for _ in range(reader.unpack("i")))
@@ -108,7 +112,7 @@ def decode_assignment(data: bytes) -> list[TopicPartition]:
 
 
 def decode_assignment_with_user_data(data: bytes) -> tuple[list[TopicPartition], bytes | None]:
-    """As `decode_assignment`, with what the leader's assignor said besides."""
+    """Like `decode_assignment`, but also return the assignor's user data."""
     if not data:
         return [], None
     reader = Reader(data)

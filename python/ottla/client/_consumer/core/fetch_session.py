@@ -1,4 +1,4 @@
-"""What one broker remembers of a consumer's fetches (KIP-227): a request names only what has changed since the last."""
+"""An incremental fetch session (KIP-227): each request lists only what has changed since the previous one."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ LOST = frozenset(
 
 
 class FetchPosition(NamedTuple):
-    """Where to read on, and the leader epoch that the client knows."""
+    """The offset to fetch, and the leader epoch that the client knows."""
 
     offset: int
     leader_epoch: int
@@ -29,13 +29,13 @@ class FetchPosition(NamedTuple):
 
 @dataclass(slots=True)
 class FetchSession:
-    """With one broker. One request is under way at a time."""
+    """The session with one broker, which has at most one request in flight."""
 
     session_id: int = 0
     epoch: int = 0
     """0: the next request opens a session, and names everything."""
     known: dict[TopicPartition, FetchPosition] = field(default_factory=dict)
-    """What the broker is asked for, the request under way included."""
+    """The partitions in the session, including those of the request in flight."""
 
     def request(
         self,
@@ -85,7 +85,7 @@ class FetchSession:
         )
 
     def on_response(self, response: FetchResponse) -> None:
-        """The broker keeps a session, or has no room for one and says 0."""
+        """Advance the epoch. Session id 0 means that the broker has no capacity for a session."""
         if response.error_code in LOST:
             self.on_lost()
         elif response.error_code is ErrorCode.NONE:
@@ -93,7 +93,7 @@ class FetchSession:
             self.epoch = 0 if response.session_id == 0 else 1 if self.epoch == 2**31 - 1 else self.epoch + 1
 
     def on_lost(self) -> None:
-        """Begin anew; a broker that still has the old session ends it then."""
+        """Start over. The next request also closes the old session if the broker still has it."""
         self.epoch, self.known = 0, {}
 
 

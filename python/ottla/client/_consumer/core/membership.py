@@ -1,10 +1,8 @@
-"""A member of a classic consumer group: what to send to the coordinator next, and what its answers mean.
+"""Sans-I/O membership in a classic group: UNJOINED, JOINING, SYNCING, STABLE, and back on a rebalance.
 
-    UNJOINED --join--> JOINING --joined--> SYNCING --synced--> STABLE --rebalance--> UNJOINED
-
-The machine says `next_request`; the shell sends it and feeds the answer to the `on_*` of its kind. Member ids
-survive a rejoin; they are dropped when the coordinator no longer knows them. Source: Kafka's
-`ConsumerCoordinator` and `AbstractCoordinator`, KIP-394 (member id first), KIP-345 (static members).
+The driver sends each `*_request` and passes the response to the matching `on_*` method. The member id survives a rejoin
+unless the coordinator no longer knows it. Source: Kafka's `ConsumerCoordinator` and `AbstractCoordinator`, KIP-394 and
+KIP-345.
 """
 
 from __future__ import annotations
@@ -40,6 +38,8 @@ _EVICTED = frozenset({ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION}
 
 
 class MemberState(Enum):
+    """The phase of a classic member's rebalance."""
+
     UNJOINED = auto()
     JOINING = auto()
     SYNCING = auto()
@@ -47,7 +47,7 @@ class MemberState(Enum):
 
 
 class Outcome(Enum):
-    """What the shell has to do after an answer."""
+    """What the driver must do after a response."""
 
     CONTINUE = auto()
     ASSIGNED = auto()
@@ -57,6 +57,12 @@ class Outcome(Enum):
 
 @dataclass(slots=True, kw_only=True)
 class Membership:
+    """The state machine of a classic group member. `ClassicMember` drives it.
+
+    The constructor's timeouts and intervals are the Kafka settings of the same names. The `on_*` methods raise
+    `KafkaError` for errors that rejoining cannot fix.
+    """
+
     group_id: str
     assignors: tuple[Assignor, ...]
     session_timeout_ms: int
@@ -69,11 +75,11 @@ class Membership:
     generation_id: int = -1
     assignment: list[TopicPartition] = field(default_factory=list)
     user_data: bytes | None = None
-    """What the group's leader said besides."""
+    """The user data that the leader sent with the assignment."""
     losses: int = 0
-    """How often the group went on without this member: what it had read then may have been read by others."""
+    """How often the member has left or been evicted. Others may then have read the same records."""
     _assigned_in: int = -1
-    """The generation that `assignment` is of."""
+    """The generation of `assignment`."""
     _protocol: str = ""
     _assignments: tuple[SyncGroupRequestAssignment, ...] = ()
     _heartbeat_due_ms: int = 0
@@ -84,6 +90,7 @@ class Membership:
         return all(assignor.is_cooperative for assignor in self.assignors)
 
     def join_request(self) -> JoinGroupRequest:
+        """Enter `JOINING`, and build the JoinGroup request."""
         assert self.state in (MemberState.UNJOINED, MemberState.JOINING)
         self.state = MemberState.JOINING
         owned, generation_id = self.assignment, self._assigned_in
@@ -111,7 +118,7 @@ class Membership:
     def on_join(
         self, response: JoinGroupResponse, counts: Callable[[set[str]], Mapping[str, int]], *, now_ms: int
     ) -> Outcome:
-        """Take the answer in. `counts` gives the partition counts of topics; only a leader asks for them."""
+        """Apply a JoinGroup response. A leader computes the assignment, with partition counts from `counts`."""
         if response.error_code is ErrorCode.MEMBER_ID_REQUIRED:
             self.member_id = response.member_id
             return Outcome.CONTINUE
@@ -127,7 +134,7 @@ class Membership:
         return Outcome.CONTINUE
 
     def topics_to_assign(self, response: JoinGroupResponse) -> set[str]:
-        """The topics of all members, if this member leads a group of consumers."""
+        """Return the topics of all members if this member leads a consumer group; otherwise none."""
         topics: set[str] = set()
         for member in response.members if self.assignors else ():
             with suppress(MalformedSubscription):  # `on_join` raises it
@@ -156,6 +163,7 @@ class Membership:
         )
 
     def sync_request(self) -> SyncGroupRequest:
+        """Build the SyncGroup request. The leader's request carries the assignments."""
         assert self.state is MemberState.SYNCING
         return SyncGroupRequest(
             group_id=self.group_id,
@@ -168,6 +176,7 @@ class Membership:
         )
 
     def on_sync(self, response: SyncGroupResponse) -> Outcome:
+        """Apply a SyncGroup response, which has this member's assignment."""
         if response.error_code is not ErrorCode.NONE:
             return self._on_error(response.error_code)
         owned = self.assignment
@@ -175,16 +184,17 @@ class Membership:
         self._assigned_in = self.generation_id
         self.state = MemberState.STABLE
         if self.is_cooperative and not set(owned) <= set(self.assignment):
-            # Others get in the next rebalance what this member gives up now.
+            # The next rebalance assigns the partitions that this member revokes now.
             self.state = MemberState.UNJOINED
         return Outcome.ASSIGNED
 
     def heartbeat_due_ms(self) -> int | None:
-        """When `heartbeat_request` is to be sent next; None while the member has no generation to keep."""
+        """Return when the next heartbeat is due, or `None` while there is no generation to keep alive."""
         # A member that must join again keeps its session until the application polls (KIP-62).
         return self._heartbeat_due_ms if self.state is not MemberState.JOINING and self.generation_id >= 0 else None
 
     def heartbeat_request(self, *, now_ms: int) -> HeartbeatRequest:
+        """Build a heartbeat, and schedule the next one."""
         self._heartbeat_due_ms = now_ms + self.heartbeat_interval_ms
         return HeartbeatRequest(
             group_id=self.group_id,
@@ -194,15 +204,15 @@ class Membership:
         )
 
     def on_heartbeat(self, response: HeartbeatResponse, *, generation_id: int) -> Outcome:
-        """`generation_id` is the one that the heartbeat was sent with: an answer to an older one says nothing."""
+        """Apply the response to a heartbeat of `generation_id`. One for an older generation is ignored."""
         if response.error_code is ErrorCode.NONE or generation_id != self.generation_id:
             return Outcome.CONTINUE
         if self.state is MemberState.JOINING or (self.state is MemberState.SYNCING and response.error_code in _REJOIN):
-            return Outcome.CONTINUE  # JoinGroup or SyncGroup will say the same
+            return Outcome.CONTINUE  # JoinGroup or SyncGroup will report the same
         return self._on_error(response.error_code)
 
     def on_commit_error(self, code: ErrorCode) -> Outcome:
-        """A commit was refused: the membership may be lost with it."""
+        """Apply the error of a rejected commit, which may mean that the member was evicted."""
         return self._on_error(code) if code in _REJOIN | _EVICTED | COORDINATOR_LOST else Outcome.BACK_OFF
 
     def request_rejoin(self) -> None:
@@ -210,13 +220,14 @@ class Membership:
         self.state = MemberState.UNJOINED
 
     def leave_request(self) -> LeaveGroupRequest | None:
-        """What says goodbye. None for a member that never joined, or a static one (it may come back)."""
+        """Build the LeaveGroup request; `None` for a member that never joined, or a static one."""
         if not self.member_id or self.group_instance_id is not None:
             return None
         member = MemberIdentity(member_id=self.member_id, reason="the consumer is being closed")
         return LeaveGroupRequest(group_id=self.group_id, member_id=self.member_id, members=(member,))
 
     def on_left(self) -> None:
+        """Reset the member after it has left the group."""
         self.state, self.member_id, self.generation_id = MemberState.UNJOINED, "", -1
         self.assignment, self.losses = [], self.losses + 1
 
@@ -242,6 +253,6 @@ class Membership:
         raise KafkaError(code, f"group {self.group_id!r}: {code.name}")
 
     def on_disconnect(self) -> None:
-        """The connection to the coordinator broke: what was under way is asked again elsewhere."""
+        """Restart a rebalance in progress after the connection to the coordinator was lost."""
         if self.state in (MemberState.JOINING, MemberState.SYNCING):
             self.state = MemberState.UNJOINED

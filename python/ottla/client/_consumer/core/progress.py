@@ -1,4 +1,4 @@
-"""How far a partition is done with, where its records are handled beside one another."""
+"""The committable offset of a partition whose records are handled concurrently."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 
 @dataclass(slots=True)
 class Progress:
-    """Offsets come in order, and are done with in any."""
+    """Offsets begin in order, and may complete in any order."""
 
     _begun: deque[int] = field(default_factory=deque)
     _done: set[int] = field(default_factory=set)
     next_offset: int | None = None
-    """What may be committed: all below it is done with. None: nothing is."""
+    """The offset to commit: all earlier records are complete. `None` until the first completes."""
 
     def begin(self, offset: int) -> None:
         self._begun.append(offset)

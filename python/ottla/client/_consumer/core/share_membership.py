@@ -1,4 +1,4 @@
-"""A member of a share group (KIP-932): heartbeats say what it subscribes to, and bring the partitions to fetch from."""
+"""Membership in a share group (KIP-932): heartbeats send the subscription and receive the assignment."""
 
 from __future__ import annotations
 
@@ -39,12 +39,12 @@ class ShareMembership:
         )
 
     def on_heartbeat(self, response: ShareGroupHeartbeatResponse) -> None:
-        """Raises: KafkaError, if the coordinator refuses; a member that it forgot joins again with the next one."""
+        """Apply a response, or raise its error. An evicted member rejoins with the next heartbeat."""
         if response.error_code in _FENCED:
             self.on_lost()
             return
         if response.error_code is not ErrorCode.NONE:
-            self._sent_topics = ()  # it may not have been heard
+            self._sent_topics = ()  # resend the subscription
             raise KafkaError(response.error_code, response.error_message)
         self.member_epoch, self.interval_ms = response.member_epoch, response.heartbeat_interval_ms
         if response.assignment is not None:
@@ -59,7 +59,7 @@ class ShareMembership:
         self.member_epoch, self.assignment, self.interval_ms = 0, (), 0
 
     def leave_request(self) -> ShareGroupHeartbeatRequest | None:
-        """None: it never joined."""
+        """Build the leave heartbeat, or `None` if the member never joined."""
         if self.member_epoch == 0:
             return None
         return ShareGroupHeartbeatRequest(

@@ -1,7 +1,7 @@
-"""What a member of a share group has been given by one leader, and what it says became of it (KIP-932).
+"""A share session with one leader: the fetched partitions and pending acknowledgements (KIP-932).
 
-The leader keeps the session: it knows what it was told before, numbers the requests, and gives everything back to the
-group when the session ends. So there is one request at a time, and an answer lost is the session's end.
+The leader numbers the requests, and releases all acquired records when the session ends. So only one request is in
+flight at a time, and a lost response ends the session.
 """
 
 from __future__ import annotations
@@ -22,29 +22,29 @@ Place = tuple[uuid.UUID, int]
 
 
 class Acknowledgement(IntEnum):
-    """What became of a record, by Kafka's numbers."""
+    """Acknowledgement types, numbered as in the protocol."""
 
     GAP = 0
-    """There is none at this offset."""
+    """There is no record at this offset."""
     ACCEPT = 1
     RELEASE = 2
-    """Somebody shall get it once more."""
+    """Make the record available for redelivery."""
     REJECT = 3
-    """Nobody shall get it any more."""
+    """Archive the record without redelivery."""
     RENEW = 4
-    """It is being worked on: the lock is to last longer."""
+    """Extend the record's lock."""
 
 
 @dataclass(slots=True, kw_only=True)
 class ShareSession:
-    """With one leader. A request takes the acknowledgements along that were given before it."""
+    """The session with one leader. Each request carries the pending acknowledgements."""
 
     group_id: str
     member_id: str
     epoch: int = 0
     """Of the next request; 0 opens a session."""
     _fetched: set[Place] = field(default_factory=set)
-    """What the leader knows that this member fetches."""
+    """The partitions in the leader's copy of the session."""
     _pending: dict[Place, dict[int, Acknowledgement]] = field(default_factory=dict)
 
     def acknowledge(self, place: Place, offsets: Iterable[int], kind: Acknowledgement) -> None:
@@ -57,7 +57,7 @@ class ShareSession:
     def fetch_request(
         self, wanted: Collection[Place], *, max_wait_ms: int, min_bytes: int, max_bytes: int, max_records: int
     ) -> ShareFetchRequest:
-        """Ask for records of these partitions, and for none of others any more."""
+        """Build a fetch for exactly these partitions."""
         wanted = set(wanted)
         pending, self._pending = self._pending if self.epoch else {}, {}
         new = wanted - self._fetched if self.epoch else wanted
@@ -90,10 +90,9 @@ class ShareSession:
         )
 
     def acknowledge_request(self, *, is_last: bool = False) -> ShareAcknowledgeRequest | None:
-        """Say what became of records, without asking for more. None: there is nothing to say, and no session.
+        """Build a request that only acknowledges, or `None` if there is no session or nothing to send.
 
-        Args:
-            is_last: End the session: records that nothing was said about are free for others.
+        `is_last` closes the session, which releases unacknowledged records.
         """
         if not self.epoch or not (self._pending or is_last):
             return None
@@ -117,11 +116,11 @@ class ShareSession:
         )
 
     def on_response(self) -> None:
-        """The leader took the request."""
+        """Advance the epoch after a successful request."""
         self.epoch = 1 if self.epoch == 2**31 - 1 else self.epoch + 1
 
     def on_lost(self) -> None:
-        """The session is over: the next request opens another one, and what was acquired may be others' by now."""
+        """Reset the session. Acquired records may already belong to other members."""
         self.epoch, self._fetched, self._pending = 0, set(), {}
 
 
@@ -133,7 +132,7 @@ def _by_topic(rows: Mapping[Place, Any]) -> dict[uuid.UUID, list[Any]]:
 
 
 def _batches(batch_class: Any, pending: Mapping[int, Acknowledgement]) -> tuple[Any, ...]:
-    """Neighbours of which the same is said, together."""
+    """Merge consecutive offsets with the same acknowledgement type into ranges."""
     runs: list[tuple[int, int, Acknowledgement]] = []
     for offset, kind in sorted(pending.items()):
         if runs and runs[-1][1] == offset - 1 and runs[-1][2] is kind:

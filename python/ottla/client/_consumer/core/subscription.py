@@ -1,4 +1,4 @@
-"""The partitions that a consumer reads: positions, what has been fetched and not handed out, and what to fetch."""
+"""A consumer's assigned partitions: their positions, buffered records and pending fetches."""
 
 from __future__ import annotations
 
@@ -23,28 +23,28 @@ class OffsetReset(Enum):
 
 @dataclass(slots=True, eq=False)
 class PartitionState:
-    """`position` is the next offset to hand out; None until it is known. `fetch_offset` runs ahead of it."""
+    """`position` is the next offset to return, or `None` until known. `fetch_offset` runs ahead of it."""
 
     position: int | None = None
     fetch_offset: int = 0
     leader_epoch: int = -1
     """Of the last record before the position; -1: not known."""
     validated_epoch: int = -1
-    """Of the last leader that was asked whether it has that record."""
+    """The epoch of the last leader that confirmed that it has that record."""
     high_watermark: int = -1
     end_offset: int = -1
     """The first offset that cannot be read yet: the high watermark, or the last stable offset."""
     buffered: FetchedRecords | None = None
     reset: OffsetReset | None = None
     safe_offset: int | None = None
-    """What lies below was committed, or passed over by `seek`: where an aborted transaction goes back to."""
+    """The last committed or sought offset, to which an aborted transaction rewinds."""
     taken_offset: int = -1
     """The position after the last record that was taken since a seek; -1: none was."""
     in_doubt: int | None = None
     """The offset of a transaction whose commit may or may not have succeeded."""
     paused: bool = False
     is_held: bool = False
-    """The last `take` passed over its buffered records, for lack of `room`."""
+    """The last `take` skipped its buffered records for lack of `capacity`."""
 
     def must_validate(self, leader_epoch: int) -> bool:
         """Whether a leader of this epoch may have another log than the one that was read (KIP-320)."""
@@ -53,15 +53,15 @@ class PartitionState:
 
 @dataclass(slots=True)
 class Subscription:
-    """All partitions assigned now. A partition that is assigned anew starts without a position."""
+    """All assigned partitions. A newly assigned partition starts without a position."""
 
     partitions: dict[TopicPartition, PartitionState] = field(default_factory=dict)
     unread: list[ConsumerRecord] = field(default_factory=list)
-    """Records that were taken but not handed out, the next one last. An iteration pops them."""
+    """Records that were taken but not yet returned, the next one last. Iteration pops them."""
     revoked: set[TopicPartition] = field(default_factory=set)
     """Partitions that the group has taken away."""
     has_lost_work: bool = False
-    """The group took a partition whose records were handed out and not committed."""
+    """A partition was revoked while it had returned but uncommitted records."""
     is_changed: bool = False
     """There may be something new to fetch."""
     capacity: Callable[[TopicPartition], int] | None = None
@@ -83,8 +83,10 @@ class Subscription:
         self.assign([at for at in self.partitions if at not in self.revoked])
 
     def state(self, partition: TopicPartition) -> PartitionState:
-        """Raises KeyError if it is not assigned. A rebalance can come between any two calls of the application, so a
-        revoked partition has an empty state instead."""
+        """Return a partition's state, or raise `KeyError` if it is not assigned.
+
+        A revoked partition has an empty state instead, because a rebalance can occur between any two application calls.
+        """
         if (state := self.partitions.get(partition)) is not None:
             return state
         if partition in self.revoked:
@@ -92,7 +94,7 @@ class Subscription:
         raise KeyError(f"{partition} is not assigned to this consumer")
 
     def positions(self) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Behind the last record handed out, where a position is known."""
+        """Return the offset after the last returned record, for each partition with a known position."""
         known = {
             p: OffsetAndMetadata(s.position, s.leader_epoch)
             for p, s in self.partitions.items()
@@ -128,7 +130,7 @@ class Subscription:
             self.unread = [record for record in self.unread if (record.topic, record.partition) not in partitions]
 
     def put_back(self, records: list[ConsumerRecord]) -> None:
-        """Records that were just taken shall be the next ones."""
+        """Make records that were just taken the next ones to be returned."""
         self.unread.extend(reversed(records))
 
     def read_ahead(self, records_max: int) -> None:
@@ -151,7 +153,7 @@ class Subscription:
                     state.position, state.in_doubt = None, in_doubt[at].offset
 
     def on_committed_found(self, at: TopicPartition, found: OffsetAndMetadata | None, reset: OffsetReset) -> None:
-        """The coordinator has answered for a partition without a position."""
+        """Apply the committed offset that was fetched for a partition without a position."""
         state = self.partitions[at]
         if found is not None and state.in_doubt in (None, found.offset):
             self.seek(at, found.offset, leader_epoch=found.leader_epoch)
@@ -164,7 +166,7 @@ class Subscription:
         return any(s.position is None or s.reset is not None for s in self.partitions.values())
 
     def awaits(self, partition: TopicPartition, fetch_offset: int) -> bool:
-        """Whether the answer to a fetch from this offset still counts."""
+        """Whether the response to a fetch from this offset is still wanted."""
         state = self.partitions.get(partition)
         return state is not None and state.position == state.fetch_offset == fetch_offset and state.reset is None
 
@@ -195,7 +197,7 @@ class Subscription:
         high_watermark: int,
         end_offset: int | None = None,
     ) -> None:
-        """Take records in that were fetched from `fetch_offset` on, unless the position was left since."""
+        """Buffer records fetched from `fetch_offset`, unless the position has changed since."""
         if not self.awaits(partition, fetch_offset):
             return
         state = self.partitions[partition]
@@ -208,9 +210,9 @@ class Subscription:
             state.buffered = records
 
     def on_validated(self, partition: TopicPartition, leader_epoch: int, end_offset: int, reset: OffsetReset) -> None:
-        """The leader says where its log leaves the one that was read; -1: it does not know that one at all.
+        """Apply the offset at which the leader's log diverges from the one that was read; -1 if unknown.
 
-        Raises KafkaError, if records are lost and auto_offset_reset is "none".
+        Raises `KafkaError` if the log was truncated and `auto_offset_reset` is "none".
         """
         state = self.partitions.get(partition)
         if state is None or state.position is None:
@@ -229,7 +231,7 @@ class Subscription:
             state.reset = reset
 
     def on_fetch_error(self, partition: TopicPartition, code: ErrorCode, reset: OffsetReset) -> bool:
-        """Returns whether metadata is stale. Raises KafkaError for what no retry mends."""
+        """Return whether the metadata is stale. Raises non-retriable errors."""
         state = self.partitions.get(partition)
         if state is None:
             return False
@@ -243,9 +245,9 @@ class Subscription:
         raise KafkaError(code, f"{partition}: {code.name}")
 
     def take(self, *, records_max: int) -> list[ConsumerRecord]:
-        """Hand buffered records out and move the positions behind them, the partitions in turn.
+        """Return buffered records, rotating through the partitions, and advance the positions past them.
 
-        Raises: KafkaError CORRUPT_MESSAGE where the next batch of a partition is damaged, until its position is left.
+        Raises `KafkaError` (`CORRUPT_MESSAGE`) at a corrupt batch until the application seeks past it.
         """
         if not self.unread:
             return RecordSlice(self._take_buffered(records_max, one_topic=False)).records()

@@ -1,4 +1,4 @@
-"""What a client knows of the cluster: brokers, leaders, partition counts. Learned from Metadata responses alone."""
+"""The client's cached metadata: brokers, leaders and partition counts, from Metadata responses."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from ottla.errors import ErrorCode, KafkaError
 
 @dataclass(frozen=True, slots=True)
 class Broker:
+    """A broker's node id, advertised address and rack."""
+
     node_id: int
     host: str
     port: int
@@ -20,6 +22,8 @@ class Broker:
 
 @dataclass(frozen=True, slots=True)
 class PartitionView:
+    """A partition's leader (-1 if none) and its replicas, as broker ids."""
+
     leader_id: int
     leader_epoch: int
     replicas: tuple[int, ...]
@@ -29,6 +33,8 @@ class PartitionView:
 
 @dataclass(frozen=True, slots=True)
 class TopicView:
+    """A topic's metadata. `partitions` is keyed by partition index."""
+
     name: str
     topic_id: uuid.UUID | None
     is_internal: bool
@@ -37,7 +43,7 @@ class TopicView:
 
 @dataclass(slots=True)
 class ClusterView:
-    """The newest metadata. A topic that answered with an error is absent from `topics` and named in `errors`."""
+    """The latest metadata. A topic whose response had an error is in `errors` instead of `topics`."""
 
     cluster_id: str | None = None
     controller_id: int = -1
@@ -46,7 +52,7 @@ class ClusterView:
     errors: dict[str, ErrorCode] = field(default_factory=dict)
 
     def update(self, response: MetadataResponse, *, all_topics: bool = False) -> None:
-        """Take a response in. With `all_topics`, topics that it does not name are forgotten."""
+        """Apply a response. With `all_topics`, topics that it omits are evicted."""
         self.cluster_id = response.cluster_id
         self.controller_id = response.controller_id
         self.brokers = {b.node_id: Broker(b.node_id, b.host, b.port, b.rack) for b in response.brokers}
@@ -85,7 +91,7 @@ class ClusterView:
         return view.leader_id if view and view.leader_id in self.brokers else None
 
     def leader_epoch(self, partition: TopicPartition) -> int:
-        """The leader's epoch, as far as it is known; -1: not at all."""
+        """The partition's leader epoch, or -1 if unknown."""
         topic = self.topics.get(partition.topic)
         view = topic.partitions.get(partition.partition) if topic else None
         return view.leader_epoch if view else -1

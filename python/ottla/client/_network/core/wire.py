@@ -1,7 +1,7 @@
-"""One connection to a broker as a sans-I/O machine: requests to frames, bytes to responses.
+"""Sans-I/O framing for one broker connection: requests to frames, bytes to responses.
 
-Frames are a 4-byte big-endian size and a header; a broker answers one connection strictly in order, but
-correlation ids are checked all the same: a mismatch means that the stream can no longer be trusted.
+A frame is a 4-byte big-endian size, a header and a body. Brokers respond strictly in order. Correlation ids are still
+checked, because a mismatch means that the stream is corrupt.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _INT32 = struct.Struct(">i")
 
 
 class WireError(Exception):
-    """The peer sent something that is no answer to what was asked. The connection is of no use any more."""
+    """The peer sent something other than the expected response. The connection is unusable."""
 
 
 @functools.cache
@@ -32,13 +32,13 @@ def _response_layout(api: ApiKey, version: int) -> tuple[int, Callable[[memoryvi
     """The size of a response's header in bytes, and the decoder of its body."""
     if api is not ApiKey.API_VERSIONS:
         return 5 if is_flexible(api, version) else 4, response_decoder(api, version)
-    # An older broker answers in version 0, whatever was asked (KIP-511).
+    # An older broker responds with version 0, whatever was requested (KIP-511).
     return 4, lambda body: response_decoder(api, 0 if body[:2] == b"\x00\x23" else version)(body)
 
 
 @dataclass(slots=True, kw_only=True)
 class Wire:
-    """Encodes requests and cuts responses. `receive` returns (correlation id, response) pairs in order."""
+    """Encodes requests and parses responses. `receive` returns (correlation id, response) pairs in order."""
 
     client_id: str
     _next_correlation_id: int = 0
@@ -67,7 +67,7 @@ class Wire:
         return self.on_written(api, version, expect_response=expect_response), frame
 
     def free_space(self, bytes_min: int = FREE_BYTES_MIN) -> memoryview:
-        """Where the socket shall put the next bytes. The buffer grows with what arrives, not with what is claimed."""
+        """Return the buffer for the next read. It grows with the bytes received, not with the size claimed."""
         if len(self._buffer) - self._filled < bytes_min:
             claimed = 4 + int.from_bytes(self._buffer[:4], "big") if self._filled >= 4 else 0
             larger = bytearray(max(min(32 * self._filled, claimed + claimed // 8), self._filled) + bytes_min)
@@ -76,15 +76,15 @@ class Wire:
         return memoryview(self._buffer)[self._filled :]
 
     def peek(self, size_bytes: int) -> bytes:
-        """All bytes that are not decoded, with so many new ones in `room`."""
+        """Return all undecoded bytes, including `size_bytes` new ones in `free_space`."""
         return bytes(self._buffer[: self._filled + size_bytes])
 
     def skip(self) -> None:
-        """The bytes of `peek` answered a request with the last `header`, and another reader has dealt with them."""
+        """Discard the bytes of `peek`: the borrower has consumed them as the response to the last `header`."""
         self._next_correlation_id, self._filled = (self._next_correlation_id + 1) & 0x7FFFFFFF, 0
 
     def on_received(self, size_bytes: int) -> list[tuple[int, Any]]:
-        """So many bytes were put into `room`. Raises WireError, MalformedMessage."""
+        """Parse `size_bytes` new bytes in `free_space`. Raises `WireError` or `MalformedMessage`."""
         view, start, end = memoryview(self._buffer), 0, self._filled + size_bytes
         responses = []
         while end - start >= 4:
@@ -103,7 +103,7 @@ class Wire:
         return responses
 
     def receive(self, data: bytes) -> list[tuple[int, Any]]:
-        """Take bytes as they came. Raises WireError, MalformedMessage."""
+        """Parse received bytes. Raises `WireError` or `MalformedMessage`."""
         self.free_space(len(data))[: len(data)] = data
         return self.on_received(len(data))
 
