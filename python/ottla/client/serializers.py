@@ -85,8 +85,8 @@ def avro(
 ) -> Serde[Any]:
     """Avro in Confluent's wire format, with a schema registry (`ottla registry`, or Confluent's). Extra `avro`.
 
-    The first use of each schema asks the registry, and blocks for that time. A registry that is away raises
-    ConnectionError, and one that refuses the schema raises ValueError.
+    The first use of each schema blocks while it queries the registry. An unreachable registry raises
+    `ConnectionError`, and a rejected schema raises `ValueError`.
 
     Args:
         registry_url: `http://host:8081`; `user:password@` in it is sent as basic authentication.
@@ -94,6 +94,7 @@ def avro(
             schema, and read each value as it was written.
         subject: Needed for writing; by convention "TOPIC-value" or "TOPIC-key".
         auto_register: False: the schema must be in the subject already.
+        ssl_context: Custom TLS settings for an `https` registry.
     """
     with needs_extra("avro", "this serializer"):
         from ottla.client._avro import AvroCodec

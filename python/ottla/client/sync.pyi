@@ -568,12 +568,23 @@ class ShareConsumer(Generic[K, V]):
     ) -> None:
         """Configure the consumer. It joins its group after `subscribe`.
 
-        Arguments that are not listed here are those of `Consumer`.
-
         Args:
+            bootstrap_servers: `"host:port,..."`, a list of addresses, or a mapping of Kafka properties.
+            group_id: The share group.
+            client_id: Identifies the client in broker logs and quotas.
             share_acknowledgement_mode: With `"implicit"`, each `poll` accepts the unacknowledged records of the
                 previous one. With `"explicit"`, every record must be acknowledged before the next `poll`.
+            max_poll_records: The default limit for `poll`.
+            fetch_max_wait_ms: Maximum time a broker waits for `fetch_min_bytes`.
+            fetch_min_bytes: The amount of data that a broker waits for.
+            fetch_max_bytes: Soft limit for a fetch response.
+            client_rack: The rack that this member reports to the coordinator.
+            request_timeout_ms: Upper bound for a request, including retries.
+            key_deserializer: Converts keys from bytes; see `ottla.client.serializers`. Null keys bypass it.
+            value_deserializer: The same for values.
             on_decode_error: As for `Consumer`. `"raise"` releases the record; `"skip"` and `"dead_letter"` reject it.
+            dead_letter_topic: The topic for `on_decode_error="dead_letter"`.
+            **security: TLS and SASL settings; see `SecuritySettings`.
 
         Raises:
             ValueError: A setting is unknown or invalid.

@@ -37,8 +37,11 @@ def record_batch(records: RecordSlice, schema: Any = None) -> Any:
     """Records of one topic as a `pyarrow.RecordBatch`, whose metadata name the topic.
 
     Args:
+        records: Records of one topic.
         schema: For JSON object values, whose fields become the columns. A null value or missing field is null.
-    Raises: ValueError (a value is not JSON, or does not fit the schema).
+
+    Raises:
+        ValueError: A value is not JSON, or does not fit the schema.
     """
     pa = load_pyarrow()
     if schema is None:

@@ -125,7 +125,7 @@ def _load_own_certificate(context: ssl.SSLContext, settings: SecuritySettings) -
     with tempfile.TemporaryDirectory(prefix="ottla-") as directory:  # readable only by this user
 
         def file_of(name: str) -> str | Path | None:
-            """Where it is; what was given as text is put into a file, as the library reads only those."""
+            """Return the path. PEM text is written to a file first, because `ssl` reads only files."""
             pem = cast("str | None", settings.get(f"ssl_{name}_pem"))
             if pem is None:
                 return cast("str | Path | None", settings.get(f"ssl_{name}_location"))
