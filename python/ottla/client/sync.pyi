@@ -152,7 +152,7 @@ class Producer(Generic[K, V]):
             timestamp_ms: Unix milliseconds. The default is the current time.
 
         Returns:
-            The record's delivery. Await it for the `RecordMetadata`.
+            The record's delivery. Its `wait` method returns the `RecordMetadata`.
 
         Raises:
             KafkaError: The topic or partition is unavailable, the record is too large, `max_block_ms` expired, or an
