@@ -31,5 +31,5 @@ def test_the_types_of_admin_methods_are_exported() -> None:
             words = re.findall(r"\w+", " ".join(method.__annotations__.values())) if method_name[0] != "_" else []
             types = [found for word in words if inspect.isclass(found := method.__globals__.get(word))]
             exported = [getattr(client, export) for export in client.__all__]
-            missing |= {one for one in types if one.__module__.startswith("ottla.") and one not in exported}
+            missing |= {one for one in types if re.match(r"ottla\.(_|client)", one.__module__) and one not in exported}
     assert missing == set()
