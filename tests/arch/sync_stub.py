@@ -68,7 +68,7 @@ def generate() -> str:
         imports.update(by_module[module][name] for name in names & by_module[module].keys())
         return ast.unparse(node).replace("async def ", "def ").replace("-> Delivery:", "-> _Delivery:")
 
-    parts = [f"__all__ = {sync.__all__!r}", signature(sync.event_loop), DELIVERY]
+    parts = [f"__all__ = {sync.__all__!r}", DELIVERY]
     for name, kind in classes.items():
         body = [f'"""{kind.__doc__}"""'] if kind.__doc__ else []
         if name == "Admin":

@@ -42,8 +42,12 @@ from ottla.streams import (
     serdes,
     stores,
 )
-from ottla.streams.dsl.cogrouped import CogroupedKStream, SessionWindowedCogroupedKStream, TimeWindowedCogroupedKStream
-from ottla.streams.dsl.windowed import TimeWindowedKStream
+from ottla.streams.dsl.api import (
+    CogroupedKStream,
+    SessionWindowedCogroupedKStream,
+    TimeWindowedCogroupedKStream,
+    TimeWindowedKStream,
+)
 from ottla.streams.errors import ProcessorStateError, SerializationError
 from ottla.streams.stores.typed import TimestampedKeyValueStore
 

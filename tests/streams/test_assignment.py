@@ -23,8 +23,8 @@ from ottla.streams.runtime.assignment import (
     encode_assigned,
     encode_state,
 )
-from ottla.streams.runtime.layout import Layout, TaskId, lay_out
-from ottla.streams.runtime.progress import decode_times, encode_times
+from ottla.streams.runtime.layout import Layout, TaskId, plan_layout
+from ottla.streams.runtime.offset_metadata import decode_times, encode_times
 
 TASKS = [TaskId(0, partition) for partition in range(4)]
 CONFIG = StreamsConfig.parse({"application.id": "app"})
@@ -88,7 +88,7 @@ def test_user_data_comes_back_as_it_was() -> None:
 
 
 def laid_out(builder: StreamsBuilder, **counts: int) -> Layout:
-    return lay_out(builder.build(), CONFIG, counts)
+    return plan_layout(builder.build(), CONFIG, counts)
 
 
 def test_own_topics_have_the_partitions_of_what_they_belong_to() -> None:

@@ -184,7 +184,7 @@ def test_a_thread_that_cannot_go_on_ends_the_instance_with_its_error(lab: Lab, h
     builder.stream(keys).select_key(lambda *_: "x" * 2_000_000).to(out)
     lab.write(keys, ("a", "1"))
     config = lab.config(producer_max_request_size=10_000_000)
-    with pytest.raises(StreamsError, match="a broker refuses"):
+    with pytest.raises(StreamsError, match="a broker rejected"):
         with Streams(builder.build(), config, uncaught_exception_handler=handler) as streams:
             streams.wait("NOT_RUNNING", timeout_s=TIMEOUT_S)
     assert streams.state == "ERROR"

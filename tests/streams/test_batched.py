@@ -8,9 +8,9 @@ import anyio
 import pytest
 
 from ottla.streams import StreamsBuilder, StreamsConfig, StreamsError, TopologyTestDriver, serdes
-from ottla.streams.queues import InputRecord
-from ottla.streams.runtime.background import EventLoop
-from ottla.streams.task import Task
+from ottla.streams.core.task import Task
+from ottla.streams.records import InputRecord
+from ottla.streams.runtime.bridge import EventLoop
 
 TEXT: dict[str, Any] = {"key_serde": serdes.STRING, "value_serde": serdes.STRING}
 
@@ -39,12 +39,12 @@ def test_calls_of_others_go_on_beside_each_other(ordered: bool) -> None:
     builder = StreamsBuilder()
     builder.stream("in", **TEXT).map_async(call, concurrency=4, ordered=ordered).to("out", **TEXT)
     task = Task(builder.build(), builder._plan.config, now_ms=0, background=EventLoop())
-    task.add_records("in", records(*map(str, range(10))))
-    while task.has_records():
+    task.inputs.add_records("in", records(*map(str, range(10))))
+    while task.inputs.ready:
         task.process()
-    assert len(task.output) < 10
+    assert len(task.collector.rows) < 10
     task.commit()
-    values = [(record.value or b"").decode() for record in task.take_output()]
+    values = [(record.value or b"").decode() for record in task.collector.take_records()]
     assert (values if ordered else sorted(values)) == [str(number) * 2 for number in range(10)]
 
 
@@ -95,12 +95,12 @@ def test_a_function_gets_arrow_batches() -> None:
     numbers = builder.stream("in", key_serde=serdes.STRING, value_serde=serdes.LONG)
     numbers.map_batches(double, max_records=4).to("out", value_serde=serdes.LONG)
     task = Task(builder.build(), builder._plan.config, now_ms=0)
-    task.add_records("in", [InputRecord(n, n, b"k", serdes.LONG.serialize(n)) for n in range(10)])
-    while task.has_records():
+    task.inputs.add_records("in", [InputRecord(n, n, b"k", serdes.LONG.serialize(n)) for n in range(10)])
+    while task.inputs.ready:
         task.process()
     task.commit()
     assert sizes == [4, 4, 2]
-    values = [serdes.LONG.deserialize(record.value or b"") for record in task.take_output()]
+    values = [serdes.LONG.deserialize(record.value or b"") for record in task.collector.take_records()]
     assert values == [2 * n for n in range(10)]
 
 
@@ -138,14 +138,14 @@ def test_many_records_at_once_have_the_results_of_one_at_a_time(batches: bool, o
         (stream.map_batches(batched, max_records=4) if batches else stream.map_values(double)).to("out", **TEXT)
         handlers = {f"{kind}.exception.handler": "log-and-continue" for kind in ("processing", "deserialization")}
         task = Task(builder.build(), StreamsConfig.parse(handlers), now_ms=0)
-        task.add_records(
+        task.inputs.add_records(
             "a", [InputRecord(n, n ^ 1, b"k", odd if n == 17 else b"%d" % n, (("h", b"1"),)) for n in range(30)]
         )
-        task.add_records("b", records("x", "y", "z"))
-        while task.has_records():
+        task.inputs.add_records("b", records("x", "y", "z"))
+        while task.inputs.ready:
             task.process_many(7) if at_once else task.process()
         task.commit()
-        assert len(task.output) >= 29
-        return task.output, task.times(), task.stream_time, task.dropped, task.record_counts()
+        assert len(task.collector.rows) >= 29
+        return task.collector.rows, task.times(), task.context.stream_time, task.context.dropped, task.record_counts()
 
     assert run(at_once=True) == run(at_once=False)

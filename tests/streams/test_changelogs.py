@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from ottla.streams import Processor, Record, StreamsBuilder, TopologyTestDriver, stores
-from ottla.streams.queues import InputRecord, Source
-from ottla.streams.task import Task
+from ottla.streams.core.task import Task
+from ottla.streams.records import InputRecord, SourceRecord
 from tests.streams.neutral import Case, run
 from tests.streams.test_golden import cases
 
@@ -42,15 +42,19 @@ class MovingDriver(TopologyTestDriver):
 
     def pipe_record(self, *record: Any) -> None:
         before = self._task
-        if not before.has_records():
+        if not before.inputs.ready:
             self._task = Task(
-                self.topology, self.config, now_ms=self._now_ms, global_stores=before._global_stores, opened=False
+                self.topology,
+                self.config,
+                now_ms=self._now_ms,
+                global_stores=before.context.global_stores,
+                opened=False,
             )
-            for topic in self._task.changelogs:
+            for topic in self._task.state.changelogs:
                 logged = [InputRecord(0, r.timestamp, r.key, r.value, r.headers) for r in self._records_of(topic)]
-                self._task.restore(topic, [Source(topic, 0, each) for each in logged])
+                self._task.state.restore(topic, [SourceRecord(topic, 0, each) for each in logged])
             self._task.open()
-            self._task.recall(before.times())
+            self._task.restore_times(before.times())
         super().pipe_record(*record)
 
 

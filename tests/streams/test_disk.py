@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import uuid
 from pathlib import Path
 
 import pytest
 
-import ottla.streams.task
+import ottla.streams.core.state_manager
 from ottla.streams.runtime.disk import FILE_NAME, TaskDatabase
 from ottla.streams.runtime.layout import TaskId
 from ottla.streams.runtime.snapshots import Snapshots
@@ -29,7 +28,7 @@ def test_topologies_have_the_results_of_kafka_streams(tmp_path: Path, monkeypatc
         databases.append(TaskDatabase(tmp_path / str(len(databases))))
         return databases[-1]
 
-    monkeypatch.setattr(ottla.streams.task, "MemoryEngines", make)
+    monkeypatch.setattr(ottla.streams.core.state_manager, "MemoryEngines", make)
     for case in cases():
         if "store" in str(case["topology"]) or case["area"].startswith(("aggregat", "join", "session", "window")):
             found = differences(case, run(case))
@@ -80,7 +79,7 @@ def test_a_long_range_comes_whole_and_in_order(tmp_path: Path) -> None:
 
 
 def test_a_snapshot_goes_through_an_object_store(tmp_path: Path) -> None:
-    snapshots = Snapshots(f"memory://{uuid.uuid4()}", "app", interval_ms=0)
+    snapshots = Snapshots("memory:///", "app", interval_ms=0)
     database = TaskDatabase(tmp_path / "one")
     database.key_values("s").put(b"a", b"1")
     database.commit({"s-changelog": 7})
@@ -93,6 +92,11 @@ def test_a_snapshot_goes_through_an_object_store(tmp_path: Path) -> None:
     database = TaskDatabase(tmp_path / "two")
     assert (database.positions(), database.key_values("s").get(b"a")) == ({"s-changelog": 7}, b"1")
     database.close()
+
+
+def test_a_snapshot_url_of_an_unknown_kind_is_rejected() -> None:
+    with pytest.raises(ValueError, match=r"state\.snapshot\.dir .*gopher://"):
+        Snapshots("gopher://host/folder", "app", interval_ms=0)
 
 
 def test_a_start_deletes_the_copy_that_a_killed_process_was_making(tmp_path: Path) -> None:

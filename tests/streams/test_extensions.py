@@ -23,9 +23,9 @@ from ottla.streams import (
     serdes,
     stores,
 )
+from ottla.streams.core.task import Task
 from ottla.streams.runtime.assignment import reassign
 from ottla.streams.runtime.layout import TaskId
-from ottla.streams.task import Task
 from tests.streams.lab import Lab, free_port, task_states, until, word_count
 
 TASK = TaskId(0, 0)
@@ -43,12 +43,12 @@ def test_an_lru_store_and_its_restored_copy_keep_the_keys_used_last() -> None:
     topology.add_processor("node", Processor, "in")
     topology.add_state_store(stores.lru_store("recent", 2), "node")
     task, copy = (Task(topology, StreamsConfig(), now_ms=0) for _ in range(2))
-    store = task.stores["recent"]
+    store = task.state.stores["recent"]
     store.put_all([("a", 1), ("b", 2)])
     assert store.get("a") == 1
     store.put("c", 3)
-    copy.restore(*task.changelogs, task.take_output())
-    assert dict(store.all()) == dict(copy.stores["recent"].all()) == {"a": 1, "c": 3}
+    copy.state.restore(*task.state.changelogs, task.collector.take_records())
+    assert dict(store.all()) == dict(copy.state.stores["recent"].all()) == {"a": 1, "c": 3}
 
 
 def test_a_wrapper_sees_each_processor_and_its_error_names_the_node() -> None:

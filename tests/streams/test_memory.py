@@ -20,9 +20,9 @@ from ottla.streams import (
     serdes,
     stores,
 )
-from ottla.streams.queues import InputRecord
+from ottla.streams.records import InputRecord
 from ottla.streams.runtime.environment import Environment
-from ottla.streams.runtime.layout import lay_out
+from ottla.streams.runtime.layout import plan_layout
 from ottla.streams.runtime.settings import RuntimeSettings
 from ottla.streams.runtime.stream_task import StreamTask
 from ottla.streams.stores.cache import CacheBudget
@@ -82,7 +82,7 @@ def test_the_instances_of_a_process_share_the_lowest_budget(tmp_path: Path) -> N
         settings = RuntimeSettings(
             application_id="a", bootstrap_servers="-", state_dir=tmp_path, state_memory_bytes=size
         )
-        return Environment(Topology(), StreamsConfig(), settings, on_restored=print, on_stopped_by_others=print)
+        return Environment(Topology(), StreamsConfig(), settings, on_restored=print, on_remote_shutdown=print)
 
     def parts(environment: Environment) -> tuple[int, int]:
         environment.size_caches(caches := CacheBudget(0))
@@ -106,8 +106,8 @@ def test_all_tasks_and_stores_stay_in_one_budget(tmp_path: Path) -> None:
         """What Python holds after 1800 keys in three tasks, plus what SQLite may hold."""
         given = {"application.id": "a", "bootstrap.servers": "-", "state.dir": tmp_path / str(budget_bytes)}
         settings = RuntimeSettings.parse(given | {"state.memory.max.bytes": budget_bytes})
-        environment = Environment(topology, StreamsConfig(), settings, on_restored=print, on_stopped_by_others=print)
-        environment.layout = lay_out(topology, environment.config, {"in": 3})
+        environment = Environment(topology, StreamsConfig(), settings, on_restored=print, on_remote_shutdown=print)
+        environment.layout = plan_layout(topology, environment.config, {"in": 3})
         environment.size_caches(caches := CacheBudget(0))
         tasks = [StreamTask(task_id, environment, "test", {}, caches, len) for task_id in environment.layout.inputs]
         for task in tasks:
@@ -116,11 +116,11 @@ def test_all_tasks_and_stores_stay_in_one_budget(tmp_path: Path) -> None:
         try:
             for first in range(0, 600, 100):
                 for task in tasks:
-                    task.task.add_records(
+                    task.task.inputs.add_records(
                         "in", [InputRecord(n, n, b"%d" % n, bytes(200)) for n in range(first, first + 100)]
                     )
                     task.task.process_many(100)
-                    task.task.take_rows()
+                    task.task.collector.take_rows()
             gc.collect()
             own = [tracemalloc.Filter(True, "*/streams/*")]
             held = sum(trace.size for trace in tracemalloc.take_snapshot().filter_traces(own).traces)
@@ -128,7 +128,7 @@ def test_all_tasks_and_stores_stay_in_one_budget(tmp_path: Path) -> None:
             tracemalloc.stop()
         for task in tasks:
             held -= 1024 * task._database.execute("PRAGMA cache_size", one=True)[0]
-            assert [len(list(store.all())) for store in task.task.stores.values()] == [600, 600]
+            assert [len(list(store.all())) for store in task.task.state.stores.values()] == [600, 600]
             task.close()
         environment.close()
         return held

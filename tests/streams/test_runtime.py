@@ -307,7 +307,7 @@ def test_an_error_can_end_all_instances_and_they_can_start_again(
     finally:
         for each in both:
             each.close()
-    assert sorted("elsewhere" in str(each.error) for each in both) == [False, True]
+    assert sorted("another instance" in str(each.error) for each in both) == [False, True]
     assert len(missed) == (2 if protocol == "classic" else 0)
     lab.write(numbers, "1")
     with Streams(topology, config | {"processing.exception.handler": "log-and-continue"}):

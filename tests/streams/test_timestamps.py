@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from ottla.streams import StreamsBuilder, StreamsConfig, StreamsError, serdes, timestamps
-from ottla.streams.queues import InputRecord
-from ottla.streams.task import Task
+from ottla.streams.core.task import Task
+from ottla.streams.records import InputRecord
 
 TEXT: dict[str, Any] = {"key_serde": serdes.STRING, "value_serde": serdes.STRING}
 RECORDS = [InputRecord(0, 5, b"a", b"1"), InputRecord(1, -1, b"b", b"2"), InputRecord(2, 3, b"c", b"3")]
@@ -19,10 +19,10 @@ def copied(extractor: Any, records: list[InputRecord] = RECORDS, **settings: Any
     builder = StreamsBuilder()
     builder.stream("A", timestamp_extractor=extractor, **TEXT).to("B", **TEXT)
     task = Task(builder.build(), StreamsConfig(**settings), now_ms=0)
-    task.add_records("A", records)
-    while task.has_records():
+    task.inputs.add_records("A", records)
+    while task.inputs.ready:
         task.process()
-    return [(record.key, record.timestamp) for record in task.take_output()]
+    return [(record.key, record.timestamp) for record in task.collector.take_records()]
 
 
 def test_a_record_without_a_timestamp_stops_the_application() -> None:

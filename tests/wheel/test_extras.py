@@ -72,7 +72,7 @@ EXTRAS = {
     "s3": connector("S3Sink", "files.s3"),
     "snapshots": Extra(
         "streams.runtime.snapshots",
-        python("from ottla.streams.runtime.snapshots import Snapshots; Snapshots('memory://s', 'a', interval_ms=1)"),
+        python("from ottla.streams.runtime.snapshots import Snapshots; Snapshots('memory:///', 'a', interval_ms=1)"),
     ),
 }
 FILES = {

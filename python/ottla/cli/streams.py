@@ -81,7 +81,7 @@ def describe(
         else:
             print(topology.describe(), end="")
         return
-    from ottla.streams.picture import to_svg
+    from ottla.streams.svg import to_svg
 
     svg.write_text(to_svg(topology), encoding="utf-8")
     print_done(f"{svg} written", as_json=as_json, written=str(svg))
@@ -99,7 +99,7 @@ def diff(
     Example: ottla streams diff before.py:topology after.py:topology --application-id orders
     """
     from ottla.streams import StreamsConfig
-    from ottla.streams.difference import differences
+    from ottla.streams.diff import differences
 
     found = differences(load(old), load(new), StreamsConfig.parse({"application.id": application_id}))
     text = "\n".join(found) or "The new version takes over as it is: nothing changes for state and topics."

@@ -9,7 +9,8 @@ Applications need only `ottla.client`. This module adds:
   `MalformedSubscription` cover the embedded consumer protocol.
 - Records: `partition_for` is the default partitioner, and `known_timestamp` maps "no timestamp" to `None`.
   `discard_cancelled_errors` clears the errors that a producer keeps after cancelled waits.
-- Threads: `event_loop` is a portal to the client thread, and `Event` can be set from any thread.
+- Threads: `submit` starts work on the client thread, where `Tasks` owns background tasks. `block` runs a client's
+  coroutine in a thread without an event loop. `Event` can be set from any thread.
 - Settings: `ADMIN`, `CONSUMER` and `PRODUCER` are the `Table`s of the Kafka properties that each client accepts.
 
 Names are imported on first use.
@@ -22,8 +23,9 @@ from ottla._common.lazy import lazy_exports
 __all__ = [
     "ADMIN", "Assignor", "CONSUMER", "ClassicMember", "Event", "FETCH_VERSION_MAX", "MalformedSubscription",
     "MemberState", "MemberSubscription", "Membership", "Network", "Outcome", "PRODUCER", "Subscriptions", "Table",
-    "decode_subscription", "discard_cancelled_errors", "event_loop", "fetch", "known_timestamp", "list_offsets",
+    "Tasks", "block", "discard_cancelled_errors", "decode_subscription", "fetch", "known_timestamp", "list_offsets",
     "now_ms", "partition_for", "records_of",
+    "submit",
 ]  # fmt: skip
 
 if TYPE_CHECKING:
@@ -38,11 +40,11 @@ if TYPE_CHECKING:
     from ottla.client._consumer.member import ClassicMember, now_ms
     from ottla.client._network.network import Network
     from ottla.client._network.peek import FETCH_VERSION_MAX, fetch, list_offsets, records_of
-    from ottla.client._network.signal import Event
+    from ottla.client._network.signal import Event, block
+    from ottla.client._network.thread import Tasks, submit
     from ottla.client._producer.partitioner import partition_for
     from ottla.client._producer.producer import discard_cancelled_errors
     from ottla.client._records import known_timestamp
-    from ottla.client.sync import event_loop
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
@@ -56,10 +58,10 @@ else:
             "ottla.client._consumer.member": "ClassicMember now_ms",
             "ottla.client._network.network": "Network",
             "ottla.client._network.peek": "FETCH_VERSION_MAX fetch list_offsets records_of",
-            "ottla.client._network.signal": "Event",
+            "ottla.client._network.signal": "Event block",
+            "ottla.client._network.thread": "Tasks submit",
             "ottla.client._producer.partitioner": "partition_for",
             "ottla.client._producer.producer": "discard_cancelled_errors",
             "ottla.client._records": "known_timestamp",
-            "ottla.client.sync": "event_loop",
         },
     )

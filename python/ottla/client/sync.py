@@ -13,17 +13,15 @@ from __future__ import annotations
 
 import functools
 import inspect
-import os
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
-from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 import anyio
 import anyio.to_thread
-from anyio.from_thread import BlockingPortal, start_blocking_portal
+from anyio.from_thread import start_blocking_portal
 
 from ottla._common.topic_partition import TopicPartition
 from ottla._native import ConsumerRecord, Delivery, RecordSlice
@@ -59,23 +57,6 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 Opened = TypeVar("Opened", bound=Client)
-
-_portals: dict[int, Future[BlockingPortal]] = {}
-"""By process id, because a forked child does not inherit the client thread."""
-
-
-def event_loop() -> BlockingPortal:
-    """Return a portal to the event loop of the client thread. Code that runs there must not block."""
-    mine: Future[BlockingPortal] = Future()
-
-    async def serve() -> None:
-        async with BlockingPortal() as portal:
-            mine.set_result(portal)
-            await anyio.sleep_forever()
-
-    if (found := _portals.setdefault(os.getpid(), mine)) is mine:
-        client_thread().spawn(serve)
-    return found.result()
 
 
 def _block(coroutine: Coroutine[Any, Any, R]) -> R:

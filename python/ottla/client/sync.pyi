@@ -5,9 +5,8 @@ from contextlib import contextmanager
 from types import TracebackType
 from typing import Any, Generic, Literal, Protocol, Self, Unpack
 
-from anyio.from_thread import BlockingPortal
-
-from ottla._auth.acl import Acl, AclFilter
+from ottla._auth.acl import Acl
+from ottla._auth.acl import AclFilter
 from ottla._auth.acl import Operation as AclOperation
 from ottla._auth.acl import PatternType as AclPattern
 from ottla._auth.acl import ResourceType as AclResource
@@ -51,9 +50,6 @@ __all__ = [
     "Transactions",
     "event_loop",
 ]
-
-def event_loop() -> BlockingPortal:
-    """Return a portal to the event loop of the client thread. Code that runs there must not block."""
 
 class _Delivery(Protocol):
     @property

@@ -6,12 +6,19 @@ See docs/streams.md.
 from ottla.streams import serdes, stores, timestamps
 from ottla.streams.application import Streams
 from ottla.streams.config import FailedRecord, StreamsConfig, log_and_continue, log_and_fail
+from ottla.streams.core.punctuation import Cancellable
+from ottla.streams.dsl.api import (
+    BranchedKStream,
+    CogroupedKStream,
+    KGroupedStream,
+    KGroupedTable,
+    KStream,
+    KTable,
+    SessionWindowedKStream,
+    TimeWindowedKStream,
+)
 from ottla.streams.dsl.builder import StreamsBuilder
-from ottla.streams.dsl.cogrouped import CogroupedKStream
-from ottla.streams.dsl.grouped import KGroupedStream, KGroupedTable
-from ottla.streams.dsl.stream import BranchedKStream, KStream
-from ottla.streams.dsl.table import GlobalKTable, KTable
-from ottla.streams.dsl.windowed import SessionWindowedKStream, TimeWindowedKStream
+from ottla.streams.dsl.table import GlobalKTable
 from ottla.streams.errors import (
     ProcessorStateError,
     SerializationError,
@@ -20,9 +27,8 @@ from ottla.streams.errors import (
     TopologyError,
     UnknownTopicError,
 )
-from ottla.streams.operators.table import ValueTransformer
 from ottla.streams.options import BufferConfig, Materialized, StreamJoined, Suppressed
-from ottla.streams.processor import Cancellable, FixedKeyProcessor, Processor, ProcessorContext
+from ottla.streams.processor import FixedKeyProcessor, Processor, ProcessorContext, ValueTransformer
 from ottla.streams.queries import KeyQuery, KeyQueryMetadata, RangeQuery, VersionsQuery, WindowQuery
 from ottla.streams.records import Record, RecordMetadata, ValueAndTimestamp, VersionedRecord
 from ottla.streams.runtime.assignment import MemberState, Share

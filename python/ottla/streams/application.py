@@ -17,6 +17,7 @@ import anyio.to_thread
 
 from ottla.streams.config import StreamsConfig
 from ottla.streams.errors import StreamsError
+from ottla.streams.node_specs import SourceSpec
 from ottla.streams.queries import KeyQueryMetadata, Query, Row
 from ottla.streams.runtime.environment import Environment, Restoration, StandbyEvent
 from ottla.streams.runtime.global_thread import GlobalThread
@@ -24,7 +25,7 @@ from ottla.streams.runtime.interactive import Interactive, QueryServer
 from ottla.streams.runtime.settings import RuntimeSettings
 from ottla.streams.runtime.status import status
 from ottla.streams.runtime.thread import State, StreamThread
-from ottla.streams.topology import SourceSpec, Topology
+from ottla.streams.topology import Topology
 
 ApplicationState: TypeAlias = Literal[
     "CREATED", "REBALANCING", "RUNNING", "PENDING_SHUTDOWN", "NOT_RUNNING", "PENDING_ERROR", "ERROR"
@@ -83,8 +84,8 @@ class Streams:
         self._handler = uncaught_exception_handler
         self._state: ApplicationState = "CREATED"
         self._changed = threading.Condition(threading.RLock())
-        self._untold: deque[tuple[ApplicationState, ApplicationState]] = deque()
-        self._telling = threading.Lock()
+        self._pending_changes: deque[tuple[ApplicationState, ApplicationState]] = deque()
+        self._notifying = threading.Lock()
         self._paused = threading.Event()
         self._threads: list[StreamThread] = []
         self._environment: Environment | None = None
@@ -108,7 +109,7 @@ class Streams:
                 self.config,
                 self.settings,
                 on_restored=self._restore_listener or (lambda restoration: None),
-                on_stopped_by_others=self._on_error,
+                on_remote_shutdown=self._on_error,
                 standby_listener=self._standby_listener,
                 is_paused=self._paused.is_set,
             )
@@ -296,7 +297,7 @@ class Streams:
         """Have the threads look between two records."""
         futures = [thread.query(store, query, partition, standby) for thread in self._threads]
         if (caller := next((thread for thread in self._threads if thread.is_current), None)) is not None:
-            return [rows for future in futures for rows in caller.wait_for(future)]
+            return [rows for future in futures for rows in caller.bridge.wait_for(future)]
         try:
             return [rows for future in futures for rows in future.result(QUERY_TIMEOUT_S)]
         except TimeoutError:
@@ -309,20 +310,20 @@ class Streams:
         """Hold the lock for `_set_state`. The listener runs afterwards, without the lock, one change at a time."""
         with self._changed:
             yield
-        while self._listener is not None and self._untold and self._telling.acquire(blocking=False):
+        while self._listener is not None and self._pending_changes and self._notifying.acquire(blocking=False):
             try:
-                if self._untold:
-                    self._listener(*self._untold.popleft())
+                if self._pending_changes:
+                    self._listener(*self._pending_changes.popleft())
             except Exception:
                 logger.exception("the state listener failed")
             finally:
-                self._telling.release()
+                self._notifying.release()
 
     def _set_state(self, state: ApplicationState) -> None:
         before, self._state = self._state, state
         self._changed.notify_all()
         if self._listener is not None and state != before:
-            self._untold.append((state, before))
+            self._pending_changes.append((state, before))
 
     def _on_thread_state(self, thread: StreamThread, state: State) -> None:
         with self._changing():

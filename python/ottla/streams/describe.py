@@ -6,13 +6,10 @@ TreeSet whose entries grow while it is filled.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Final
 
-from ottla.streams.topology import ProcessorSpec, SourceSpec
-
-if TYPE_CHECKING:
-    from ottla.streams.topology import Topology
+from ottla.streams.node_specs import NodeSpec, ProcessorSpec, SourceSpec
 
 _MASK: Final = (1 << 32) - 1
 
@@ -107,8 +104,8 @@ def _set(names: Collection[str]) -> str:
     return f"[{', '.join(java_hash_order(names))}]"
 
 
-def _node(topology: Topology, node: _Described) -> str:
-    spec = topology.nodes[node.name]
+def _node(specs: Mapping[str, NodeSpec], node: _Described) -> str:
+    spec = specs[node.name]
     if isinstance(spec, SourceSpec):
         topics = spec.pattern.pattern if spec.pattern is not None else _set(spec.topics)
         return f"    Source: {node.name} (topics: {topics})\n      --> {_names(node.successors)}\n"
@@ -121,10 +118,10 @@ def _node(topology: Topology, node: _Described) -> str:
     return f"    Sink: {node.name} ({topic})\n      <-- {_names(node.predecessors)}\n"
 
 
-def _linked(topology: Topology, names: Iterable[str]) -> list[_Described]:
+def _linked(specs: Mapping[str, NodeSpec], names: Iterable[str]) -> list[_Described]:
     nodes = {name: _Described(name) for name in java_hash_order(list(names))}
     for node in nodes.values():
-        for parent in topology.nodes[node.name].parents:
+        for parent in specs[node.name].parents:
             predecessor = nodes[parent]
             node.predecessors.add(predecessor)
             predecessor.successors.add(node)
@@ -132,15 +129,15 @@ def _linked(topology: Topology, names: Iterable[str]) -> list[_Described]:
     return list(nodes.values())
 
 
-def describe(topology: Topology) -> str:
+def describe(specs: Mapping[str, NodeSpec], subtopologies: Iterable[tuple[list[str], bool]]) -> str:
     text = ["Topologies:\n "]
-    for number, names in enumerate(topology.subtopologies()):
-        nodes = _linked(topology, names)
-        if topology.is_global(names):
+    for number, (names, is_global) in enumerate(subtopologies):
+        nodes = _linked(specs, names)
+        if is_global:
             text.append(f"  Sub-topology: {number} for global store (will not generate tasks)\n")
-            nodes.sort(key=lambda node: isinstance(topology.nodes[node.name], ProcessorSpec))
-            text += [_node(topology, node) for node in nodes]
+            nodes.sort(key=lambda node: isinstance(specs[node.name], ProcessorSpec))
+            text += [_node(specs, node) for node in nodes]
         else:
             ordered = sorted(nodes, key=_Described.rank)
-            text.append(f"  Sub-topology: {number}\n{''.join(_node(topology, node) for node in ordered)}\n")
+            text.append(f"  Sub-topology: {number}\n{''.join(_node(specs, node) for node in ordered)}\n")
     return "".join(text)

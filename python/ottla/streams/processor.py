@@ -3,36 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeAlias, TypeVar, cast
+from operator import attrgetter
+from typing import Any, Generic, TypeVar
 
+from ottla.streams.config import ProcessorWrapper
+from ottla.streams.core.context import TaskContext
+from ottla.streams.core.heap import Heap
+from ottla.streams.core.punctuation import Cancellable, Punctuator, Schedule, TimeKind
 from ottla.streams.errors import StreamsError
-from ottla.streams.operators.node import Node, Process, TaskView, nothing
+from ottla.streams.operators.node import Node, Process, nothing
 from ottla.streams.records import Headers, Record, RecordMetadata, checked_timestamp
-
-if TYPE_CHECKING:
-    from ottla.streams.config import ProcessorWrapper
-    from ottla.streams.task import Task
 
 KIn = TypeVar("KIn")
 VIn = TypeVar("VIn")
 KOut = TypeVar("KOut")
 VOut = TypeVar("VOut")
-
-TimeKind: TypeAlias = Literal["stream", "wall-clock"]
-Punctuator: TypeAlias = Callable[[int], None]
-"""Called with the time in milliseconds."""
-
-
-class Cancellable:
-    """A schedule that can be ended."""
-
-    __slots__ = ("cancelled",)
-
-    def __init__(self) -> None:
-        self.cancelled = False
-
-    def cancel(self) -> None:
-        self.cancelled = True
 
 
 class ProcessorContext(Generic[KOut, VOut]):
@@ -40,7 +25,7 @@ class ProcessorContext(Generic[KOut, VOut]):
 
     __slots__ = ("_children", "_key", "_node", "_task")
 
-    def __init__(self, node: Node, task: Task, children: dict[str, Process], *, fixed_key: bool) -> None:
+    def __init__(self, node: Node, task: TaskContext, children: dict[str, Process], *, fixed_key: bool) -> None:
         self._node = node
         self._task = task
         self._children = children
@@ -83,7 +68,17 @@ class ProcessorContext(Generic[KOut, VOut]):
             raise ValueError(f"interval_ms must be at least 1, got {interval_ms}")
         if start_ms is not None and start_ms < 0:
             raise ValueError(f"start_ms must not be negative, got {start_ms}")
-        return self._task.schedule(self._node, interval_ms, time, punctuator, start_ms)
+        task = self._task
+        now, first = (task.stream_time, 0) if time == "stream" else (task.now_ms, task.now_ms + interval_ms)
+        schedule = Schedule(
+            first if start_ms is None else start_ms, interval_ms, self._node.name, punctuator, Cancellable()
+        )
+        if start_ms is not None and start_ms < now:
+            schedule = schedule.after(now)
+        task.schedules.setdefault("stream" if time == "stream" else "wall-clock", Heap(attrgetter("time"))).push(
+            schedule
+        )
+        return schedule.cancellable
 
     def commit(self) -> None:
         """Ask for a commit soon."""
@@ -116,9 +111,6 @@ class ProcessorContext(Generic[KOut, VOut]):
         return self._task.config.application_id
 
 
-FixedKeyProcessorContext = ProcessorContext
-
-
 class Processor(Generic[KIn, VIn, KOut, VOut]):
     """Base class of processors. Each task has an instance of its own."""
 
@@ -139,44 +131,59 @@ class FixedKeyProcessor(Processor[KIn, VIn, KIn, VOut]):
     """A processor that leaves keys as they are, so that what follows needs no repartition topic."""
 
 
-def context_for(node: Node, task: TaskView) -> ProcessorContext[Any, Any]:
-    """The context of a node that is no processor: it has nobody to forward to."""
-    silent = Node()
-    silent.name = node.name
-    silent.forward = nothing
-    return ProcessorContext(silent, cast("Task", task), {}, fixed_key=False)
+class ValueTransformer:
+    """Base of what `KTable.transform_values` runs: like a mapper, with stores and a context. Each task has its own."""
+
+    context: Any
+
+    def init(self, context: Any) -> None:
+        """Get stores. `context.forward` is not for transformers."""
+        self.context = context
+
+    def transform(self, key: Any, value: Any) -> Any:
+        """The new value. Also called for deletes, with None."""
+        raise NotImplementedError
+
+    def close(self) -> None:
+        """The task ends."""
+
+
+def context_for(name: str, task: TaskContext) -> ProcessorContext[Any, Any]:
+    """The context for a `ValueTransformer` in the named node. It has no children to forward to."""
+    node = Node()
+    node.name, node.forward = name, nothing
+    return ProcessorContext(node, task, {}, fixed_key=False)
 
 
 class UserNode(Node):
     """Runs a processor."""
 
-    __slots__ = ("_context", "_entrances", "_fixed_key", "_processor", "_supplier", "_user_task")
+    __slots__ = ("_fixed_key", "_processor", "_supplier", "_targets", "_user_context")
 
     def __init__(self, supplier: Callable[[], Processor[Any, Any, Any, Any]], *, fixed_key: bool = False) -> None:
         self._supplier = supplier
         self._fixed_key = fixed_key
 
-    def link(self, entrance: Callable[[Node], Process]) -> None:
-        super().link(entrance)
-        self._entrances = {child.name: entrance(child) for child in self.children}
+    def link(self, entry_point: Callable[[Node], Process]) -> None:
+        super().link(entry_point)
+        self._targets = {child.name: entry_point(child) for child in self.children}
 
-    def open(self, task: TaskView) -> None:
+    def open(self, task: TaskContext) -> None:
         super().open(task)
         self._processor = self._supplier()
-        self._user_task = cast("Task", task)  # a processor may do more than a node
-        self._context: ProcessorContext[Any, Any] = ProcessorContext(
-            self, self._user_task, self._entrances, fixed_key=self._fixed_key
+        self._user_context: ProcessorContext[Any, Any] = ProcessorContext(
+            self, task, self._targets, fixed_key=self._fixed_key
         )
-        self._processor.init(self._context)
+        self._processor.init(self._user_context)
 
     def close(self) -> None:
         self._processor.close()
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
-        task = self._user_task
+        task = self.context
         task.timestamp, task.headers = timestamp, headers
         if self._fixed_key:
-            self._context._key = (key,)
+            self._user_context._key = (key,)
         self._processor.process(Record(key, value, timestamp, headers))
 
 

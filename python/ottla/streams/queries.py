@@ -80,7 +80,7 @@ KINDS: Final[dict[str, type[Query]]] = {
 }
 
 
-def answer(store: Any, query: Query) -> list[Row]:
+def execute_query(store: Any, query: Query) -> list[Row]:
     """Look something up in a store. Raises StreamsError for what the store does not have."""
     return list(_rows(store, query))
 
@@ -117,7 +117,7 @@ def _rows(store: Any, query: Query) -> Iterator[Row]:
         else:
             yield from store.find_sessions(query.key, query.first_ms, query.last_ms)
     else:
-        raise StreamsError(f"store {store.name} has no answer to a {type(query).__name__}")
+        raise StreamsError(f"store {store.name} does not support a {type(query).__name__}")
 
 
 # ---- between instances: JSON, with keys and values as the store's serdes write them ----

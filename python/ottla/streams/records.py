@@ -78,3 +78,27 @@ class RecordMetadata(NamedTuple):
     topic: str | None
     partition: int
     offset: int
+
+
+class InputRecord(NamedTuple):
+    """A record as it was read from a topic."""
+
+    offset: int
+    timestamp: int
+    key: bytes | None
+    value: bytes | None
+    headers: Headers = NO_HEADERS
+
+
+class SourceRecord:
+    """The record that is being processed, as far as others may ask for it. The native SourceRecord has its fields."""
+
+    __slots__ = ("headers", "key", "offset", "partition", "timestamp", "topic", "value")
+
+    def __init__(self, topic: str | None, partition: int, record: InputRecord) -> None:
+        self.topic = topic
+        self.partition = partition
+        self.offset, self.timestamp, self.key, self.value, self.headers = record
+
+
+NO_SOURCE: Final = SourceRecord(None, -1, InputRecord(-1, NO_TIMESTAMP, None, None))

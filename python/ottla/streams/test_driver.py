@@ -7,20 +7,19 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Any, Generic, TypeVar
 
 from ottla.streams.config import StreamsConfig
+from ottla.streams.core.collector import OutputRecord
+from ottla.streams.core.task import Task
 from ottla.streams.errors import UnknownTopicError
-from ottla.streams.operators.batched import Result
-from ottla.streams.queues import InputRecord
-from ottla.streams.records import NO_HEADERS, Headers, Record, checked_timestamp
+from ottla.streams.records import NO_HEADERS, Headers, InputRecord, Record, checked_timestamp
+from ottla.streams.runtime.bridge import EventLoop
 from ottla.streams.serdes import Serde
-from ottla.streams.sink import OutputRecord
 from ottla.streams.stores.typed import KeyValueStore, TimestampedKeyValueStore, VersionedKeyValueStore
 from ottla.streams.stores.windowed import SessionStore, WindowStore
-from ottla.streams.task import Task
 from ottla.streams.topology import Topology
 
 K = TypeVar("K")
@@ -151,8 +150,8 @@ class TopologyTestDriver:
         self._global: Task | None = None
         if global_groups:
             self._global = Task(topology, config, now_ms=self._now_ms, subtopologies=global_groups)
-        global_stores = self._global.stores if self._global is not None else {}
-        self._task = Task(topology, config, now_ms=self._now_ms, global_stores=global_stores, background=_Later())
+        global_stores = self._global.state.stores if self._global is not None else {}
+        self._task = Task(topology, config, now_ms=self._now_ms, global_stores=global_stores, background=EventLoop())
 
     def __enter__(self) -> TopologyTestDriver:
         return self
@@ -203,7 +202,7 @@ class TopologyTestDriver:
         if advance_ms < 0:
             raise ValueError(f"advance_ms must not be negative, got {advance_ms}")
         self._now_ms += advance_ms
-        self._task.now_ms = self._now_ms
+        self._task.context.now_ms = self._now_ms
         self._task.punctuate_wall_clock()
         self._task.commit()
         self._work()
@@ -220,21 +219,21 @@ class TopologyTestDriver:
     ) -> bool:
         record = InputRecord(self._offsets.get(topic, 0), timestamp, key, value, headers)
         found = False
-        queue = _matching(topic, self._task.input_topics)
+        queue = _matching(topic, self._task.inputs.queues)
         if queue is not None:
             self._offsets[topic] = record.offset + 1
             found = True
-            self._task.add_records(queue, [record])
+            self._task.inputs.add_records(queue, [record])
             if then_work:
                 self._work()
-        if self._global is not None and topic in self._global.input_topics:
+        if self._global is not None and topic in self._global.inputs.queues:
             self._offsets[topic] = record.offset + 1
             found = True
-            self._global.now_ms = self._now_ms
-            self._global.add_records(topic, [record])
+            self._global.context.now_ms = self._now_ms
+            self._global.inputs.add_records(topic, [record])
             self._global.process()
             self._global.commit()
-            self._global.take_output()
+            self._global.collector.take_records()
         return found
 
     def _work(self) -> None:
@@ -246,7 +245,7 @@ class TopologyTestDriver:
             self._collect()
 
     def _collect(self) -> None:
-        for record in self._task.take_output():
+        for record in self._task.collector.take_records():
             self._written.add(record.topic)
             self._records_of(record.topic).append(record)
             self._feed(record.topic, record.key, record.value, record.timestamp, record.headers)
@@ -255,7 +254,7 @@ class TopologyTestDriver:
 
     def get_all_state_stores(self) -> dict[str, Any]:
         """All stores by their names, global ones included."""
-        return self._task.stores | (self._global.stores if self._global is not None else {})
+        return self._task.state.stores | (self._global.state.stores if self._global is not None else {})
 
     def get_state_store(self, name: str) -> Any:
         """A store, or None. The methods below also check its kind."""
@@ -288,21 +287,7 @@ class TopologyTestDriver:
             self._global.close()
 
 
-class _Later:
-    """Begins with an event loop when somebody needs one."""
-
-    def start(self, function: Callable[[Any], Awaitable[Any]], value: Any) -> Result:
-        from ottla.streams.runtime.background import EventLoop
-
-        return EventLoop().start(function, value)
-
-    def wait(self, results: list[Result]) -> None:
-        from ottla.streams.runtime.background import EventLoop
-
-        EventLoop().wait(results)
-
-
-def _matching(topic: str, inputs: list[str]) -> str | None:
+def _matching(topic: str, inputs: Collection[str]) -> str | None:
     """The input with this name, or the pattern that matches it."""
     if topic in inputs:
         return topic

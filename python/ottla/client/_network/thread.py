@@ -9,6 +9,7 @@ from __future__ import annotations
 import _thread
 import asyncio
 import functools
+import inspect
 import logging
 import os
 import selectors
@@ -16,7 +17,8 @@ import socket
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
-from concurrent.futures import Future
+from concurrent.futures import CancelledError, Future, InvalidStateError
+from contextlib import suppress
 from contextvars import Context
 from typing import Any, TypeVar, cast
 
@@ -184,6 +186,27 @@ async def call(function: Callable[[], Awaitable[T]], *, shielded: bool = False) 
     if errors:
         raise errors.pop()
     return results.pop()
+
+
+def submit(function: Callable[..., Any], *args: Any) -> Future[Any]:
+    """Start a function or coroutine function on the client thread, from any thread. It must not block.
+
+    Returns:
+        A future for the result. Cancelling the future cancels the coroutine.
+    """
+    thread, future = client_thread(), Future[Any]()
+
+    async def run() -> None:
+        with suppress(InvalidStateError), anyio.CancelScope() as scope:
+            future.add_done_callback(lambda _: thread.call_soon(scope.cancel) if future.cancelled() else None)
+            try:
+                result = function(*args)
+                future.set_result(await result if inspect.isawaitable(result) else result)
+            except BaseException as error:
+                future.set_exception(CancelledError() if isinstance(error, asyncio.CancelledError) else error)
+
+    thread.spawn(run)
+    return future
 
 
 def on_client_thread(function: F) -> F:

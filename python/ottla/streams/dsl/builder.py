@@ -6,11 +6,12 @@ from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
 from ottla.streams.config import StreamsConfig
-from ottla.streams.dsl.common import Place, choose_store
+from ottla.streams.dsl.api import KStream, KTable
+from ottla.streams.dsl.flow import Flow, Table, choose_store
 from ottla.streams.dsl.plan import Custom, Plan, StreamSource, TableSourceStep
-from ottla.streams.dsl.stream import KStream
-from ottla.streams.dsl.table import GlobalKTable, KTable
+from ottla.streams.dsl.table import GlobalKTable
 from ottla.streams.errors import TopologyError
+from ottla.streams.node_specs import OffsetReset
 from ottla.streams.operators.node import StoreView
 from ottla.streams.operators.table import TableSource
 from ottla.streams.options import Materialized
@@ -18,7 +19,7 @@ from ottla.streams.processor import Processor
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.builders import StoreBuilder
 from ottla.streams.timestamps import TimestampExtractor
-from ottla.streams.topology import OffsetReset, Topology
+from ottla.streams.topology import Topology
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -49,7 +50,7 @@ class StreamsBuilder:
         options = _source_options(key_serde, value_serde, timestamp_extractor, offset_reset)
         step = StreamSource(self._plan.new_name("KSTREAM-SOURCE-", name), topics, pattern, options)
         self._plan.add(step, self._plan.root)
-        return KStream(Place(self._plan, step.name, step, frozenset([step.name]), key_serde, value_serde))
+        return KStream(Flow(self._plan, step.name, step, frozenset([step.name]), key_serde, value_serde))
 
     def table(
         self,
@@ -73,11 +74,7 @@ class StreamsBuilder:
         step = TableSourceStep(table, source, topic, operator, store.key_values(), options)
         step.versioned = store.options.versioned
         plan.add(step, plan.root)
-        return KTable(
-            Place(plan, table, step, frozenset([source]), keys, values),
-            operator,
-            store.name if store.is_named else None,
-        )
+        return KTable(Table(Flow(plan, table, step, frozenset([source]), keys, values), operator, store.queryable_name))
 
     def global_table(
         self,
@@ -105,7 +102,7 @@ class StreamsBuilder:
             topology.add_global_node(store.key_values(), source, topic, table, operator, **options)
 
         plan.add(Custom(table, write), plan.root)
-        return GlobalKTable(StoreView(store.name), store.name if store.is_named else None)
+        return GlobalKTable(StoreView(store.name), store.queryable_name)
 
     def add_state_store(self, store: StoreBuilder) -> StreamsBuilder:
         """Add a store for processors, which name it in `process(..., "store")`."""

@@ -7,25 +7,26 @@ from functools import partial
 from typing import Any
 
 from ottla.streams import serdes
-from ottla.streams.dsl.common import Place, choose_store
-from ottla.streams.dsl.plan import Custom, PlanNode, Step
+from ottla.streams.dsl.flow import Flow, Table, choose_store
+from ottla.streams.dsl.plan import Custom, MaterializedStep, PlanNode, Step
+from ottla.streams.node_specs import Partitioner
 from ottla.streams.operators.foreign_key import (
     RESPONSE,
     SUBSCRIPTION,
-    AnswerSubscription,
-    JoinResponse,
-    KeepSubscription,
-    NotifySubscribers,
+    ForeignTableJoin,
     Response,
+    ResponseJoin,
     SerdeChoice,
-    Subscribe,
+    SubscriptionJoin,
+    SubscriptionReceive,
+    SubscriptionSend,
 )
-from ottla.streams.operators.node import Node, TableNode
+from ottla.streams.operators.node import Node
 from ottla.streams.operators.table import TableSource
 from ottla.streams.options import Materialized
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.builders import timestamped_key_value_store
-from ottla.streams.topology import Partitioner, Topology
+from ottla.streams.topology import Topology
 
 
 def _to_left_partition(topic: str, key: Any, value: Response, partitions: int) -> list[int]:
@@ -37,20 +38,19 @@ def _to_other_partition(partitioner: Partitioner, topic: str, key: Any, value: A
 
 
 def join_foreign_key(
-    this: tuple[Place, TableNode],
-    other: tuple[Place, TableNode],
+    this: Table,
+    other: Table,
     foreign_key: Callable[[Any, Any], Any],
     joiner: Callable[[Any, Any], Any],
     materialized: Materialized[Any, Any] | None,
     name: str | None,
+    other_partitioner: Partitioner | None,
     *,
     left: bool,
-    other_partitioner: Partitioner | None,
-) -> tuple[Place, TableSource, str]:
-    """Returns: Where the result is, its node, and its store."""
-    (at, operator), (other_at, other_operator) = this, other
-    plan = at.plan
-    choice = SerdeChoice(at.key_serde, at.value_serde, other_at.key_serde, other_at.value_serde)
+) -> Table:
+    (flow, operator, _), (other_flow, other_operator, _) = this, other
+    plan = flow.plan
+    choice = SerdeChoice(flow.key_serde, flow.value_serde, other_flow.key_serde, other_flow.value_serde)
     other_operator.send_old(force=True)
     operator.send_old(force=True)
 
@@ -74,63 +74,62 @@ def join_foreign_key(
         return Custom(sink, write_sink), Custom(source, write_source)
 
     def step(prefix: str, suffix: str, node: Node, parent: PlanNode, **options: Any) -> Step:
-        made = Step(plan.new_name(prefix, name, suffix), node, **options)
-        plan.add(made, parent)
-        return made
+        added = Step(plan.new_name(prefix, name, suffix), node, **options)
+        plan.add(added, parent)
+        return added
 
     subscriptions = (
         plan.new_name("KTABLE-FK-JOIN-SUBSCRIPTION-REGISTRATION-", name, "-subscription-registration") + "-topic"
     )
-    subscribe = Subscribe(choice, foreign_key, left=left)
+    subscribe = SubscriptionSend(choice, foreign_key, left=left)
     sender = step(
-        "KTABLE-FK-JOIN-SUBSCRIPTION-REGISTRATION-", "-subscription-registration-processor", subscribe, at.step
+        "KTABLE-FK-JOIN-SUBSCRIPTION-REGISTRATION-", "-subscription-registration-processor", subscribe, flow.step
     )
     sender.followers.append((subscribe, None))
     sink_name = plan.new_name("KTABLE-SINK-", name, "-subscription-registration-sink")
     source_name = plan.new_name("KTABLE-SOURCE-", name, "-subscription-registration-source")
     partitioner = None if other_partitioner is None else partial(_to_other_partition, other_partitioner)
-    sink, source = topic_steps(subscriptions, sink_name, source_name, other_at.key_serde, SUBSCRIPTION, partitioner)
+    sink, source = topic_steps(subscriptions, sink_name, source_name, other_flow.key_serde, SUBSCRIPTION, partitioner)
     plan.add(sink, sender)
     plan.add(source, sink)
-    plan.topology.copartitioned.append({*other_at.sources, source_name})
+    plan.topology.copartitioned.append({*other_flow.sources, source_name})
 
     store_name = plan.new_name("KTABLE-FK-JOIN-SUBSCRIPTION-STATE-STORE-", name, "-subscription-store")
     store = timestamped_key_value_store(store_name, serdes.BYTES, SUBSCRIPTION)
     processor = "KTABLE-FK-JOIN-SUBSCRIPTION-PROCESSOR-"
-    keeper = step(processor, "-subscription-receive", KeepSubscription(choice, store_name), source, stores=(store,))
-    view = other_operator.view()
-    answerer = step(
-        processor, "-subscription-join-foreign", AnswerSubscription(choice, view), keeper, connected=view.store_names()
+    receiver = step(
+        processor, "-subscription-receive", SubscriptionReceive(choice, store_name), source, stores=(store,)
     )
-    notify = NotifySubscribers(choice, store_name)
-    notifier = step(processor, "-foreign-join-subscription", notify, other_at.step, stores=(store,))
+    view = other_operator.view()
+    responder = step(
+        processor, "-subscription-join-foreign", SubscriptionJoin(choice, view), receiver, connected=view.store_names()
+    )
+    notify = ForeignTableJoin(choice, store_name)
+    notifier = step(processor, "-foreign-join-subscription", notify, other_flow.step, stores=(store,))
     notifier.followers.append((notify, None))
 
-    answers = plan.new_name("KTABLE-FK-JOIN-SUBSCRIPTION-RESPONSE-", name, "-subscription-response") + "-topic"
+    responses = plan.new_name("KTABLE-FK-JOIN-SUBSCRIPTION-RESPONSE-", name, "-subscription-response") + "-topic"
     sink_name = plan.new_name("KTABLE-SINK-", name, "-subscription-response-sink")
     source_name = plan.new_name("KTABLE-SOURCE-", name, "-subscription-response-source")
-    sink, source = topic_steps(answers, sink_name, source_name, at.key_serde, RESPONSE, _to_left_partition)
-    plan.add(sink, answerer)
+    sink, source = topic_steps(responses, sink_name, source_name, flow.key_serde, RESPONSE, _to_left_partition)
+    plan.add(sink, responder)
     plan.add(sink, notifier)
     plan.add(source, sink)
-    sources = at.sources | {source_name}
+    sources = flow.sources | {source_name}
     plan.topology.copartitioned.append(set(sources))
 
     view = operator.view()
     resolver = step(
         "KTABLE-FK-JOIN-SUBSCRIPTION-RESPONSE-RESOLVER-PROCESSOR-",
         "-subscription-response-resolver",
-        JoinResponse(choice, view, joiner, left=left),
+        ResponseJoin(choice, view, joiner, left=left),
         source,
         connected=view.store_names(),
     )
     result_name = plan.new_name("KTABLE-FK-JOIN-OUTPUT-", name, "-result")
-    result_store = choose_store(plan, materialized, "KTABLE-FK-JOIN-OUTPUT-", at.key_serde)
+    result_store = choose_store(plan, materialized, "KTABLE-FK-JOIN-OUTPUT-", flow.key_serde)
     result = TableSource(result_store.name, queryable=result_store.is_named)
-    from ottla.streams.dsl.stream import MaterializedStep
-
-    last = MaterializedStep(result_name, result, result_store.key_values())
-    last.versioned = result_store.options.versioned
+    last = MaterializedStep(result_name, result, result_store.key_values(), versioned=result_store.options.versioned)
     plan.add(last, resolver)
-    place = Place(plan, result_name, last, sources, at.key_serde, result_store.options.value_serde)
-    return place, result, result_store.name
+    output = Flow(plan, result_name, last, sources, flow.key_serde, result_store.options.value_serde)
+    return Table(output, result, result_store.name)

@@ -6,11 +6,12 @@ Source of names: Kafka's KStreamImpl, KStreamImplJoin and the store factories of
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from ottla.streams.dsl.common import Place
-from ottla.streams.dsl.plan import PlanNode, Step, StreamJoinStep
-from ottla.streams.operators.stream_join import Remember, SelfJoin, StreamJoin
+from ottla.streams.dsl.flow import Flow, Table
+from ottla.streams.dsl.plan import Repartition, Step, StreamJoinStep
+from ottla.streams.operators.node import View
+from ottla.streams.operators.stream_join import JoinWindow, SelfJoin, StreamJoin
 from ottla.streams.operators.stream_table_join import StreamTableJoin
 from ottla.streams.options import StreamJoined
 from ottla.streams.serdes import Serde
@@ -20,40 +21,37 @@ from ottla.streams.stores.typed import StateStore
 from ottla.streams.topology import Topology
 from ottla.streams.windows import JoinWindows
 
-if TYPE_CHECKING:
-    from ottla.streams.dsl.stream import KStream
-
 _DEFAULTS: Final[StreamJoined[Any, Any, Any]] = StreamJoined()
 
 
+def _by_key(flow: Flow, name: str | None, key_serde: Serde[Any] | None, value_serde: Serde[Any] | None) -> Flow:
+    """Repartition a stream if its keys may have changed. Unnamed joins of one stream share the topic."""
+    if not flow.needs_repartition:
+        return flow
+    keys, values = key_serde or flow.key_serde, value_serde or flow.value_serde
+    names = flow.plan.repartition_names(flow.name if name is None else name, given=name is not None)
+    if flow.repartition is None or name not in (None, flow.name):
+        flow.repartition = Repartition(names, keys, values, can_merge=True)
+        flow.plan.add(flow.repartition, flow.step)
+    return Flow(flow.plan, names.source, flow.repartition, frozenset([flow.repartition.name]), keys, values)
+
+
 def join_streams(
-    this: KStream[Any, Any],
-    other: KStream[Any, Any],
+    this: Flow,
+    other: Flow,
     joiner: Callable[[Any, Any, Any], Any],
     windows: JoinWindows,
     *,
     left: bool,
-    outer: bool,
+    outer: bool = False,
     joined: StreamJoined[Any, Any, Any] | None = None,
-) -> KStream[Any, Any]:
+) -> Flow:
     """Join two streams. `left`: records of this one have results without a partner too; `outer`: those of both."""
-    from ottla.streams.dsl.stream import KStream
-
     options = joined or _DEFAULTS
-    name, plan = options.name, this._at.plan
-    this = this._by_key(
-        this._at.name if name is None else f"{name}-left",
-        options.key_serde,
-        options.value_serde,
-        given=name is not None,
-    )
-    other = other._by_key(
-        other._at.name if name is None else f"{name}-right",
-        options.key_serde,
-        options.other_value_serde,
-        given=name is not None,
-    )
-    this._copartition([other])
+    name, plan = options.name, this.plan
+    this = _by_key(this, None if name is None else f"{name}-left", options.key_serde, options.value_serde)
+    other = _by_key(other, None if name is None else f"{name}-right", options.key_serde, options.other_value_serde)
+    this.copartition(other)
 
     this_suffix = "-outer-this-join" if outer else "-this-join"
     other_suffix = "-outer-other-join" if left else "-other-join"
@@ -71,7 +69,7 @@ def join_streams(
         ),
     )
     for windowed, store, side in ((this_windowed, stores[0], this), (other_windowed, stores[1], other)):
-        plan.add(Step(windowed, Remember(store.name), stores=(store,)), side._at.step)
+        plan.add(Step(windowed, JoinWindow(store.name), stores=(store,)), side.step)
     unmatched = None
     if left:
         kind = "outer" if outer else "left"
@@ -105,15 +103,15 @@ def join_streams(
     )
     step = StreamJoinStep(
         merge,
-        remember=(this_windowed, other_windowed),
+        window_nodes=(this_windowed, other_windowed),
         sides=sides,
         stores=stores,
         unmatched=unmatched,
         self_join=SelfJoin(windows, joiner, stores[0].name),
     )
     step.joins_null_keys = left or outer
-    plan.add(step, this._at.step, other._at.step)
-    return KStream(Place(plan, merge, step, this._at.sources | other._at.sources, options.key_serde))
+    plan.add(step, this.step, other.step)
+    return Flow(plan, merge, step, this.sources | other.sources, options.key_serde)
 
 
 def _join_store(
@@ -143,8 +141,8 @@ def _unmatched_store(name: str, options: StreamJoined[Any, Any, Any]) -> StoreBu
 
 
 def join_table(
-    stream: KStream[Any, Any],
-    table: Any,
+    stream: Flow,
+    table: Table | View,
     joiner: Callable[[Any, Any, Any], Any],
     *,
     left: bool,
@@ -153,40 +151,36 @@ def join_table(
     key_serde: Serde[Any] | None = None,
     value_serde: Serde[Any] | None = None,
     name: str | None = None,
-) -> KStream[Any, Any]:
+) -> Flow:
     """Join a stream with a table, or with a global table if there is a `selector`."""
-    from ottla.streams.dsl.stream import KStream
-
-    plan = stream._at.plan
-    if selector is not None:
-        step: PlanNode = Step(
-            plan.new_name("KSTREAM-LEFTJOIN-", name), StreamTableJoin(table.view, joiner, left=left, selector=selector)
+    plan = stream.plan
+    if isinstance(table, Table) == (selector is not None):
+        raise TypeError("a join takes a selector if, and only if, the other side is a GlobalKTable")
+    if not isinstance(table, Table):
+        step = Step(
+            plan.new_name("KSTREAM-LEFTJOIN-", name), StreamTableJoin(table, joiner, left=left, selector=selector)
         )
         step.joins_null_keys = left
-        plan.add(step, stream._at.step)
-        place = stream._at._replace(name=step.name, step=step, value_serde=None)
-        return KStream(place, needs_repartition=stream._needs_repartition)
-
-    stream = stream._by_key(stream._at.name if name is None else name, key_serde, value_serde, given=name is not None)
-    sources = stream._copartition([table])
-    at = stream._at
+        return stream.then(step, value_serde=None)
+    stream = _by_key(stream, name, key_serde, value_serde)
+    sources = stream.copartition(table.flow)
     join_name = plan.new_name("KSTREAM-LEFTJOIN-" if left else "KSTREAM-JOIN-", name)
     buffers = []
     if grace_ms is not None:
-        if table._at.step.versioned is False:
+        if table.flow.step.versioned is False:
             raise ValueError(f"{join_name}: a stream-table join with a grace period needs a versioned table")
         buffer = _delay_buffer(
-            f"{join_name}-Buffer", grace_ms, key_serde or at.key_serde, value_serde or at.value_serde
+            f"{join_name}-Buffer", grace_ms, key_serde or stream.key_serde, value_serde or stream.value_serde
         )
         buffers.append(buffer)
         if name is None:
             plan.note_generated(store=buffer.name, changelog=f"{buffer.name}-changelog")
-    view = table._operator.view()
+    view = table.operator.view()
     operator = StreamTableJoin(view, joiner, left=left, buffer_name=buffers[0].name if buffers else None)
     step = _TableJoinStep(join_name, operator, buffers, view.store_names(), grace_ms)
     step.joins_null_keys = left
-    plan.add(step, at.step)
-    return KStream(Place(plan, join_name, step, sources, key_serde or at.key_serde))
+    plan.add(step, stream.step)
+    return Flow(plan, join_name, step, sources, key_serde or stream.key_serde)
 
 
 class _TableJoinStep(Step):
@@ -213,7 +207,7 @@ class _TableJoinStep(Step):
                 raise ValueError(f"{self.name}: a stream-table join with a grace period needs a versioned table")
             if self._grace_ms > store.retention_ms:
                 raise ValueError(
-                    f"{self.name}: grace_ms {self._grace_ms} is more than store {name} remembers: {store.retention_ms}"
+                    f"{self.name}: grace_ms {self._grace_ms} exceeds the history of store {name}: {store.retention_ms}"
                 )
 
 

@@ -7,18 +7,19 @@ Source: Kafka's InternalStreamsBuilder and its graph nodes.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from ottla.streams.config import StreamsConfig
+from ottla.streams.core.heap import Heap
 from ottla.streams.errors import TopologyError
-from ottla.streams.heap import Heap
 from ottla.streams.names import checked_name
-from ottla.streams.operators.node import Node
-from ottla.streams.operators.stateless import PassThrough, SkipNullKeys
+from ottla.streams.node_specs import Partitioner
+from ottla.streams.operators.node import Node, PassThrough, TableNode
+from ottla.streams.operators.stateless import SkipNullKeys
 from ottla.streams.operators.stream_join import SelfJoin
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.builders import StoreBuilder
-from ottla.streams.topology import Partitioner, Topology
+from ottla.streams.topology import Topology
 
 
 class FollowsVersions(Protocol):
@@ -80,6 +81,18 @@ class Step(PlanNode):
             topology.connect_processor_and_state_stores(self.name, *self.connected)
 
 
+class MaterializedStep(Step):
+    """A table whose store is created only if something needs it by the time the topology is built."""
+
+    def __init__(self, name: str, operator: TableNode, store: StoreBuilder, *, versioned: bool) -> None:
+        super().__init__(name, operator, stores=(store,))
+        self._table, self.versioned = operator, versioned
+
+    def write(self, topology: Topology) -> None:
+        stores = () if self._table.store_name is None else self.stores
+        topology.add_node(self.name, self.operator, self.parent_names(), stores)
+
+
 class Custom(PlanNode):
     """A step that writes itself with a function."""
 
@@ -103,7 +116,7 @@ class StreamSource(PlanNode):
     def write(self, topology: Topology) -> None:
         topology.add_source(self.name, *self.topics, pattern=self.pattern, **self.options)
 
-    def take_over(self, other: StreamSource) -> None:
+    def absorb(self, other: StreamSource) -> None:
         if self.options.get("offset_reset") != other.options.get("offset_reset"):
             raise TopologyError(f"{self.name} and {other.name} read the same topics with different offset resets")
         for child in list(other.children):
@@ -166,16 +179,13 @@ class Repartition(PlanNode):
         topology.add_source(names.source, names.topic, **serdes)
 
 
-class RepartitionNames:
-    """What a repartition topic and the nodes around it are called."""
+class RepartitionNames(NamedTuple):
+    """The names of a repartition topic and of the nodes around it."""
 
-    __slots__ = ("filter", "sink", "source", "topic")
-
-    def __init__(self, topic: str, sink: str, filter_: str, source: str) -> None:
-        self.topic = topic
-        self.sink = sink
-        self.filter = filter_
-        self.source = source
+    topic: str
+    sink: str
+    filter: str
+    source: str
 
 
 class StreamJoinStep(PlanNode):
@@ -185,14 +195,14 @@ class StreamJoinStep(PlanNode):
         self,
         name: str,
         *,
-        remember: tuple[str, str],
+        window_nodes: tuple[str, str],
         sides: tuple[tuple[str, Node], tuple[str, Node]],
         stores: tuple[StoreBuilder, StoreBuilder],
         unmatched: StoreBuilder | None,
         self_join: SelfJoin,
     ) -> None:
         super().__init__(name)
-        self.remember = remember
+        self.window_nodes = window_nodes
         """The steps that keep the records of each side."""
         self.sides = sides
         self.stores = stores
@@ -203,10 +213,10 @@ class StreamJoinStep(PlanNode):
     def write(self, topology: Topology) -> None:
         left_store, right_store = self.stores
         if self.is_self_join:
-            topology.add_node(self.name, self.self_join, [self.remember[0]], [left_store])
+            topology.add_node(self.name, self.self_join, [self.window_nodes[0]], [left_store])
             return
         shared = [self.unmatched] if self.unmatched is not None else []
-        for (name, node), parent, store in zip(self.sides, self.remember, (right_store, left_store), strict=True):
+        for (name, node), parent, store in zip(self.sides, self.window_nodes, (right_store, left_store), strict=True):
             topology.add_node(name, node, [parent], [store, *shared])
         topology.add_node(self.name, PassThrough(), [name for name, _ in self.sides])
 
@@ -257,7 +267,7 @@ class Plan:
             if child.changes_key:
                 self._groups[child] = []
             elif isinstance(child, Repartition) and child.can_merge:
-                changer = _changer_before(child)
+                changer = _key_changing_parent(child)
                 if changer is not None and child not in self._groups[changer]:
                     self._groups[changer].append(child)
         if child not in self._nodes:
@@ -266,27 +276,29 @@ class Plan:
     def build(self) -> Topology:
         self._merge_sources()
         self._optimize()
-        self._tell_versions()
+        self._propagate_versioning()
         self._write()
         if self.config.explicit_names and any(self._generated.values()):
             missing = "; ".join(f"{kind}: {', '.join(names)}" for kind, names in self._generated.items() if names)
-            raise TopologyError(f"names must be given, but are not for {missing}")
+            raise TopologyError(
+                f"ensure.explicit.internal.resource.naming is set, but these names are generated: {missing}"
+            )
         return self.topology
 
     def _write(self) -> None:
         written = {self.root}
-        waiting: Heap[PlanNode] = Heap(lambda node: node.priority)
+        pending: Heap[PlanNode] = Heap(lambda node: node.priority)
         for child in self.root.children:
-            waiting.push(child)
-        while len(waiting):
-            node = waiting.pop()
+            pending.push(child)
+        while len(pending):
+            node = pending.pop()
             if node not in written and all(parent in written for parent in node.parents):
                 if not node.is_written:  # by an earlier `build`
                     node.write(self.topology)
                 node.is_written = True
                 written.add(node)
                 for child in node.children:
-                    waiting.push(child)
+                    pending.push(child)
 
     def _merge_sources(self) -> None:
         by_topic: dict[str, StreamSource] = {}
@@ -299,7 +311,7 @@ class Plan:
                     continue
                 if first.topics != node.topics:
                     raise TopologyError(f"{first.name} and {node.name} both read {topic}, but not the same topics")
-                first.take_over(node)
+                first.absorb(node)
                 self.root.remove(node)
                 break
 
@@ -315,7 +327,7 @@ class Plan:
             for node in self._nodes:
                 if isinstance(node, StreamJoinStep) and len(node.parents) == 1 and not node.is_written:
                     (parent,) = node.parents
-                    parent.remove(next(child for child in parent.children if child.name == node.remember[1]))
+                    parent.remove(next(child for child in parent.children if child.name == node.window_nodes[1]))
                     node.is_self_join = True
         keeps: set[PlanNode] = set()
         for node in _bottom_up(self.root):
@@ -326,7 +338,7 @@ class Plan:
 
     def _merge_repartitions(self) -> None:
         """One topic behind a step that changes keys, instead of one for each that groups or joins by them."""
-        self._move_behind_merges()
+        self._move_after_merges()
         for changer, repartitions in self._groups.items():
             if not repartitions:
                 continue
@@ -339,7 +351,7 @@ class Plan:
             )
             merged.priority = changer.priority
             for replaced in repartitions:
-                child = _behind(changer, replaced)
+                child = _child_towards(changer, replaced)
                 if child is None and self.config.kafka_exact:
                     raise TopologyError(f"Kafka cannot merge the topic of {replaced.name}", node=replaced.name)
                 if child is None:  # an earlier merge has put a topic between them
@@ -360,18 +372,18 @@ class Plan:
             changer.add(merged)
             repartitions.clear()
 
-    def _move_behind_merges(self) -> None:
+    def _move_after_merges(self) -> None:
         """Where several changed streams were merged, the topic belongs behind the merge."""
         moved: list[PlanNode] = []
-        behind: dict[PlanNode, list[PlanNode]] = {}
+        downstream: dict[PlanNode, list[PlanNode]] = {}
         for merge in self._nodes:
             if merge.is_merge:
-                behind[merge] = [
+                downstream[merge] = [
                     changer
                     for changer, repartitions in self._groups.items()
-                    if all(_behind(merge, each) for each in repartitions) and _behind(changer, merge)
+                    if all(_child_towards(merge, each) for each in repartitions) and _child_towards(changer, merge)
                 ]
-        for merge, changers in behind.items():
+        for merge, changers in downstream.items():
             repartitions = list(dict.fromkeys(each for changer in changers for each in self._groups[changer]))
             moved += changers
             self._groups[merge] = repartitions
@@ -396,7 +408,7 @@ class Plan:
             return RepartitionNames(topic, sink, filter_, source)
         return RepartitionNames(topic, f"{topic}-sink", f"{topic}-filter", f"{topic}-source")
 
-    def _tell_versions(self) -> None:
+    def _propagate_versioning(self) -> None:
         for node in self._nodes:
             for parent in node.parents:
                 if is_versioned(parent):
@@ -412,37 +424,37 @@ def is_versioned(node: PlanNode) -> bool:
     return bool(node.parents) and all(is_versioned(parent) for parent in node.parents)
 
 
-def find_grace_ms(node: PlanNode, *behind: str) -> int:
+def find_grace_ms(node: PlanNode, *downstream: str) -> int:
     """How long windows before this step take late records. Raises TopologyError if there are none."""
     if node.grace_ms is not None:
         return node.grace_ms
     if not node.parents:
-        raise TopologyError(f"until_window_closes needs windows in {'->'.join(behind)}", node=behind[-1])
-    return max(find_grace_ms(parent, node.name, *behind) for parent in node.parents)
+        raise TopologyError(f"until_window_closes needs windows in {'->'.join(downstream)}", node=downstream[-1])
+    return max(find_grace_ms(parent, node.name, *downstream) for parent in node.parents)
 
 
-def _before(node: PlanNode, wanted: Callable[[PlanNode], bool]) -> PlanNode | None:
+def _find_upstream(node: PlanNode, wanted: Callable[[PlanNode], bool]) -> PlanNode | None:
     """The step itself or the first one before it that is wanted."""
     if wanted(node):
         return node
     for parent in node.parents:
         if wanted(parent):
             return parent
-        found = _before(parent, wanted)
+        found = _find_upstream(parent, wanted)
         if found is not None:
             return found
     return None
 
 
-def _behind(first: PlanNode, last: PlanNode) -> PlanNode | None:
+def _child_towards(first: PlanNode, last: PlanNode) -> PlanNode | None:
     """The child of the first step that leads to the last one, which it may be itself."""
-    return _before(last, lambda node: first in node.parents)
+    return _find_upstream(last, lambda node: first in node.parents)
 
 
-def _changer_before(node: PlanNode) -> PlanNode | None:
+def _key_changing_parent(node: PlanNode) -> PlanNode | None:
     """The step that changes keys before a repartition topic, if no value was changed since."""
-    changer = _before(node, lambda each: each.changes_key)
-    return changer if changer is _before(node, lambda each: each.changes_key or each.changes_value) else None
+    changer = _find_upstream(node, lambda each: each.changes_key)
+    return changer if changer is _find_upstream(node, lambda each: each.changes_key or each.changes_value) else None
 
 
 def _bottom_up(node: PlanNode, seen: set[PlanNode] | None = None) -> Iterator[PlanNode]:

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from ottla.streams.core.context import TaskContext
 from ottla.streams.errors import StreamsError
-from ottla.streams.operators.node import StoredTable, TaskView
+from ottla.streams.operators.node import StoredTable
 from ottla.streams.records import Change, Headers
 
 
@@ -25,13 +26,13 @@ class StreamAggregate(StoredTable):
         self._initializer = initializer
         self._aggregator = aggregator
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
         self._in_cache = self.store.cached_aggregator(self._aggregator) if self._cached else None
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None or value is None:
-            self.task.drop(self.name, "null key or value")
+            self.context.drop(self.name, "null key or value")
             return
         if (in_cache := self._in_cache) is not None and in_cache(key, value, timestamp, headers):
             return
@@ -56,7 +57,7 @@ class StreamReduce(StoredTable):
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None or value is None:
-            self.task.drop(self.name, "null key or value")
+            self.context.drop(self.name, "null key or value")
             return
         found = self.store.get(key)
         if found is None:
@@ -95,33 +96,5 @@ class TableAggregate(StoredTable):
         if value.new is not None:
             new = self._adder(key, value.new, self._initializer() if new is None else new)
             if found is not None:
-                new_timestamp = max(timestamp, found.timestamp)
-        self._update(key, new, old, new_timestamp, timestamp, headers)
-
-
-class TableReduce(StoredTable):
-    __slots__ = ("_adder", "_subtractor")
-
-    def __init__(
-        self, store_name: str, adder: Callable[[Any, Any], Any], subtractor: Callable[[Any, Any], Any]
-    ) -> None:
-        super().__init__(store_name)
-        self._adder = adder
-        self._subtractor = subtractor
-
-    def process(self, key: Any, value: Change, timestamp: int, headers: Headers) -> None:
-        if key is None:
-            raise StreamsError(f"the key of a grouped table must not be null (store {self.store_name})", node=self.name)
-        found = self.store.get(key)
-        old = new = None if found is None else found.value
-        new_timestamp = timestamp
-        if value.old is not None and found is not None:
-            new = self._subtractor(old, value.old)
-            new_timestamp = max(timestamp, found.timestamp)
-        if value.new is not None:
-            if new is None:
-                new = value.new
-            else:
-                new = self._adder(new, value.new)
                 new_timestamp = max(timestamp, found.timestamp)
         self._update(key, new, old, new_timestamp, timestamp, headers)

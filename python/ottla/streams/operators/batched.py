@@ -7,30 +7,17 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple, Protocol
+from concurrent.futures import Future
+from typing import Any, NamedTuple
 
+from ottla.streams.core.context import TaskContext
+from ottla.streams.core.error_handling import handle_error
 from ottla.streams.errors import StreamsError
-from ottla.streams.operators.node import Columns, Node, TaskView
+from ottla.streams.operators.node import Columns, Node
 from ottla.streams.records import Headers
 
 
-class Result(Protocol):
-    """As `concurrent.futures.Future`."""
-
-    def done(self) -> bool: ...
-    def result(self) -> Any: ...
-
-
-class Background(Protocol):
-    """Runs coroutines beside the task."""
-
-    def start(self, function: Callable[[Any], Awaitable[Any]], value: Any) -> Result: ...
-
-    def wait(self, results: list[Result]) -> None:
-        """Until one of them is there."""
-
-
-class _Held(NamedTuple):
+class _Buffered(NamedTuple):
     key: Any
     value: Any
     timestamp: int
@@ -38,7 +25,7 @@ class _Held(NamedTuple):
     source: Any
 
 
-class Holding(Node):
+class BufferingNode(Node):
     """Base of nodes that hold records back until `finish`."""
 
     __slots__ = ()
@@ -50,142 +37,150 @@ class Holding(Node):
         """Forward all."""
         raise NotImplementedError
 
-    def _emit(self, held: _Held, key: Any, value: Any, timestamp: int) -> None:
-        task = self.task
-        before = task.source, task.timestamp, task.headers
-        task.source, task.timestamp, task.headers = held.source, held.timestamp, held.headers
+    def _emit(self, buffered: _Buffered, key: Any, value: Any, timestamp: int) -> None:
+        context = self.context
+        before = context.source, context.timestamp, context.headers
+        context.source, context.timestamp, context.headers = buffered.source, buffered.timestamp, buffered.headers
         try:
-            self.forward(key, value, timestamp, held.headers)
+            self.forward(key, value, timestamp, buffered.headers)
         finally:
-            task.source, task.timestamp, task.headers = before
+            context.source, context.timestamp, context.headers = before
 
 
-class MapAsync(Holding):
+class MapAsync(BufferingNode):
     """Other values, from a function that waits for somebody, for some records at a time."""
 
-    __slots__ = ("_background", "_concurrency", "_mapper", "_ordered", "_waiting")
+    __slots__ = ("_background", "_concurrency", "_in_flight", "_mapper", "_ordered")
 
     def __init__(self, mapper: Callable[[Any], Awaitable[Any]], *, concurrency: int, ordered: bool) -> None:
+        if concurrency < 1:
+            raise ValueError(f"concurrency must be at least 1, got {concurrency}")
         self._mapper = mapper
         self._concurrency = concurrency
         self._ordered = ordered
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
-        self._background: Background = task.background
-        self._waiting: deque[tuple[_Held, Result]] = deque()
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
+        assert context.background is not None
+        self._background = context.background
+        self._in_flight: deque[tuple[_Buffered, Future[Any]]] = deque()
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
-        while len(self._waiting) >= self._concurrency:
-            if not self._ordered:
-                self._background.wait([result for _, result in self._waiting])
-                self.advance()
-            else:
-                self._take(*self._waiting.popleft())
-        held = _Held(key, value, timestamp, headers, self.task.source)
-        self._waiting.append((held, self._background.start(self._mapper, value)))
+        while len(self._in_flight) >= self._concurrency:
+            self._wait_for_one()
+        buffered = _Buffered(key, value, timestamp, headers, self.context.source)
+        self._in_flight.append((buffered, self._background.start(self._mapper, value)))
 
     def advance(self) -> None:
         if self._ordered:
-            while self._waiting and self._waiting[0][1].done():
-                self._take(*self._waiting.popleft())
+            while self._in_flight and self._in_flight[0][1].done():
+                self._take(*self._in_flight.popleft())
             return
-        waiting, self._waiting = self._waiting, deque()
-        while waiting:
-            held, result = waiting.popleft()
+        in_flight, self._in_flight = self._in_flight, deque()
+        while in_flight:
+            buffered, result = in_flight.popleft()
             if result.done():
-                self._take(held, result)
+                self._take(buffered, result)
             else:
-                self._waiting.append((held, result))
+                self._in_flight.append((buffered, result))
 
     def finish(self) -> None:
-        while self._waiting:
-            if not self._ordered:
-                self._background.wait([result for _, result in self._waiting])
-                self.advance()
-            else:
-                self._take(*self._waiting.popleft())
+        while self._in_flight:
+            self._wait_for_one()
 
-    def _take(self, held: _Held, result: Result) -> None:
+    def _wait_for_one(self) -> None:
+        if self._ordered:
+            self._take(*self._in_flight.popleft())
+        else:
+            self._background.wait([result for _, result in self._in_flight])
+            self.advance()
+
+    def _take(self, buffered: _Buffered, result: Future[Any]) -> None:
         try:
             value = result.result()
         except Exception as error:
-            self.task.source = held.source
-            self.task.timestamp = held.timestamp
-            self.task.judge(self.task.config.processing_handler, self.name, error)
+            self.context.source = buffered.source
+            self.context.timestamp = buffered.timestamp
+            handle_error(self.context, self.context.config.processing_handler, self.name, error)
             return
-        self._emit(held, held.key, value, held.timestamp)
+        self._emit(buffered, buffered.key, value, buffered.timestamp)
 
 
-class MapBatches(Holding):
+class MapBatches(BufferingNode):
     """Other values, from a function of Arrow batches."""
 
-    __slots__ = ("_arrow", "_function", "_held", "_max_records")
+    __slots__ = ("_arrow", "_batch", "_function", "_max_records")
 
     def __init__(self, function: Callable[[Any], Any], *, max_records: int) -> None:
+        if max_records < 1:
+            raise ValueError(f"max_records must be at least 1, got {max_records}")
         self._function = function
         self._max_records = max_records
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
         try:
             import pyarrow
         except ModuleNotFoundError as error:
             raise StreamsError("map_batches needs pyarrow: pip install 'ottla[arrow]'", node=self.name) from error
         self._arrow = pyarrow
-        self._held = Columns([], [], [], [], [])
+        self._batch = Columns([], [], [], [], [])
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
-        held = self._held
-        held.keys.append(key)
-        held.values.append(value)
-        held.timestamps.append(timestamp)
-        held.headers.append(headers)
-        held.sources.append(self.task.source)
-        if not self.room:
+        buffered = self._batch
+        buffered.keys.append(key)
+        buffered.values.append(value)
+        buffered.timestamps.append(timestamp)
+        buffered.headers.append(headers)
+        buffered.sources.append(self.context.source)
+        if not self.free_capacity:
             self.finish()
 
     @property
-    def room(self) -> int:
+    def free_capacity(self) -> int:
         """How many more records the batch takes."""
-        return self._max_records - len(self._held.keys)
+        return self._max_records - len(self._batch.keys)
 
     def process_columns(self, columns: Columns) -> bool:
-        if len(columns.keys) > self.room:
+        if len(columns.keys) > self.free_capacity:
             return False
-        held: Any
-        for held, new in zip(self._held, columns, strict=True):
-            held.extend(new)
-        if not self.room:
+        buffered: Any
+        for buffered, new in zip(self._batch, columns, strict=True):
+            buffered.extend(new)
+        if not self.free_capacity:
             self.finish()
         return True
 
     def advance(self) -> None:
-        if not self.task.is_processable():
+        if not self.context.is_processable():
             self.finish()
 
     def finish(self) -> None:
-        held, self._held = self._held, Columns([], [], [], [], [])
-        if not held.keys:
+        buffered, self._batch = self._batch, Columns([], [], [], [], [])
+        if not buffered.keys:
             return
         try:
-            values = self._apply(held)
+            values = self._apply(buffered)
         except Exception as error:
-            task = self.task
-            for task.source, task.timestamp in zip(held.sources, held.timestamps, strict=True):
-                task.judge(task.config.processing_handler, self.name, error)
+            context = self.context
+            for context.source, context.timestamp in zip(buffered.sources, buffered.timestamps, strict=True):
+                handle_error(context, context.config.processing_handler, self.name, error)
             return
-        if len(values) != len(held.keys):
-            text = f"{self.name} gave {len(values)} values for a batch of {len(held.keys)} records"
+        if len(values) != len(buffered.keys):
+            text = f"{self.name} gave {len(values)} values for a batch of {len(buffered.keys)} records"
             raise StreamsError(text, node=self.name)
-        results = held._replace(values=values)
+        results = buffered._replace(values=values)
         if len(self.children) != 1 or not self.children[0].process_columns(results):
-            for record in map(_Held, *results):
+            for record in map(_Buffered, *results):
                 self._emit(record, record.key, record.value, record.timestamp)
 
-    def _apply(self, held: Columns) -> list[Any]:
+    def _apply(self, buffered: Columns) -> list[Any]:
         arrow = self._arrow
-        columns = {"key": held.keys, "value": held.values, "timestamp": arrow.array(held.timestamps, arrow.int64())}
+        columns = {
+            "key": buffered.keys,
+            "value": buffered.values,
+            "timestamp": arrow.array(buffered.timestamps, arrow.int64()),
+        }
         values = self._function(arrow.RecordBatch.from_pydict(columns))
         for name in ("to_pylist", "to_list", "tolist"):  # Arrow, Polars, NumPy
             if hasattr(values, name):

@@ -16,8 +16,9 @@ from struct import Struct
 from typing import Any, Final, NamedTuple
 
 from ottla._native import murmur3_128
+from ottla.streams.core.context import TaskContext
 from ottla.streams.errors import SerializationError
-from ottla.streams.operators.node import Node, TaskView, View
+from ottla.streams.operators.node import Node, View
 from ottla.streams.records import Change, Headers
 from ottla.streams.serdes import Serde
 
@@ -32,9 +33,9 @@ class Instruction(IntEnum):
     """What the right side does with a subscription."""
 
     DELETE = 0
-    DELETE_AND_ANSWER = 1
-    ANSWER = 2
-    ANSWER_IF_FOUND = 3
+    DELETE_AND_PROPAGATE = 1
+    PROPAGATE = 2
+    PROPAGATE_IF_FOUND = 3
 
 
 class Subscription(NamedTuple):
@@ -104,16 +105,16 @@ class _ForeignKeyNode(Node):
     def __init__(self, serdes: SerdeChoice) -> None:
         self._serdes = serdes
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
-        config, serdes = task.config, self._serdes
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
+        config, serdes = context.config, self._serdes
         self._primary_key = serdes.primary_key or config.default_key_serde
         self._value = serdes.value or config.default_value_serde
         self._foreign_key = serdes.foreign_key or config.default_key_serde
         self._foreign_value = serdes.foreign_value or config.default_value_serde
 
 
-class Subscribe(_ForeignKeyNode):
+class SubscriptionSend(_ForeignKeyNode):
     """Follows the left table. Sends subscriptions under the foreign key."""
 
     __slots__ = ("_extractor", "_left", "versioned")
@@ -127,7 +128,7 @@ class Subscribe(_ForeignKeyNode):
 
     def process(self, key: Any, value: Change, timestamp: int, headers: Headers) -> None:
         if self.versioned and not value.is_latest:
-            self.task.drop(self.name, "not the latest version")
+            self.context.drop(self.name, "not the latest version")
             return
         old = None if value.old is None else self._extractor(key, value.old)
         new = None if value.new is None else self._extractor(key, value.new)
@@ -137,7 +138,7 @@ class Subscribe(_ForeignKeyNode):
             nonlocal digest
             if digest is None:
                 digest = digest_of(self._value, value.new)
-            subscription = Subscription(instruction, self.task.partition, digest, self._primary_key.serialize(key))
+            subscription = Subscription(instruction, self.context.partition, digest, self._primary_key.serialize(key))
             self.forward(foreign_key, subscription, timestamp, headers)
 
         if self._left:
@@ -145,23 +146,23 @@ class Subscribe(_ForeignKeyNode):
                 return
             if old is not None and self._differ(new, old):
                 send(old, Instruction.DELETE)
-            send(new, Instruction.ANSWER)
+            send(new, Instruction.PROPAGATE)
         elif new is None:
             if value.new is not None:
-                self.task.drop(self.name, "null foreign key")
+                self.context.drop(self.name, "null foreign key")
             if old is not None:
-                send(old, Instruction.DELETE_AND_ANSWER)
+                send(old, Instruction.DELETE_AND_PROPAGATE)
         elif old is not None and self._differ(new, old):
             send(old, Instruction.DELETE)
-            send(new, Instruction.ANSWER)
+            send(new, Instruction.PROPAGATE)
         else:
-            send(new, Instruction.ANSWER_IF_FOUND)
+            send(new, Instruction.PROPAGATE_IF_FOUND)
 
     def _differ(self, new: Any, old: Any) -> bool:
         return new is None or self._foreign_key.serialize(new) != self._foreign_key.serialize(old)
 
 
-class KeepSubscription(_ForeignKeyNode):
+class SubscriptionReceive(_ForeignKeyNode):
     """Follows the subscriptions. Writes them to a store under (foreign key, primary key), and passes them on."""
 
     __slots__ = ("_store", "store_name")
@@ -170,18 +171,18 @@ class KeepSubscription(_ForeignKeyNode):
         super().__init__(serdes)
         self.store_name = store_name
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
-        self._store = task.store(self.store_name, self.name)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
+        self._store = context.store(self.store_name, self.name)
 
     def process(self, key: Any, value: Subscription, timestamp: int, headers: Headers) -> None:
         if key is None:
-            if value.instruction is not Instruction.ANSWER:
-                self.task.drop(self.name, "null foreign key")
+            if value.instruction is not Instruction.PROPAGATE:
+                self.context.drop(self.name, "null foreign key")
                 return
         else:
             combined = _prefix(self._foreign_key, key) + value.primary_key
-            deletes = value.instruction in (Instruction.DELETE, Instruction.DELETE_AND_ANSWER)
+            deletes = value.instruction in (Instruction.DELETE, Instruction.DELETE_AND_PROPAGATE)
             self._store.update(combined, None if deletes else value, timestamp, headers, timestamp, headers)
         self.forward(key, value, timestamp, headers)
 
@@ -191,7 +192,7 @@ def _prefix(serde: Serde[Any], foreign_key: Any) -> bytes:
     return _SIZE.pack(len(data)) + data
 
 
-class AnswerSubscription(_ForeignKeyNode):
+class SubscriptionJoin(_ForeignKeyNode):
     """Answers a subscription with what the right table has."""
 
     __slots__ = ("_getter", "_view")
@@ -200,25 +201,25 @@ class AnswerSubscription(_ForeignKeyNode):
         super().__init__(serdes)
         self._view = view
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
-        self._getter = self._view.open(task, self.name)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
+        self._getter = self._view.open(context, self.name)
 
     def process(self, key: Any, value: Subscription, timestamp: int, headers: Headers) -> None:
         found = None if key is None else self._getter.get(key)
         instruction = value.instruction
-        if instruction is Instruction.DELETE or (instruction is Instruction.ANSWER_IF_FOUND and found is None):
+        if instruction is Instruction.DELETE or (instruction is Instruction.PROPAGATE_IF_FOUND and found is None):
             return
-        answer = None
+        foreign_value = None
         if found is not None:
             timestamp = max(timestamp, found.timestamp)
-            if instruction is not Instruction.DELETE_AND_ANSWER:
-                answer = self._foreign_value.serialize(found.value)
+            if instruction is not Instruction.DELETE_AND_PROPAGATE:
+                foreign_value = self._foreign_value.serialize(found.value)
         primary_key = self._primary_key.deserialize(value.primary_key)
-        self.forward(primary_key, Response(value.partition, value.digest, answer), timestamp, headers)
+        self.forward(primary_key, Response(value.partition, value.digest, foreign_value), timestamp, headers)
 
 
-class NotifySubscribers(_ForeignKeyNode):
+class ForeignTableJoin(_ForeignKeyNode):
     """Follows the right table. Sends its new value to all that subscribe to the key."""
 
     __slots__ = ("_store", "store_name", "versioned")
@@ -229,27 +230,30 @@ class NotifySubscribers(_ForeignKeyNode):
         self.versioned = False
         """The right table is a versioned one."""
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
-        self._store = task.store(self.store_name, self.name)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
+        self._store = context.store(self.store_name, self.name)
 
     def process(self, key: Any, value: Change, timestamp: int, headers: Headers) -> None:
         if key is None or (self.versioned and not value.is_latest):
-            self.task.drop(self.name, "null key" if key is None else "not the latest version")
+            self.context.drop(self.name, "null key" if key is None else "not the latest version")
             return
         prefix = _prefix(self._foreign_key, key)
-        answer = None if value.new is None else self._foreign_value.serialize(value.new)
+        foreign_value = None if value.new is None else self._foreign_value.serialize(value.new)
         after = (int.from_bytes(prefix) + 1).to_bytes(len(prefix))
         for combined, found in self._store.range(prefix, after):
             if combined.startswith(prefix):
                 subscription = found.value
                 primary_key = self._primary_key.deserialize(subscription.primary_key)
                 self.forward(
-                    primary_key, Response(subscription.partition, subscription.digest, answer), timestamp, headers
+                    primary_key,
+                    Response(subscription.partition, subscription.digest, foreign_value),
+                    timestamp,
+                    headers,
                 )
 
 
-class JoinResponse(_ForeignKeyNode):
+class ResponseJoin(_ForeignKeyNode):
     """Follows the answers. Joins them with the left table's value, if that is still the one that asked."""
 
     __slots__ = ("_getter", "_joiner", "_left", "_view")
@@ -260,15 +264,15 @@ class JoinResponse(_ForeignKeyNode):
         self._joiner = joiner
         self._left = left
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
-        self._getter = self._view.open(task, self.name)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
+        self._getter = self._view.open(context, self.name)
 
     def process(self, key: Any, value: Response, timestamp: int, headers: Headers) -> None:
         found = self._getter.get(key)
         current = None if found is None else found.value
         if digest_of(self._value, current) != value.digest:
-            self.task.drop(self.name, "answer for an older value")
+            self.context.drop(self.name, "stale subscription response")
             return
         result = None
         if value.foreign_value is not None or (self._left and found is not None):

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
+from ottla.streams.core.context import TaskContext
 from ottla.streams.errors import StreamsError
 from ottla.streams.records import NO_TIMESTAMP, Change, Headers, ValueAndTimestamp, VersionedRecord, new_tuple
 from ottla.streams.windows import Windowed
-
-if TYPE_CHECKING:
-    from ottla.streams.config import StreamsConfig
 
 Process: TypeAlias = Callable[[Any, Any, int, Headers], None]
 
@@ -34,31 +32,6 @@ def convert_all(convert: Callable[[Any], Any], column: list[Any]) -> list[Any] |
         return None
 
 
-class TaskView(Protocol):
-    """What a node may see of its task."""
-
-    config: StreamsConfig
-    timestamp: int
-    headers: Headers
-    source: Any
-    partition: int
-    now_ms: int
-    background: Any
-    """See `operators.batched`."""
-
-    def judge(self, handler: Any, node: str, error: Exception) -> None:
-        """Returns if the record is just left out."""
-
-    def store(self, name: str, node: str) -> Any:
-        """Raises StreamsError if the store is not connected to the node."""
-
-    def is_processable(self) -> bool:
-        """Whether another record follows at once."""
-
-    def drop(self, node: str, reason: str) -> None:
-        """Count a record that is left out."""
-
-
 def nothing(key: Any, value: Any, timestamp: int, headers: Headers) -> None:
     """What a node without children forwards to."""
 
@@ -66,24 +39,24 @@ def nothing(key: Any, value: Any, timestamp: int, headers: Headers) -> None:
 class Node:
     """A node of a running topology."""
 
-    __slots__ = ("children", "forward", "name", "task")
+    __slots__ = ("children", "context", "forward", "name")
 
     name: str
     children: list[Node]
     forward: Process
     """Hands a record to all children, in their order."""
-    task: TaskView
+    context: TaskContext
 
     def spawn(self, name: str) -> Node:
-        """A copy of this prototype for one task."""
+        """A copy of this prototype for one context."""
         node = copy.copy(self)
         node.name = name
         node.children = []
         return node
 
-    def link(self, entrance: Callable[[Node], Process]) -> None:
-        """Join the children up. `entrance` gives what to call for a child."""
-        targets = [entrance(child) for child in self.children]
+    def link(self, entry_point: Callable[[Node], Process]) -> None:
+        """Join the children up. `entry_point` gives what to call for a child."""
+        targets = [entry_point(child) for child in self.children]
         if not targets:
             self.forward = nothing
         elif len(targets) == 1:
@@ -96,9 +69,9 @@ class Node:
 
             self.forward = forward
 
-    def open(self, task: TaskView) -> None:
+    def open(self, context: TaskContext) -> None:
         """Get stores and the like. Called once, before the first record."""
-        self.task = task
+        self.context = context
 
     def close(self) -> None:
         """The task ends."""
@@ -107,7 +80,7 @@ class Node:
         """The times that the node goes by, if it has any of its own."""
         return {"time": self.stream_time} if hasattr(self, "stream_time") else {}
 
-    def recall(self, times: Mapping[str, int]) -> None:
+    def restore_times(self, times: Mapping[str, int]) -> None:
         """Take over what `times` said before the task moved."""
         if hasattr(self, "stream_time"):
             self.stream_time = max(self.stream_time, times.get("time", NO_TIMESTAMP))  # type: ignore[has-type, misc]
@@ -146,8 +119,8 @@ class View(Protocol):
     def store_names(self) -> tuple[str, ...]:
         """The stores that a node must be connected to for it."""
 
-    def open(self, task: TaskView, node: str) -> Getter:
-        """For one node of one task."""
+    def open(self, context: TaskContext, node: str) -> Getter:
+        """For one node of one context."""
 
 
 class StoreView:
@@ -161,8 +134,8 @@ class StoreView:
     def store_names(self) -> tuple[str, ...]:
         return (self._name,)
 
-    def open(self, task: TaskView, node: str) -> Getter:
-        return task.store(self._name, node)  # type: ignore[no-any-return]
+    def open(self, context: TaskContext, node: str) -> Getter:
+        return context.store(self._name, node)  # type: ignore[no-any-return]
 
 
 class _WindowGetter:
@@ -193,8 +166,8 @@ class WindowView(StoreView):
 
     __slots__ = ()
 
-    def open(self, task: TaskView, node: str) -> Getter:
-        return _WindowGetter(super().open(task, node))
+    def open(self, context: TaskContext, node: str) -> Getter:
+        return _WindowGetter(super().open(context, node))
 
 
 class SessionView(StoreView):
@@ -202,8 +175,8 @@ class SessionView(StoreView):
 
     __slots__ = ()
 
-    def open(self, task: TaskView, node: str) -> Getter:
-        return _SessionGetter(super().open(task, node))
+    def open(self, context: TaskContext, node: str) -> Getter:
+        return _SessionGetter(super().open(context, node))
 
 
 class TableNode(Node):
@@ -236,13 +209,13 @@ class StoredTable(TableNode):
 
     store: Any
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
         self._cached = False
         if self.store_name is not None:
-            self.store = task.store(self.store_name, self.name)
+            self.store = context.store(self.store_name, self.name)
             self._cached = self.store.on_flush(self._flushed, send_old=self.sends_old)
-            self._keeps_headers = self.store.keeps_headers and not task.config.kafka_exact
+            self._keeps_headers = self.store.keeps_headers and not context.config.kafka_exact
             if not self.store.versioned:
                 self.store.on_expired = self._expired
 

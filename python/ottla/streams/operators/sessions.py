@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from ottla.streams.operators.node import SessionView, TableNode, TaskView, View
+from ottla.streams.core.context import TaskContext
+from ottla.streams.operators.node import SessionView, TableNode, View
 from ottla.streams.operators.windowed import EmitClock
 from ottla.streams.records import NO_TIMESTAMP, Change, Headers
 from ottla.streams.windows import SessionWindows, Window, Windowed
@@ -56,21 +57,21 @@ class SessionAggregate(TableNode):
         assert self.store_name is not None
         return SessionView(self.store_name)
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
         assert self.store_name is not None
         self.stream_time = NO_TIMESTAMP
-        self._exact = task.config.kafka_exact
-        self._loses_headers = self._exact and task.config.keeps_headers
-        self._clock = EmitClock(task)
-        self.store = task.store(self.store_name, self.name)
+        self._exact = context.config.kafka_exact
+        self._loses_headers = self._exact and context.config.keeps_headers
+        self._clock = EmitClock(context)
+        self.store = context.store(self.store_name, self.name)
         self._cached = not self._on_close and self.store.on_flush(self._flushed, send_old=self.sends_old)
 
     def times(self) -> dict[str, int]:
         return super().times() | {"closed": self._clock.closed_until}
 
-    def recall(self, times: Mapping[str, int]) -> None:
-        super().recall(times)
+    def restore_times(self, times: Mapping[str, int]) -> None:
+        super().restore_times(times)
         self._clock.closed_until = max(self._clock.closed_until, times.get("closed", NO_TIMESTAMP))
 
     def _flushed(self, key: Windowed[Any], new: Any, old: Any, timestamp: int, headers: Headers) -> None:
@@ -78,7 +79,7 @@ class SessionAggregate(TableNode):
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None:
-            self.task.drop(self.name, "null key")
+            self.context.drop(self.name, "null key")
             return
         self.stream_time = stream_time = max(self.stream_time, timestamp)
         close_time = stream_time - self._close_ms
@@ -95,7 +96,7 @@ class SessionAggregate(TableNode):
             aggregate = self._merger(key, aggregate, found)
             start, end = min(start, session.window.start), max(end, session.window.end)
         if end < close_time:
-            self.task.drop(self.name, "expired window")
+            self.context.drop(self.name, "expired window")
         else:
             if start != end or start != timestamp:
                 for session, found in merged:
@@ -112,7 +113,7 @@ class SessionAggregate(TableNode):
 
     def _emit_closed(self, close_time: int, headers: Headers) -> None:
         clock = self._clock
-        if not clock.is_due(close_time, self.task.now_ms):
+        if not clock.is_due(close_time, self.context.now_ms):
             return
         first, last = max(0, clock.closed_until), close_time - 1
         if last >= 0 and first <= last:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from ottla.streams.operators.node import Node, PassThrough, Process
+from ottla.streams.operators.node import Node, Process
 from ottla.streams.records import Headers
 
 
@@ -125,8 +125,8 @@ class Branch(Node):
     def __init__(self) -> None:
         self.predicates: list[Callable[[Any, Any], bool]] = []
 
-    def link(self, entrance: Callable[[Node], Process]) -> None:
-        self._targets = [entrance(child) for child in self.children]
+    def link(self, entry_point: Callable[[Node], Process]) -> None:
+        self._targets = [entry_point(child) for child in self.children]
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         place = 0
@@ -136,20 +136,3 @@ class Branch(Node):
             place += 1
         if place < len(self._targets):
             self._targets[place](key, value, timestamp, headers)
-
-
-__all__ = [
-    "Branch",
-    "Filter",
-    "FilterNot",
-    "FlatMap",
-    "FlatMapValues",
-    "Map",
-    "MapValues",
-    "MapValuesWithKey",
-    "PassThrough",
-    "Peek",
-    "SelectKey",
-    "SkipNullKeys",
-    "ToStream",
-]

@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from ottla.streams.operators.node import Node, TaskView
+from ottla.streams.core.context import TaskContext
+from ottla.streams.operators.node import Node
 from ottla.streams.records import NO_TIMESTAMP, Headers, ValueAndTimestamp
 from ottla.streams.stores.buffers import JoinClock, UnmatchedRecords
 from ottla.streams.windows import MAX_TIME, JoinWindows
@@ -16,7 +17,7 @@ from ottla.streams.windows import MAX_TIME, JoinWindows
 _WRAP: Final = 1 << 64
 
 
-class Remember(Node):
+class JoinWindow(Node):
     """Puts the records of one side where the other side finds them, after they were joined themselves."""
 
     __slots__ = ("_store", "store_name")
@@ -24,9 +25,9 @@ class Remember(Node):
     def __init__(self, store_name: str) -> None:
         self.store_name = store_name
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
-        self._store = task.store(self.store_name, self.name)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
+        self._store = context.store(self.store_name, self.name)
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         self.forward(key, value, timestamp, headers)
@@ -79,23 +80,23 @@ class StreamJoin(Node):
         self.other_store_name = other_store_name
         self.unmatched_store_name = unmatched_store_name
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
-        self._exact = task.config.kafka_exact
-        self._interval_ms = task.config.emit_joins_ms if self._exact else 0
-        self._other = task.store(self.other_store_name, self.name)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
+        self._exact = context.config.kafka_exact
+        self._interval_ms = context.config.emit_joins_ms if self._exact else 0
+        self._other = context.store(self.other_store_name, self.name)
         self._unmatched: UnmatchedRecords | None = None
         if self.unmatched_store_name is not None:
-            self._unmatched = task.store(self.unmatched_store_name, self.name)
+            self._unmatched = context.store(self.unmatched_store_name, self.name)
             self._clock = self._unmatched.clock
-            self._unmatched.recall()
+            self._unmatched.refresh_earliest()
         else:
             self._clock = JoinClock()  # nothing waits, so neither side needs to know the other's time
 
     def times(self) -> dict[str, int]:
         return {"time": self._clock.stream_time}
 
-    def recall(self, times: Mapping[str, int]) -> None:
+    def restore_times(self, times: Mapping[str, int]) -> None:
         self._clock.stream_time = max(self._clock.stream_time, times.get("time", NO_TIMESTAMP))
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
@@ -105,7 +106,7 @@ class StreamJoin(Node):
             if self._outer and value is not None:
                 self.forward(key, self._joiner(key, value, None), timestamp, headers)
             else:
-                self.task.drop(self.name, "null key or value")
+                self.context.drop(self.name, "null key or value")
             return
         unmatched = self._unmatched
         if unmatched is not None and timestamp == clock.stream_time:
@@ -130,9 +131,9 @@ class StreamJoin(Node):
         close = clock.earliest + ahead + grace
         if self._exact and close > MAX_TIME:
             close -= _WRAP  # in Kafka the sum overflows, and it looks although nothing waits
-        if close >= clock.stream_time or self.task.now_ms < clock.next_ms:
+        if close >= clock.stream_time or self.context.now_ms < clock.next_ms:
             return
-        clock.next_ms = self.task.now_ms + self._interval_ms
+        clock.next_ms = self.context.now_ms + self._interval_ms
         clock.earliest = MAX_TIME
         left_open = right_open = False
         for timestamp, is_left, key, waiting in unmatched.all(
@@ -148,7 +149,7 @@ class StreamJoin(Node):
             unmatched.remove(timestamp, is_left, key)
             self.forward(key, self._joiner(key, this, other), timestamp, headers if self._exact else waiting.headers)
         if not self._exact:  # Kafka keeps the time of the last record that it looked at, and so looks again too late
-            unmatched.recall()
+            unmatched.refresh_earliest()
 
 
 class SelfJoin(Node):
@@ -161,14 +162,14 @@ class SelfJoin(Node):
         self._joiner = joiner
         self.store_name = store_name
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
-        self._store = task.store(self.store_name, self.name)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
+        self._store = context.store(self.store_name, self.name)
         self.stream_time = NO_TIMESTAMP
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None or value is None:
-            self.task.drop(self.name, "null key or value")
+            self.context.drop(self.name, "null key or value")
             return
         windows, joiner = self._windows, self._joiner
         self.stream_time = max(self.stream_time, timestamp)

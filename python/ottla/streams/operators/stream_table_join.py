@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from ottla.streams.core.context import TaskContext
 from ottla.streams.errors import StreamsError
-from ottla.streams.operators.node import Node, TaskView, View
+from ottla.streams.operators.node import Node, View
 from ottla.streams.records import Headers
 from ottla.streams.stores.buffers import DelayBuffer
 
@@ -37,26 +38,26 @@ class StreamTableJoin(Node):
         self._selector = selector
         self.buffer_name = buffer_name
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
-        self._getter = self._view.open(task, self.name)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
+        self._getter = self._view.open(context, self.name)
         self._get_value = getattr(self._getter, "get_value", None)
         self._buffer: DelayBuffer | None = None
         if self.buffer_name is not None:
             if not self._getter.versioned:
                 raise StreamsError("a stream-table join with a grace period needs a versioned table", node=self.name)
-            self._buffer = task.store(self.buffer_name, self.name)
+            self._buffer = context.store(self.buffer_name, self.name)
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         table_key = key if self._selector is None else self._selector(key, value)
         if value is None or (table_key is None and not self._left):
-            self.task.drop(self.name, "null key or value")
+            self.context.drop(self.name, "null key or value")
             return
         if (get_value := self._get_value) is not None and table_key is not None:  # a plain store: the short way
             if (row := get_value(table_key)) is not None or self._left:
                 self.forward(key, self._joiner(key, value, row), timestamp, headers)
             return
-        if self._buffer is not None and (key is not None or self.task.config.kafka_exact):  # which fails on it
+        if self._buffer is not None and (key is not None or self.context.config.kafka_exact):  # which fails on it
             if self._buffer.put(key, value, timestamp, headers):
                 self._buffer.evict(self._join)
             else:

@@ -9,9 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from ottla.streams.core.context import TaskContext
 from ottla.streams.errors import StreamsError
-from ottla.streams.operators.node import Getter, Node, StoredTable, StoreView, TableNode, TaskView, View
+from ottla.streams.operators.node import Getter, Node, StoredTable, StoreView, TableNode, View
 from ottla.streams.options import Suppressed
+from ottla.streams.processor import ValueTransformer, context_for
 from ottla.streams.records import NO_TIMESTAMP, Change, Headers, ValueAndTimestamp
 from ottla.streams.stores.buffers import SuppressBuffer
 
@@ -40,7 +42,7 @@ class TableSource(StoredTable):
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None:
-            self.task.drop(self.name, "null key")
+            self.context.drop(self.name, "null key")
         elif self.store_name is None:
             self.forward(key, Change(value), timestamp, headers)
         else:
@@ -81,8 +83,8 @@ class _DerivedView:
     def store_names(self) -> tuple[str, ...]:
         return self._parent.store_names()
 
-    def open(self, task: TaskView, node: str) -> Getter:
-        return _DerivedGetter(self._parent.open(task, node), self._compute)
+    def open(self, context: TaskContext, node: str) -> Getter:
+        return _DerivedGetter(self._parent.open(context, node), self._compute)
 
 
 class _Derived(StoredTable):
@@ -176,49 +178,25 @@ class TableMapValues(_Derived):
             self._update(key, new, old, timestamp, timestamp, headers)
 
 
-class ValueTransformer:
-    """Base of what `KTable.transform_values` runs: like a mapper, with stores and a context. Each task has its own."""
-
-    context: Any
-
-    def init(self, context: Any) -> None:
-        """Get stores. `context.forward` is not for transformers."""
-        self.context = context
-
-    def transform(self, key: Any, value: Any) -> Any:
-        """The new value. Also called for deletes, with None."""
-        raise NotImplementedError
-
-    def close(self) -> None:
-        """The task ends."""
-
-
 class TableTransformValues(_Derived):
-    __slots__ = ("_make_context", "_supplier", "_transformer")
+    __slots__ = ("_supplier", "_transformer")
 
-    def __init__(
-        self,
-        parent: TableNode,
-        supplier: Callable[[], ValueTransformer],
-        store_name: str | None,
-        make_context: Callable[[Node, TaskView], Any],
-    ) -> None:
+    def __init__(self, parent: TableNode, supplier: Callable[[], ValueTransformer], store_name: str | None) -> None:
         super().__init__(parent, store_name)
         self._supplier = supplier
-        self._make_context = make_context
 
     def view(self) -> View:
         return _TransformView(self, self._parent.view()) if self.store_name is None else StoreView(self.store_name)
 
-    def make(self, node: Node, task: TaskView) -> ValueTransformer:
+    def create_transformer(self, node: str, context: TaskContext) -> ValueTransformer:
         """A transformer, with the stores of this node."""
         transformer = self._supplier()
-        transformer.init(self._make_context(node, task))
+        transformer.init(context_for(node, context))
         return transformer
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
-        self._transformer = self.make(self, task)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
+        self._transformer = self.create_transformer(self.name, context)
 
     def close(self) -> None:
         self._transformer.close()
@@ -245,16 +223,14 @@ class _TransformView:
     def store_names(self) -> tuple[str, ...]:
         return self._parent.store_names()
 
-    def open(self, task: TaskView, node: str) -> Getter:
-        asking = Node()
-        asking.name = node
-        transform = self._operator.make(asking, task).transform
+    def open(self, context: TaskContext, node: str) -> Getter:
+        transform = self._operator.create_transformer(node, context).transform
 
         def compute(key: Any, found: ValueAndTimestamp[Any]) -> ValueAndTimestamp[Any] | None:
             value = transform(key, found.value)
             return None if value is None else ValueAndTimestamp(value, found.timestamp, found.headers)
 
-        return _DerivedGetter(self._parent.open(task, node), compute)
+        return _DerivedGetter(self._parent.open(context, node), compute)
 
 
 class TableGroupBy(Node):
@@ -296,10 +272,10 @@ class _CogroupView:
     def store_names(self) -> tuple[str, ...]:
         return self._parent.store_names()
 
-    def open(self, task: TaskView, node: str) -> Getter:
-        if task.config.kafka_exact and type(self._parent) is not StoreView:
+    def open(self, context: TaskContext, node: str) -> Getter:
+        if context.config.kafka_exact and type(self._parent) is not StoreView:
             raise StreamsError("Kafka cannot look up values of a windowed table from several streams", node=node)
-        return self._parent.open(task, node)
+        return self._parent.open(context, node)
 
 
 class CogroupMerge(TableNode):
@@ -352,8 +328,8 @@ class _SuppressView:
     def store_names(self) -> tuple[str, ...]:
         return (self._buffer_name, *self._parent.store_names())
 
-    def open(self, task: TaskView, node: str) -> Getter:
-        return _SuppressGetter(task.store(self._buffer_name, node), self._parent.open(task, node))
+    def open(self, context: TaskContext, node: str) -> Getter:
+        return _SuppressGetter(context.store(self._buffer_name, node), self._parent.open(context, node))
 
 
 class Suppress(TableNode):
@@ -376,10 +352,10 @@ class Suppress(TableNode):
         assert self.store_name is not None
         return _SuppressView(self.store_name, self._parent.view())
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
         assert self.store_name is not None
-        self._buffer: SuppressBuffer = task.store(self.store_name, self.name)
+        self._buffer: SuppressBuffer = context.store(self.store_name, self.name)
         self.stream_time = NO_TIMESTAMP
 
     def process(self, key: Any, value: Change, timestamp: int, headers: Headers) -> None:

@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Literal, TypeAlias
 
+from ottla.streams.core.context import TaskContext
 from ottla.streams.errors import StreamsError
-from ottla.streams.operators.node import Getter, StoredTable, StoreView, TableNode, TaskView, View
+from ottla.streams.operators.node import Getter, StoredTable, StoreView, TableNode, View
 from ottla.streams.records import Change, Headers, ValueAndTimestamp
 
 Side: TypeAlias = Literal["inner", "left", "right", "outer"]
@@ -55,8 +56,8 @@ class _JoinView:
     def store_names(self) -> tuple[str, ...]:
         return tuple(dict.fromkeys(self._this.store_names() + self._other.store_names()))
 
-    def open(self, task: TaskView, node: str) -> Getter:
-        return _JoinGetter(self._this.open(task, node), self._other.open(task, node), self._side, self._join)
+    def open(self, context: TaskContext, node: str) -> Getter:
+        return _JoinGetter(self._this.open(context, node), self._other.open(context, node), self._side, self._join)
 
 
 class TableJoin(TableNode):
@@ -86,13 +87,13 @@ class TableJoin(TableNode):
     def view(self) -> View:
         return _JoinView(self._this_view, self._other_view, self._side, self._join)
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
-        self._getter = self._other_view.open(task, self.name)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
+        self._getter = self._other_view.open(context, self.name)
 
     def process(self, key: Any, value: Change, timestamp: int, headers: Headers) -> None:
         if key is None or (self.versioned and not value.is_latest):
-            self.task.drop(self.name, "null key" if key is None else "not the latest version")
+            self.context.drop(self.name, "null key" if key is None else "not the latest version")
             return
         side, join = self._side, self._join
         found = self._getter.get(key)

@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from ottla.streams.operators.node import TableNode, TaskView, View, WindowView
+from ottla.streams.core.context import TaskContext
+from ottla.streams.operators.node import TableNode, View, WindowView
 from ottla.streams.records import NO_TIMESTAMP, Change, Headers, ValueAndTimestamp
 from ottla.streams.windows import SlidingWindows, TimeWindows, UnlimitedWindows, Window, Windowed
 
@@ -18,8 +19,8 @@ class EmitClock:
 
     __slots__ = ("_interval_ms", "_next_ms", "closed_until")
 
-    def __init__(self, task: TaskView) -> None:
-        self._interval_ms = task.config.emit_aggregates_ms if task.config.kafka_exact else 0
+    def __init__(self, context: TaskContext) -> None:
+        self._interval_ms = context.config.emit_aggregates_ms if context.config.kafka_exact else 0
         self._next_ms = 0
         self.closed_until = NO_TIMESTAMP
         """Up to which time windows were closed when their results last came out."""
@@ -70,21 +71,21 @@ class _WindowAggregate(TableNode):
         assert self.store_name is not None
         return WindowView(self.store_name)
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
         assert self.store_name is not None
         self.stream_time = NO_TIMESTAMP
-        self._exact = task.config.kafka_exact
-        self._clock = EmitClock(task)
-        self.store = task.store(self.store_name, self.name)
+        self._exact = context.config.kafka_exact
+        self._clock = EmitClock(context)
+        self.store = context.store(self.store_name, self.name)
         self._keeps_headers = self.store.keeps_headers and not self._exact
         self._cached = not self._on_close and self.store.on_flush(self._flushed, send_old=self.sends_old)
 
     def times(self) -> dict[str, int]:
         return super().times() | {"closed": self._clock.closed_until}
 
-    def recall(self, times: Mapping[str, int]) -> None:
-        super().recall(times)
+    def restore_times(self, times: Mapping[str, int]) -> None:
+        super().restore_times(times)
         self._clock.closed_until = max(self._clock.closed_until, times.get("closed", NO_TIMESTAMP))
 
     def _flushed(
@@ -124,7 +125,7 @@ class WindowAggregate(_WindowAggregate):
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None:
-            self.task.drop(self.name, "null key")
+            self.context.drop(self.name, "null key")
             return
         self.stream_time = stream_time = max(self.stream_time, timestamp)
         close_time = stream_time - self._windows.grace_ms
@@ -132,7 +133,7 @@ class WindowAggregate(_WindowAggregate):
             self._emit_closed(close_time, headers)
         for window in self._windows.windows_for(timestamp):
             if window.end <= close_time:
-                self.task.drop(self.name, "expired window")
+                self.context.drop(self.name, "expired window")
                 continue
             found = self.store.fetch_one(key, window.start)
             if found is None:
@@ -145,7 +146,7 @@ class WindowAggregate(_WindowAggregate):
 
     def _emit_closed(self, close_time: int, headers: Headers) -> None:
         clock = self._clock
-        if not clock.is_due(close_time, self.task.now_ms):
+        if not clock.is_due(close_time, self.context.now_ms):
             return
         size = self._windows.size_ms
         last = close_time - size
@@ -173,14 +174,14 @@ class SlidingAggregate(_WindowAggregate):
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None or value is None:
-            self.task.drop(self.name, "null key or value")
+            self.context.drop(self.name, "null key or value")
             return
         self.stream_time = stream_time = max(self.stream_time, timestamp)
         close_time = stream_time - self._grace
         if self._on_close and not self._exact:
             self._emit_closed(close_time, headers)
         if timestamp + self._difference < close_time:
-            self.task.drop(self.name, "expired window")
+            self.context.drop(self.name, "expired window")
             return
         if self._exact and self._difference == 0:
             raise ValueError("the end of a window must be after its start")  # Kafka cannot run windows of one instant
@@ -269,7 +270,7 @@ class SlidingAggregate(_WindowAggregate):
         """Put the record into the window that begins at `start`."""
         end = start + self._difference
         if end < close_time:
-            self.task.drop(self.name, "expired window")
+            self.context.drop(self.name, "expired window")
             return
         if found is None:
             old, new_timestamp = self._initializer(), timestamp
@@ -284,6 +285,6 @@ class SlidingAggregate(_WindowAggregate):
 
     def _emit_closed(self, close_time: int, headers: Headers) -> None:
         clock = self._clock
-        if clock.is_due(close_time, self.task.now_ms) and (last := close_time - self._difference - 1) >= 0:
+        if clock.is_due(close_time, self.context.now_ms) and (last := close_time - self._difference - 1) >= 0:
             first = 0 if clock.closed_until == NO_TIMESTAMP else max(0, clock.closed_until - self._difference)
             self._emit(first, last, close_time, headers)

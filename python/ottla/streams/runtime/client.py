@@ -14,13 +14,12 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 import anyio
 
 from ottla._common.topic_partition import TopicPartition
-from ottla._native import source_records
+from ottla._native import RecordSlice, source_records
 from ottla.client import (
     EARLIEST,
     LATEST,
     ConfigsClient,
     Consumer,
-    ConsumerRecord,
     NewTopic,
     OffsetAndMetadata,
     OffsetsClient,
@@ -28,9 +27,10 @@ from ottla.client import (
     TopicsClient,
     TransactionsClient,
 )
-from ottla.client.lowlevel import now_ms
+from ottla.client.lowlevel import Tasks, now_ms
 from ottla.errors import ErrorCode, KafkaError
-from ottla.streams.queues import Source
+from ottla.streams.records import SourceRecord
+from ottla.streams.runtime.bridge import Bridge
 from ottla.streams.runtime.settings import RuntimeSettings
 
 R = TypeVar("R")
@@ -38,7 +38,7 @@ R = TypeVar("R")
 RECORDS_MAX: Final = 100_000
 """A poll takes so many records at most. It should take all that was fetched: then the next fetch covers all partitions,
 and does not wait at the broker for the idle ones alone."""
-BRIEFLY_S: Final = 2.0
+BEST_EFFORT_TIMEOUT_S: Final = 2.0
 DELETE_RETENTION_MS: Final = 24 * 60 * 60 * 1000
 """Kafka's default, for an application that may not read a topic's configuration."""
 
@@ -46,10 +46,10 @@ logger = logging.getLogger("ottla.streams")
 
 
 class Polled(NamedTuple):
-    inputs: dict[TopicPartition, list[Source]]
-    changes: dict[TopicPartition, list[Source]]
+    inputs: dict[TopicPartition, list[SourceRecord]]
+    changes: dict[TopicPartition, list[SourceRecord]]
     """Of changelogs."""
-    behind: set[TopicPartition]
+    lagging: set[TopicPartition]
     """Inputs of which more is there than was read."""
     restored: dict[TopicPartition, int]
     """How far changelogs have been read."""
@@ -78,8 +78,9 @@ class ThreadClient:
         self._settings = settings
         self._client_id = client_id
         self._stack = AsyncExitStack()
+        self._tasks = Tasks(self.notify)
         self._woken = anyio.Event()
-        self._error: KafkaError | None = None
+        self._error: Exception | None = None
         self._last_poll_ms = 0
         self._retention_ms: dict[str, int] = {}
         self._paused: set[TopicPartition] = set()
@@ -100,9 +101,9 @@ class ThreadClient:
 
     async def __aenter__(self) -> ThreadClient:
         self._loop = asyncio.get_running_loop()
-        self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
-        self._inputs = await self._stack.enter_async_context(self._consumer("consumer"))
-        self._changes = await self._stack.enter_async_context(self._consumer("restore-consumer"))
+        inputs, changes = self._consumer("consumer"), self._consumer("restore-consumer")
+        self._inputs = await self._stack.enter_async_context(inputs)
+        self._changes = await self._stack.enter_async_context(changes)
         self.network = self._inputs.network
         self._offsets = OffsetsClient(self.network)
         self.topics = TopicsClient(self.network)
@@ -113,7 +114,7 @@ class ThreadClient:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._tasks.cancel_scope.cancel()
+        await self._tasks.aclose()
         await self._stack.aclose()
 
     # ---- for the group ----
@@ -133,21 +134,21 @@ class ThreadClient:
         self._last_poll_ms = now_ms()
         return joined
 
-    async def briefly(
-        self, function: Callable[..., Awaitable[R]], *arguments: Any, limit_s: float = BRIEFLY_S
+    async def best_effort(
+        self, function: Callable[..., Awaitable[R]], *arguments: Any, limit_s: float = BEST_EFFORT_TIMEOUT_S
     ) -> R | None:
         """Try something that the thread can do without. Returns None if it fails or takes long."""
         with suppress(KafkaError), anyio.move_on_after(limit_s):
             return await function(*arguments)
         return None
 
-    def on_news(self, error: KafkaError | None) -> None:
+    def notify(self, error: Exception | None) -> None:
         self._error = error or self._error
         self._woken.set()
 
     def wake(self) -> None:
         """End a `poll` that waits. From any thread."""
-        self._loop.call_soon_threadsafe(self.on_news, None)
+        self._loop.call_soon_threadsafe(self.notify, None)
 
     # ---- records ----
 
@@ -161,8 +162,20 @@ class ThreadClient:
                     consumer.seek(partition, offset)
         self._paused &= set(inputs)
 
-    async def poll(self, timeout_ms: int, full: set[TopicPartition]) -> Polled:
-        """Return as soon as there is anything. `full` are inputs to be left alone. Raises KafkaError."""
+    def poll(self, bridge: Bridge, timeout_ms: int, full: set[TopicPartition]) -> Polled:
+        """Return as soon as there are records or a notification. `full` are the inputs to pause. Raises KafkaError.
+
+        Call this on the stream thread. It creates the record objects there, so that they do not delay heartbeats.
+        """
+        inputs: list[RecordSlice] = []
+        changes: list[RecordSlice] = []
+        progress = bridge.call(self._poll, inputs, changes, timeout_ms, full)
+        return Polled(_by_partition(inputs), _by_partition(changes), *progress)
+
+    async def _poll(
+        self, records: list[RecordSlice], changelog: list[RecordSlice], timeout_ms: int, full: set[TopicPartition]
+    ) -> tuple[set[TopicPartition], dict[TopicPartition, int], dict[TopicPartition, int]]:
+        """Fill the two lists. Returns the remaining fields of `Polled`."""
         self._last_poll_ms = now_ms()
         inputs, changes = self._inputs, self._changes
         if full != self._paused:
@@ -172,43 +185,35 @@ class ThreadClient:
                 inputs.pause(*paused)
             self._paused = set(full)
         restoring = changes.assignment()
-        found = [await inputs.poll(0, max_records=RECORDS_MAX), []]
-        if restoring:
-            found[1] = await changes.poll(0, max_records=RECORDS_MAX)
-        if not (found[0] or found[1] or self._error or self._woken.is_set()) and timeout_ms > 0:
-            found = await self._wait(timeout_ms, bool(restoring))
+        readers = [(inputs, records), (changes, changelog)] if restoring else [(inputs, records)]
+        for consumer, slices in readers:
+            await _take(consumer, slices, 0)
+        if not (records or changelog or self._error or self._woken.is_set()) and timeout_ms > 0:
+            await self._wait(readers, timeout_ms)
         self._woken = anyio.Event()
         if self._error is not None:
             error, self._error = self._error, None
             raise error.with_traceback(None)
-        return Polled(
-            _by_partition(found[0]),
-            _by_partition(found[1]),
+        return (
             {partition for partition in inputs.assignment() if inputs.lag(partition) != 0},
             {partition: position for partition in restoring if (position := changes.position(partition)) is not None},
             {partition: lag for partition in restoring if (lag := changes.lag(partition)) is not None},
         )
 
-    async def _wait(self, timeout_ms: int, restoring: bool) -> list[list[ConsumerRecord]]:
-        found: list[list[ConsumerRecord]] = [[], []]
+    async def _wait(self, readers: list[tuple[Consumer, list[RecordSlice]]], timeout_ms: int) -> None:
         async with anyio.create_task_group() as tasks:
 
-            async def read(place: int, consumer: Consumer) -> None:
+            async def read(consumer: Consumer, slices: list[RecordSlice]) -> None:
                 try:
-                    found[place] = await consumer.poll(timeout_ms, max_records=RECORDS_MAX)
+                    await _take(consumer, slices, timeout_ms)
                 except KafkaError as error:
                     self._error = error
                 tasks.cancel_scope.cancel()
 
-            async def stop() -> None:
-                await self._woken.wait()
-                tasks.cancel_scope.cancel()
-
-            tasks.start_soon(read, 0, self._inputs)
-            if restoring:
-                tasks.start_soon(read, 1, self._changes)
-            tasks.start_soon(stop)
-        return found
+            for reader in readers:
+                tasks.start_soon(read, *reader)
+            await self._woken.wait()
+            tasks.cancel_scope.cancel()
 
     def positions(self) -> dict[TopicPartition, int]:
         """Behind what `poll` gave."""
@@ -287,7 +292,7 @@ class ThreadClient:
 
         # Listing transactions takes every broker. While one is down, the thread does not wait for it.
         self._tasks.start_soon(keep_trying)
-        await self.briefly(done.wait)
+        await self.best_effort(done.wait)
 
     async def _fence(self, departed: Callable[[list[str]], Awaitable[list[str]]]) -> None:
         # Another application's id may begin with this one's and a hyphen.
@@ -322,8 +327,17 @@ class ThreadClient:
         )
 
 
-def _by_partition(records: list[ConsumerRecord]) -> dict[TopicPartition, list[Source]]:
-    found: dict[TopicPartition, list[Source]] = {}
-    for run in source_records(records):
-        found.setdefault(TopicPartition(run[0].topic, run[0].partition), []).extend(cast("list[Source]", run))
+async def _take(consumer: Consumer, slices: list[RecordSlice], timeout_ms: int) -> None:
+    """Append what the consumer has fetched, one topic per slice. Cancellation loses no records."""
+    left = RECORDS_MAX
+    while left and (taken := await consumer.poll_raw(0 if slices else timeout_ms, max_records=left)):
+        slices.append(taken)
+        left -= len(taken)
+
+
+def _by_partition(slices: list[RecordSlice]) -> dict[TopicPartition, list[SourceRecord]]:
+    found: dict[TopicPartition, list[SourceRecord]] = {}
+    for each in slices:
+        for run in source_records(each.records()):
+            found.setdefault(TopicPartition(run[0].topic, run[0].partition), []).extend(cast("list[SourceRecord]", run))
     return found

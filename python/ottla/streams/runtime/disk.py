@@ -62,7 +62,7 @@ class TaskDatabase:
         self._buffered: list[DiskKeyValues] = []
         self.stores: set[str] = set()
         """Those that are kept here."""
-        self._half_bytes = self.room_bytes = 0
+        self._half_bytes = self.free_bytes = 0
         self.resize(4 * 1024 * 1024)
 
     def execute(self, statement: str, values: Any = (), *, many: bool = False, one: bool = False) -> Any:
@@ -75,12 +75,12 @@ class TaskDatabase:
             return cursor.fetchone() if one else cursor.fetchall()
         except sqlite3.Error as error:
             text = f"{self._node}: the stores in {self.directory} ({', '.join(sorted(self.stores))}) failed: {error}"
-            is_damaged = getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
-            self._failure = (TaskCorruptedError if is_damaged else StorageError)(text, node=self._node)
+            is_corrupt = getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+            self._failure = (TaskCorruptedError if is_corrupt else StorageError)(text, node=self._node)
             raise self._failure from error
 
     @property
-    def is_damaged(self) -> bool:
+    def is_corrupt(self) -> bool:
         return isinstance(self._failure, TaskCorruptedError)
 
     def resize(self, memory_bytes: int) -> None:
@@ -88,14 +88,14 @@ class TaskDatabase:
         if memory_bytes // 2 != self._half_bytes:
             self._half_bytes = memory_bytes // 2
             self.execute(f"PRAGMA cache_size=-{max(self._half_bytes // 1024, 1)}")
-            self.make_room()
+            self.evict_rows()
 
-    def make_room(self) -> None:
+    def evict_rows(self) -> None:
         """Write the buffered rows and forget them."""
         for engine in self._buffered:
             engine.flush()
             engine.rows.clear()
-        self.room_bytes = self._half_bytes
+        self.free_bytes = self._half_bytes
 
     def flush(self) -> None:
         """Write the buffered rows. Raises StorageError, also one that a processor has caught before."""
@@ -108,13 +108,13 @@ class TaskDatabase:
         """Topic -> the offset behind the last record that is in the store."""
         return dict(self.execute("SELECT topic, position FROM changelogs"))
 
-    def facts(self) -> dict[str, Any]:
+    def metadata(self) -> dict[str, Any]:
         """What `note` was given."""
         return dict(self.execute("SELECT name, value FROM facts"))
 
-    def note(self, facts: Mapping[str, str | int]) -> None:
+    def put_metadata(self, entries: Mapping[str, str | int]) -> None:
         """Keep facts about the stores, from the next commit on."""
-        self.execute("INSERT OR REPLACE INTO facts VALUES (?, ?)", facts.items(), many=True)
+        self.execute("INSERT OR REPLACE INTO facts VALUES (?, ?)", entries.items(), many=True)
 
     def commit(self, positions: Mapping[str, int]) -> None:
         """Have all that was written since the last commit count. Raises StorageError."""
@@ -132,7 +132,7 @@ class TaskDatabase:
             self._connection.rollback()
         self._connection.close()
         self._buffered = []
-        if self.is_damaged:
+        if self.is_corrupt:
             self._delete()
 
     def _delete(self) -> None:
@@ -227,9 +227,9 @@ class DiskKeyValues:
             self._grow(grown)
 
     def _grow(self, size_bytes: int) -> None:
-        self._database.room_bytes -= size_bytes
-        if self._database.room_bytes < 0:
-            self._database.make_room()
+        self._database.free_bytes -= size_bytes
+        if self._database.free_bytes < 0:
+            self._database.evict_rows()
 
     def flush(self) -> None:
         if self._dirty:

@@ -6,24 +6,23 @@ import logging
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 from ottla.client import NewTopic, TopicPartition
 from ottla.streams.config import StreamsConfig
 from ottla.streams.errors import StreamsError
+from ottla.streams.node_specs import SourceSpec
 from ottla.streams.records import Headers
 from ottla.streams.runtime.assignment import Assigned
-from ottla.streams.runtime.layout import Layout, TaskId, lay_out
+from ottla.streams.runtime.client import ThreadClient
+from ottla.streams.runtime.layout import Layout, TaskId, plan_layout
 from ottla.streams.runtime.settings import RuntimeSettings
 from ottla.streams.runtime.snapshots import Snapshots
 from ottla.streams.runtime.state_directory import StateDirectory
 from ottla.streams.stores.builders import StoreSetup
 from ottla.streams.stores.cache import ENTRY_MEMORY_BYTES, CacheBudget
 from ottla.streams.stores.memory import MemoryEngines
-from ottla.streams.topology import SourceSpec, Topology
-
-if TYPE_CHECKING:
-    from ottla.streams.runtime.client import ThreadClient
+from ottla.streams.topology import Topology
 
 StandbyEvent: TypeAlias = Literal["started", "loaded", "promoted", "migrated"]
 
@@ -63,17 +62,17 @@ class Environment:
         settings: RuntimeSettings,
         *,
         on_restored: Callable[[Restoration], object],
-        on_stopped_by_others: Callable[[BaseException], object],
+        on_remote_shutdown: Callable[[BaseException], object],
         standby_listener: Callable[[StandbyEvent, Restoration], object] | None = None,
         is_paused: Callable[[], bool] = bool,
     ) -> None:
         """Raises OSError (state.dir)."""
-        self.on_restored, self.on_stopped_by_others = on_restored, on_stopped_by_others
+        self.on_restored, self.on_remote_shutdown = on_restored, on_remote_shutdown
         self.topology, self.config, self.settings = topology, config, settings
-        self.state = StateDirectory(settings.state_dir, settings.application_id)
         self.snapshots = Snapshots(
             settings.snapshot_dir, settings.application_id, interval_ms=settings.snapshot_interval_ms
         )
+        self.state = StateDirectory(settings.state_dir, settings.application_id)
         self.global_stores: dict[str, Any] = {}
         self.has_global_stores = threading.Event()
         """Whether they have been read as far as their topics went when the instance started."""
@@ -81,7 +80,7 @@ class Environment:
         self.assigned: Assigned | None = None
         """Who has what, as of the last rebalance."""
         self.thread_count = settings.threads
-        self._shapes: dict[str, Any] = {}
+        self._prototypes: dict[str, Any] = {}
         self._preparing = threading.Lock()
         self._is_prepared = False
         self._standby_listener = standby_listener
@@ -105,7 +104,7 @@ class Environment:
     def refresh(self, call: Callable[..., Any], client: ThreadClient) -> None:
         """`prepare` again, as topics may have come."""
         counts: dict[str, int] = call(client.partition_counts)
-        layout = lay_out(self.topology, self.config, counts)
+        layout = plan_layout(self.topology, self.config, counts)
         for name, plan in sorted(layout.internal.items()):
             if name not in counts:
                 configs = {"message.timestamp.type": "CreateTime"} | dict(plan.configs)
@@ -133,21 +132,21 @@ class Environment:
         topics = {self.topology.changelog_topic(store, self.settings.application_id) for store in self.stores(task)}
         return [TopicPartition(topic, task.partition) for topic in sorted(filter(None, topics))]
 
-    def shape(self, name: str) -> Any:
+    def store_prototype(self, name: str) -> Any:
         """A store of this name that knows the serdes: empty, unless it is a global one. Raises StreamsError."""
         if name in self.global_stores:
             return self.global_stores[name]
         if name not in self.topology.stores:
             raise StreamsError(f"there is no store {name}: {', '.join(sorted(self.topology.stores)) or 'none'}")
-        if name not in self._shapes:
+        if name not in self._prototypes:
             setup = StoreSetup(self.config, _NoRecord(), None, None, MemoryEngines())
-            self._shapes[name] = self.topology.stores[name].build(setup)
-        return self._shapes[name]
+            self._prototypes[name] = self.topology.stores[name].build(setup)
+        return self._prototypes[name]
 
     def store_format(self, name: str) -> str:
         """The kind of a store, then whatever else decides how its rows look on disk."""
-        shape = self.shape(name)
-        return " ".join([type(shape).__name__, *(n for n in ("keeps_headers", "expiry") if getattr(shape, n, None))])
+        store = self.store_prototype(name)
+        return " ".join([type(store).__name__, *(n for n in ("keeps_headers", "expiry") if getattr(store, n, None))])
 
     def offset_reset(self, topic: str) -> str:
         """Where to begin with a topic of which nothing was committed."""

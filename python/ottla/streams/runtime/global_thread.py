@@ -8,14 +8,14 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from ottla.client import TopicPartition
-from ottla.client.lowlevel import event_loop
 from ottla.errors import KafkaError
+from ottla.streams.core.task import Task
 from ottla.streams.errors import StreamsError
+from ottla.streams.runtime.bridge import Bridge
 from ottla.streams.runtime.client import ThreadClient
 from ottla.streams.runtime.environment import Environment
 from ottla.streams.runtime.stream_task import wall_ms
 from ottla.streams.stores.memory import MemoryEngines, MemoryKeyValues
-from ottla.streams.task import Task
 
 BACKOFF_S: Final = 0.1
 
@@ -61,7 +61,7 @@ class GlobalThread:
         self._client = ThreadClient(environment.settings, name)
         self._is_stopping = False
         self._thread = threading.Thread(target=self._main, name=name, daemon=True)
-        environment.global_stores = self._task.stores
+        environment.global_stores = self._task.state.stores
 
     def start(self) -> None:
         self._thread.start()
@@ -73,15 +73,15 @@ class GlobalThread:
         self._thread.join(timeout_s)
 
     def _main(self) -> None:
-        loop = event_loop()
+        bridge = Bridge()
         try:
-            with loop.wrap_async_context_manager(self._client):
+            with bridge.enter(self._client):
                 ends: dict[TopicPartition, int] | None = None
                 while not self._is_stopping:
                     try:
                         if ends is None:
-                            ends = self._begin(loop.call)
-                        self._read(loop.call, ends)
+                            ends = self._begin(bridge.call)
+                        self._read(bridge, ends)
                     except KafkaError as error:
                         if not error.retriable:
                             raise
@@ -103,16 +103,16 @@ class GlobalThread:
         call(self._client.assign, {partition: found.first for partition, found in bounds.items()}, {})
         return {partition: found.end for partition, found in bounds.items()}
 
-    def _read(self, call: Callable[..., Any], ends: dict[TopicPartition, int]) -> None:
+    def _read(self, bridge: Bridge, ends: dict[TopicPartition, int]) -> None:
         task = self._task
-        for partition, records in call(self._client.poll, self._environment.settings.poll_ms, set()).inputs.items():
-            task.now_ms = wall_ms()
-            task.add_sources(partition.topic, records)
-            while task.has_records():
+        for partition, records in self._client.poll(bridge, self._environment.settings.poll_ms, set()).inputs.items():
+            task.context.now_ms = wall_ms()
+            task.inputs.add(partition.topic, records)
+            while task.inputs.ready:
                 task.process()
             task.commit()
-            task.take_rows()
+            task.collector.take_rows()
         if not self._environment.has_global_stores.is_set():
-            positions = call(self._client.positions)
+            positions = bridge.call(self._client.positions)
             if all(positions.get(partition, 0) >= end for partition, end in ends.items()):
                 self._environment.has_global_stores.set()

@@ -66,7 +66,7 @@ class Group(Protocol):
     def request_assignment(self) -> None:
         """Topics changed, or a warm-up has caught up."""
 
-    def on_refused(self, code: ErrorCode) -> None:
+    def on_request_error(self, code: ErrorCode) -> None:
         """A request of the thread failed with this code."""
 
 
@@ -100,7 +100,7 @@ class ClassicGroup:
             membership,
             idle_ms=client.idle_ms,
             max_poll_interval_ms=settings.max_poll_interval_ms,
-            on_news=client.on_news,
+            on_news=client.notify,
         )
 
     def _assign(self, subscriptions: Subscriptions, counts: Any) -> dict[str, list[TopicPartition]]:
@@ -169,6 +169,6 @@ class ClassicGroup:
     def request_assignment(self) -> None:
         self._member.subscribe(self._environment.layout.topics)
 
-    def on_refused(self, code: ErrorCode) -> None:
+    def on_request_error(self, code: ErrorCode) -> None:
         if code in (ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION):
             self._member.on_commit_error(code)

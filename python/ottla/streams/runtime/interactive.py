@@ -28,11 +28,11 @@ from ottla.streams.queries import (
     Row,
     VersionsQuery,
     WindowQuery,
-    answer,
     decode_query,
     decode_rows,
     encode_query,
     encode_rows,
+    execute_query,
 )
 from ottla.streams.runtime.environment import Environment
 from ottla.streams.runtime.layout import TaskId
@@ -49,7 +49,7 @@ class Interactive:
     def __init__(self, environment: Environment, local: Local) -> None:
         self._environment = environment
         self._local = local
-        self.shape = environment.shape
+        self.shape = environment.store_prototype
 
     def query(self, name: str, query: Query, *, partition: int | None = None, standby: bool = False) -> list[Row]:
         """Rows of all partitions that may have some. Raises StreamsError if one cannot be asked."""
@@ -58,7 +58,7 @@ class Interactive:
         if name in environment.global_stores:
             if query.position_bound:
                 raise StreamsError(f"position_bound: the global store {name} has no position")
-            return answer(shape, query)
+            return execute_query(shape, query)
         rows: list[Row] = []
         for task in self._tasks(name, getattr(query, "key", None), partition):
             rows += self._ask(name, shape, query, task, standby)

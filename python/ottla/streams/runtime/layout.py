@@ -12,7 +12,8 @@ from typing import NamedTuple
 from ottla._common.topic_partition import TopicPartition
 from ottla.streams.config import StreamsConfig
 from ottla.streams.errors import StreamsError, TopologyError
-from ottla.streams.topology import SinkSpec, SourceSpec, Topology
+from ottla.streams.node_specs import SinkSpec, SourceSpec
+from ottla.streams.topology import Topology
 
 
 class TaskId(NamedTuple):
@@ -61,7 +62,7 @@ def external_topics(topology: Topology) -> list[str]:
     return sorted({topic for topic in topology.source_topics() if topic not in internal})
 
 
-def lay_out(topology: Topology, config: StreamsConfig, counts: Mapping[str, int]) -> Layout:
+def plan_layout(topology: Topology, config: StreamsConfig, counts: Mapping[str, int]) -> Layout:
     """Find the tasks.
 
     Args:

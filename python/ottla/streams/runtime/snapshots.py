@@ -11,13 +11,16 @@ import sqlite3
 import time
 import uuid
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from ottla._common.extras import needs_extra
 from ottla.streams.runtime.disk import FILE_NAME
 from ottla.streams.runtime.layout import TaskId
+
+if TYPE_CHECKING:
+    from obstore.store import ObjectStore
 
 logger = logging.getLogger("ottla.streams")
 SUFFIX: Final = ".snapshot"
@@ -27,36 +30,38 @@ SUFFIX: Final = ".snapshot"
 class Snapshots:
     """Copies are made one at a time, by a thread of their own, while the task goes on."""
 
-    def __init__(self, place: str, application_id: str, *, interval_ms: int) -> None:
+    def __init__(self, location: str, application_id: str, *, interval_ms: int) -> None:
         """Args: place: A directory, or a URL that `fsspec` knows, as in s3://bucket/folder. "": there are none."""
-        self._place, self._application_id = place.rstrip("/"), application_id
         self._interval_s = interval_ms / 1000
-        self._files: Any = None
-        self._root = f"{self._place}/{application_id}"
-        if place.startswith("file://"):  # fsspec would write in place, and a reader could see half a copy
-            self._root = self._root.removeprefix("file://")
-        elif "://" in place:
+        self._root = f"{location.rstrip('/')}/{application_id}".removeprefix("file://")
+        self._store: ObjectStore | None = None
+        if "://" in self._root:
             with needs_extra("snapshots", "a URL in state.snapshot.dir"):
-                import fsspec
-
-            self._files, self._root = fsspec.core.url_to_fs(self._root)
+                from obstore.exceptions import BaseError
+                from obstore.store import from_url
+            try:
+                self._store = from_url(self._root)
+            except BaseError as error:
+                reason = str(error).partition("\n")[0]
+                raise ValueError(f"state.snapshot.dir must be a directory or an object store URL: {reason}") from error
         self._started_s = time.monotonic()
-        self._made_s: dict[TaskId, float] = {}
+        self._taken_s: dict[TaskId, float] = {}
         self._copying: dict[TaskId, Future[None]] = {}
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="ottla-streams-snapshots") if place else None
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="ottla-streams-snapshots") if location else None
 
     def fetch(self, task: TaskId, directory: Path) -> bool:
         """Begin a task's state with the last copy. Returns whether there is one."""
-        if not self._place:
+        if self._thread is None:
             return False
         target = directory / FILE_NAME
         partial = directory / f"{uuid.uuid4()}{SUFFIX}"
         directory.mkdir(parents=True, exist_ok=True)
         try:
-            if self._files is None:
+            if self._store is None:
                 shutil.copyfile(f"{self._root}/{task}.db", partial)
             else:
-                self._files.get_file(f"{self._root}/{task}.db", str(partial))
+                with partial.open("wb") as file:
+                    file.writelines(self._store.get(f"{task}.db"))
             with closing(sqlite3.connect(partial)) as copy:
                 if (verdict := copy.execute("PRAGMA quick_check(1)").fetchone()[0]) != "ok":
                     raise sqlite3.DatabaseError(verdict)
@@ -73,10 +78,10 @@ class Snapshots:
 
     def on_commit(self, task: TaskId, directory: Path) -> None:
         """Make a copy if the last one is old enough."""
-        if self._thread is None or time.monotonic() - self._made_s.get(task, self._started_s) < self._interval_s:
+        if self._thread is None or time.monotonic() - self._taken_s.get(task, self._started_s) < self._interval_s:
             return
         if (before := self._copying.get(task)) is None or before.done():
-            self._made_s[task] = time.monotonic()
+            self._taken_s[task] = time.monotonic()
             self._copying[task] = self._thread.submit(self._copy, task, directory)
 
     def _copy(self, task: TaskId, directory: Path) -> None:
@@ -84,26 +89,24 @@ class Snapshots:
         try:
             with closing(sqlite3.connect(directory / FILE_NAME)) as connection:
                 connection.execute("VACUUM INTO ?", (str(copy),))
-            self._put(copy, f"{self._root}/{task}.db")
+            self._put(copy, f"{task}.db")
         except Exception as error:
-            logger.warning("no snapshot of task %s: %s", task, error)
+            logger.warning("the snapshot of task %s cannot be written: %s", task, error)
         finally:
             copy.unlink(missing_ok=True)
 
-    def _put(self, source: Path, target: str) -> None:
+    def _put(self, source: Path, name: str) -> None:
         """Nobody sees half a copy."""
-        if self._files is not None:
-            self._files.makedirs(self._root, exist_ok=True)
-            self._files.put_file(str(source), target)
+        if self._store is not None:
+            self._store.put(name, source)
             return
-        partial = Path(f"{target}.{uuid.uuid4()}")
+        partial = Path(self._root, f"{name}.{uuid.uuid4()}")
         partial.parent.mkdir(parents=True, exist_ok=True)
         try:
             shutil.copyfile(source, partial)
-            partial.rename(target)
+            partial.rename(partial.with_name(name))
         finally:
-            with suppress(FileNotFoundError):
-                partial.unlink()
+            partial.unlink(missing_ok=True)
 
     def close(self) -> None:
         if self._thread is not None:

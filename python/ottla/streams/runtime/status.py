@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from ottla.streams.node_specs import NodeSpec, ProcessorSpec, SourceSpec
 from ottla.streams.runtime.environment import Environment
 from ottla.streams.runtime.stream_task import StreamTask
-from ottla.streams.topology import NodeSpec, ProcessorSpec, SourceSpec, Topology
-
-if TYPE_CHECKING:
-    from ottla.streams.runtime.thread import StreamThread
+from ottla.streams.runtime.thread import StreamThread
+from ottla.streams.topology import Topology
 
 
 def status(environment: Environment, state: str, threads: Sequence[StreamThread]) -> dict[str, Any]:
@@ -61,11 +60,11 @@ def _task(task: StreamTask, thread: str) -> dict[str, Any]:
         "partition": task.task_id.partition,
         "thread": thread,
         "state": "standby" if task.is_standby else "running" if task.is_running else "restoring",
-        "stream_time_ms": task.task.stream_time,
+        "stream_time_ms": task.task.context.stream_time,
         "records": task.task.record_counts(),
         "dropped": [
             {"node": node, "reason": reason, "records": count}
-            for (node, reason), count in dict(task.task.dropped).items()
+            for (node, reason), count in dict(task.task.context.dropped).items()
         ],
         "restore": {
             "restored_records": restoration.restored_records,

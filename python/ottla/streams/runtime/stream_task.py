@@ -10,19 +10,18 @@ from pathlib import Path
 from typing import Final
 
 from ottla._common.topic_partition import TopicPartition
-from ottla.client import OffsetAndMetadata
-from ottla.client.sync import Deliveries
+from ottla.client import Deliveries, OffsetAndMetadata
+from ottla.streams.core.collector import RECORD_OVERHEAD_BYTES
+from ottla.streams.core.task import Task
 from ottla.streams.errors import ProcessorStateError, StorageError, StreamsError
-from ottla.streams.queries import Query, Row, answer
-from ottla.streams.runtime.background import EventLoop
+from ottla.streams.queries import Query, Row, execute_query
+from ottla.streams.runtime.bridge import EventLoop
 from ottla.streams.runtime.client import Changelog, Polled
 from ottla.streams.runtime.disk import TaskDatabase
 from ottla.streams.runtime.environment import Environment, Restoration
 from ottla.streams.runtime.layout import TaskId
-from ottla.streams.runtime.progress import decode_times, encode_times
-from ottla.streams.sink import RECORD_OVERHEAD_BYTES
+from ottla.streams.runtime.offset_metadata import decode_times, encode_times
 from ottla.streams.stores.cache import CacheBudget
-from ottla.streams.task import Task
 
 IDLE_CHECKPOINT_MS: Final = 30_000
 """A task without work notes this often that its stores are still current."""
@@ -91,11 +90,11 @@ class StreamTask:
             )
             kept: dict[str, int] = {} if self._database is None else self._database.positions()
         except BaseException as error:
-            self._let_go()
+            self._release()
             if isinstance(error, sqlite3.Error | OSError):
                 raise StorageError(f"{node}: the stores in {directory} cannot be opened: {error}", node=node) from error
             raise
-        self.task.record_bytes_max = environment.settings.max_request_bytes - RECORD_OVERHEAD_BYTES
+        self.task.collector.record_bytes_max = environment.settings.max_request_bytes - RECORD_OVERHEAD_BYTES
         self.positions = {
             p: kept.get(p.topic, found.first) if self._is_on_disk(p.topic) else found.first
             for p, found in changelogs.items()
@@ -116,14 +115,14 @@ class StreamTask:
             environment.snapshots.fetch(self.task_id, directory)
             database = self._database = TaskDatabase(directory, node=node)
             self._wipe_if_unusable(database, changelogs, facts)
-        self._current_ms = database.facts().get(_CURRENT, self._current_ms)
-        database.note(facts)
+        self._current_ms = database.metadata().get(_CURRENT, self._current_ms)
+        database.put_metadata(facts)
         database.resize(environment.database_bytes())
 
     def _wipe_if_unusable(
         self, database: TaskDatabase, changelogs: Mapping[TopicPartition, Changelog], facts: Mapping[str, str]
     ) -> None:
-        known, positions = database.facts(), database.positions()
+        known, positions = database.metadata(), database.positions()
         changed = [name for name, value in facts.items() if known.get(name, value) != value]
         reasons = [f"the {name} has changed" for name in changed]
         if all(name.startswith("format of ") for name in changed):
@@ -150,7 +149,7 @@ class StreamTask:
             )
 
     def _is_on_disk(self, topic: str) -> bool:
-        return self._database is not None and self.task.changelogs[topic] in self._database.stores
+        return self._database is not None and self.task.state.changelogs[topic] in self._database.stores
 
     # ---- restoring ----
 
@@ -185,7 +184,7 @@ class StreamTask:
                 records = [record for record in records if record.offset < position]
             elif self.is_standby and partition in polled.missing:
                 self.ends[partition] = position + polled.missing[partition]
-            self.task.restore(partition.topic, records)
+            self.task.state.restore(partition.topic, records)
             self._restored_records += len(records)
             self.positions[partition] = position
         if self.positions == before:
@@ -204,9 +203,9 @@ class StreamTask:
     def run(self) -> None:
         """Let the processors begin. Raises StreamsError."""
         self.checkpoint()
-        self.task.now_ms = wall_ms()
+        self.task.context.now_ms = wall_ms()
         self.task.open()
-        self.task.recall(self._times)
+        self.task.restore_times(self._times)
         self.is_running = True
 
     def query(self, store: str, query: Query) -> list[Row]:
@@ -218,9 +217,9 @@ class StreamTask:
                 raise StreamsError(f"position_bound: the task of store {store} does not read {source}")
             # Before a commit, a cache or `map_async` in front of the store may still hold the record.
             if self.committed.get(source, 0) <= offset:
-                self.task.commit_requested |= self.task.needs_commit
+                self.task.context.commit_requested |= self.task.needs_commit
                 raise StreamsError(f"store {store} is not up to the bound: it lacks offset {offset} of {source}")
-        return answer(self.task.stores[store], query)
+        return execute_query(self.task.state.stores[store], query)
 
     # ---- committing ----
 
@@ -236,11 +235,11 @@ class StreamTask:
         Offsets that have not moved are part of it: the group's coordinator must get the chance to refuse a member that
         has lost the task, also if only a punctuation wrote something.
         """
-        waiting, times = self.task.waiting(), self.task.times()
+        queues, times = self.task.inputs.queues, self.task.times()
         offsets: dict[TopicPartition, OffsetAndMetadata] = {}
         for partition in self.inputs:
-            first = waiting.get(partition.topic)
-            offset = positions.get(partition) if first is None else first[1]
+            queue = queues.get(partition.topic)
+            offset = queue.first_offset() if queue else positions.get(partition)
             if offset is not None:
                 offsets[partition] = OffsetAndMetadata(offset, metadata=encode_times(partition.topic, times))
         return offsets
@@ -259,7 +258,7 @@ class StreamTask:
             self._current_ms = self.checkpoint_ms
         if (database := self._database) is not None:
             positions = {p.topic: position for p, position in self.positions.items() if self._is_on_disk(p.topic)}
-            database.note({_CURRENT: self._current_ms})
+            database.put_metadata({_CURRENT: self._current_ms})
             database.commit(positions)
             database.resize(environment.database_bytes())
             if self.is_running and positions:
@@ -277,11 +276,11 @@ class StreamTask:
         finally:
             if not any(self._is_on_disk(partition.topic) for partition in self.positions):
                 self._environment.state.progress.pop(self.task_id, None)
-            self._let_go()
+            self._release()
 
-    def _let_go(self) -> None:
+    def _release(self) -> None:
         if self._database is not None:
-            if self._database.is_damaged:
+            if self._database.is_corrupt:
                 self._environment.state.progress.pop(self.task_id, None)
             self._database.close()
             self._database = None

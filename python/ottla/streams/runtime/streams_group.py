@@ -19,12 +19,12 @@ from ottla._protocol.messages.streams_group_describe import Member, StreamsGroup
 from ottla._protocol.versions import ApiKey
 from ottla.client import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
+from ottla.streams.node_specs import SinkSpec
 from ottla.streams.runtime.assignment import Assigned, InstanceView, Share
 from ottla.streams.runtime.client import ThreadClient
 from ottla.streams.runtime.environment import Environment
 from ottla.streams.runtime.group import Joined
 from ottla.streams.runtime.layout import TaskId
-from ottla.streams.topology import SinkSpec
 
 _JOIN_EPOCH: Final = 0
 _LEAVE_EPOCH: Final = -1
@@ -44,15 +44,15 @@ class StreamsGroup:
         self._epoch, self._endpoint_epoch = _JOIN_EPOCH, -1
         self._interval_ms = self._settings.heartbeat_interval_ms
         self._target = self._owned = Share()
-        self._handed: Share | None = None
+        self._delivered: Share | None = None
         """The target that `join` returned last; None since the member lost its place."""
         self._statuses: set[int] = set()
-        self._missed_answer = False
-        self._beating, self._due = anyio.Lock(), anyio.Event()
+        self._missed_response = False
+        self._heartbeat_lock, self._due = anyio.Lock(), anyio.Event()
 
     @property
     def must_join(self) -> bool:
-        return self._target != self._handed or _SHUTDOWN_APPLICATION in self._statuses
+        return self._target != self._delivered or _SHUTDOWN_APPLICATION in self._statuses
 
     async def run(self) -> None:
         while True:
@@ -65,16 +65,16 @@ class StreamsGroup:
                 await self._heartbeat()
             except KafkaError as error:
                 if not error.retriable:
-                    self._client.on_news(error)
+                    self._client.notify(error)
             if self.must_join:
-                self._client.on_news(None)
+                self._client.notify(None)
 
     async def join(self) -> Joined:
-        while self._epoch == _JOIN_EPOCH or (self._handed is None and self._statuses & _NOT_READY):
+        while self._epoch == _JOIN_EPOCH or (self._delivered is None and self._statuses & _NOT_READY):
             if self._epoch != _JOIN_EPOCH:
                 await anyio.sleep(_BACKOFF_S)
             await self._client.network.retrying(lambda: self._heartbeat(may_join=True))
-        is_new, self._handed = self._handed is None, self._target
+        is_new, self._delivered = self._delivered is None, self._target
         return Joined(
             Assigned(share=self._target, members={}, is_stopping=_SHUTDOWN_APPLICATION in self._statuses), is_new
         )
@@ -82,7 +82,7 @@ class StreamsGroup:
     async def identity(self, *, refresh: bool = False) -> tuple[int, str, str | None]:
         if refresh:
             await self._heartbeat()
-        if self._handed is None:
+        if self._delivered is None:
             raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID, "the group went on without this member")
         return self._epoch, self._member_id, None
 
@@ -91,32 +91,32 @@ class StreamsGroup:
         return [each for each in transactional_ids if not any(process in each for process in processes)]
 
     async def leave(self, stops_application: bool) -> None:
-        async with self._beating:
+        async with self._heartbeat_lock:
             if self._epoch != _JOIN_EPOCH:
                 request = replace(self._request(), member_epoch=_LEAVE_EPOCH, shutdown_application=stops_application)
                 self._on_lost()
                 await self._send(ApiKey.STREAMS_GROUP_HEARTBEAT, request)
 
     def on_released(self, share: Share) -> None:
-        if self._handed is not None:
+        if self._delivered is not None:
             self._owned = share
             self._due.set()
 
     def request_assignment(self) -> None:
         """The broker sees new partitions by itself."""
 
-    def on_refused(self, code: ErrorCode) -> None:
+    def on_request_error(self, code: ErrorCode) -> None:
         self._due.set()
 
     def _on_lost(self) -> None:
-        self._epoch, self._endpoint_epoch, self._handed = _JOIN_EPOCH, -1, None
+        self._epoch, self._endpoint_epoch, self._delivered = _JOIN_EPOCH, -1, None
         self._target = self._owned = Share()
 
     async def _heartbeat(self, *, may_join: bool = False) -> None:
-        async with self._beating:
+        async with self._heartbeat_lock:
             if self._epoch == _JOIN_EPOCH and not may_join:
                 return
-            missed, self._missed_answer = self._missed_answer, True
+            missed, self._missed_response = self._missed_response, True
             response: wire.StreamsGroupHeartbeatResponse
             response = await self._send(ApiKey.STREAMS_GROUP_HEARTBEAT, self._request())
             lost = (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH, ErrorCode.GROUP_ID_NOT_FOUND)
@@ -139,7 +139,7 @@ class StreamsGroup:
             if response.partitions_by_user_endpoint is not None:
                 self._on_endpoints(response.partitions_by_user_endpoint)
             self._endpoint_epoch = -1 if missed else response.endpoint_information_epoch
-            self._missed_answer = False
+            self._missed_response = False
 
     def _request(self) -> wire.StreamsGroupHeartbeatRequest:
         settings = self._settings
@@ -193,12 +193,12 @@ class StreamsGroup:
     async def _send(self, api: ApiKey, request: object) -> Any:
         return await self._client.network.send_to_coordinator(self._settings.application_id, api, request)
 
-    def _check(self, answer: Any) -> None:
-        group_id, code = self._settings.application_id, answer.error_code
+    def _check(self, response: Any) -> None:
+        group_id, code = self._settings.application_id, response.error_code
         if code in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE):
             self._client.network.forget_coordinator(group_id)
         if code is not ErrorCode.NONE:
-            raise KafkaError(code, f"streams group {group_id}: {answer.error_message or code.name}")
+            raise KafkaError(code, f"streams group {group_id}: {response.error_message or code.name}")
 
 
 def _share(assignment: Any) -> Share:

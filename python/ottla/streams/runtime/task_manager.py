@@ -109,8 +109,8 @@ class TaskManager:
         return {
             TopicPartition(topic, task.task_id.partition)
             for task in self.running
-            for topic, (size, _) in task.task.waiting().items()
-            if size >= self._environment.settings.buffered_records
+            for topic, queue in task.task.inputs.queues.items()
+            if len(queue) >= self._environment.settings.buffered_records
         }
 
     def on_polled(self, polled: Polled) -> bool:
@@ -121,8 +121,8 @@ class TaskManager:
             if task.is_running:
                 for partition in task.inputs:
                     if partition in polled.inputs:
-                        task.task.add_sources(partition.topic, polled.inputs[partition])
-                task.task.behind = {p.topic for p in task.inputs if waits and p in polled.behind}
+                        task.task.inputs.add(partition.topic, polled.inputs[partition])
+                task.task.inputs.lagging = {p.topic for p in task.inputs if waits and p in polled.lagging}
                 continue
             before = task.to_read().keys()
             if task.restore(polled):
@@ -146,7 +146,7 @@ class TaskManager:
         readers = {p: task for task in self.tasks.values() if task.is_standby for p in task.inputs if p in task.ends}
         if readers:
             for partition, offset in (
-                self._call(self._client.briefly, self._client.committed, readers, False) or {}
+                self._call(self._client.best_effort, self._client.committed, readers, False) or {}
             ).items():
                 readers[partition].ends[partition] = offset.offset
         return bool(readers)

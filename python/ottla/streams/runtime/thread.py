@@ -9,34 +9,29 @@ the group's coordinator refuses its offsets, and the transaction with them.
 from __future__ import annotations
 
 import logging
-import queue
 import threading
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Literal, TypeAlias, TypeVar
+from typing import Final, Literal, TypeAlias
 
-from ottla.client import OffsetAndMetadata, TopicPartition
-from ottla.client.lowlevel import event_loop
-from ottla.client.sync import Producer
+from ottla.client import TopicPartition
 from ottla.errors import ErrorCode, KafkaError
 from ottla.streams.errors import StreamsError, TaskCorruptedError
 from ottla.streams.queries import Query, Row
-from ottla.streams.runtime.assignment import (
-    MemberState,
-    Share,
-)
+from ottla.streams.runtime.assignment import MemberState, Share
+from ottla.streams.runtime.bridge import Bridge, Interrupted
 from ottla.streams.runtime.client import ThreadClient
 from ottla.streams.runtime.environment import Environment
 from ottla.streams.runtime.group import ClassicGroup, Group
 from ottla.streams.runtime.layout import TaskId
+from ottla.streams.runtime.producer import StreamsProducer
 from ottla.streams.runtime.stream_task import IDLE_CHECKPOINT_MS, StreamTask, wall_ms
 from ottla.streams.runtime.streams_group import StreamsGroup
 from ottla.streams.runtime.task_manager import TaskManager
 
-R = TypeVar("R")
 State: TypeAlias = Literal["created", "rebalancing", "restoring", "running", "stopped", "failed"]
 
 SLICE_MS: Final = 20
@@ -47,7 +42,7 @@ WORK_MS: Final = 100
 BACKOFF_S: Final = 0.1
 LEAVE_S: Final = 10.0
 
-_BEGIN_ANEW: Final = frozenset(
+_RECOVERABLE: Final = frozenset(
     {
         ErrorCode.PRODUCER_FENCED,
         ErrorCode.INVALID_PRODUCER_EPOCH,
@@ -67,10 +62,6 @@ _BEGIN_ANEW: Final = frozenset(
 """Errors after which the thread goes on from what was committed. So it does after all that a client may try again."""
 
 logger = logging.getLogger("ottla.streams")
-
-
-class _Stopping(Exception):
-    """The thread was asked to stop while it waited for brokers, with nothing left to commit."""
 
 
 def _is_corruption(error: BaseException | None) -> bool:
@@ -99,13 +90,13 @@ class StreamThread:
         self._on_state, self._on_error = on_state, on_error
         self._number = number
         self._transactional_id = f"{settings.application_id}-{environment.state.process_id}-{number}"
+        self.bridge = Bridge(lambda: self.is_stopping and self._is_interruptible)
+        self._call = self.bridge.call
         self._client = ThreadClient(settings, self.name)
         self._manager = TaskManager(environment, self.name, self._client, self._call)
         self.tasks = self._manager.tasks
-        self._producer: Producer
+        self._producer: StreamsProducer
         self._group: Group
-        self._questions: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        """Queries of other threads. None only wakes this thread."""
         self._inputs: Mapping[TaskId, object] | None = None
         """The tasks and their partitions, as this thread last saw them."""
         self._share = Share()
@@ -113,14 +104,10 @@ class StreamThread:
         """Whether the tasks are those of the share."""
         self._is_interruptible = False
         self._is_reported = False
-        self._is_fresh = True
-        """Whether the producer may have left something open."""
-        self._in_transaction = False
         self._commit_at_ms = self._purge_at_ms = 0
         self._refresh_at_ms = wall_ms() + settings.metadata_max_age_ms
         self._purgeable: dict[TopicPartition, int] = {}
         self._thread = threading.Thread(target=self._main, name=self.name, daemon=True)
-        self._loop = event_loop()
 
     # ---- from other threads ----
 
@@ -130,7 +117,7 @@ class StreamThread:
     def stop(self) -> None:
         """Ask it to commit, leave the group and end."""
         self.is_stopping = True
-        self._questions.put(None)
+        self.bridge.post(None)
         self.wake()
 
     @property
@@ -152,14 +139,14 @@ class StreamThread:
         """Ask this thread's tasks. The thread answers between two records, and whenever it waits."""
         future: Future[list[list[Row]]] = Future()
 
-        def look() -> None:
+        def execute() -> None:
             self._manager.budget.is_frozen = True
             try:
                 future.set_result(
                     [
                         task.query(store, query)
                         for task in self.tasks.values()
-                        if store in task.task.stores
+                        if store in task.task.state.stores
                         and (task.is_running or (standby and task.is_standby))
                         and partition in (None, task.task_id.partition)
                     ]
@@ -170,43 +157,28 @@ class StreamThread:
                 self._manager.budget.is_frozen = False
 
         if not any(
-            store in task.task.stores and partition in (None, t.partition) for t, task in self.tasks.copy().items()
+            store in task.task.state.stores and partition in (None, t.partition)
+            for t, task in self.tasks.copy().items()
         ):
             future.set_result([])
             return future
-        self._questions.put(look)
+        self.bridge.post(execute)
         if self.state in ("stopped", "failed"):
-            self._answer()
+            self.bridge.run_posted()
         return future
 
     # ---- the thread ----
 
-    def wait_for(self, future: Future[R]) -> R:
-        """Wait in this thread, and answer queries meanwhile."""
-        future.add_done_callback(lambda _: self._questions.put(None))
-        while not future.done():
-            if self.is_stopping and self._is_interruptible:
-                future.cancel()
-                raise _Stopping
-            if (look := self._questions.get()) is not None:
-                look()
-        return future.result()
-
-    def _answer(self) -> None:
-        with suppress(queue.Empty):
-            while True:
-                if (look := self._questions.get_nowait()) is not None:
-                    look()
-
     def _main(self) -> None:
         try:
-            with self._loop.wrap_async_context_manager(self._client), self._make_producer() as self._producer:
+            self._producer = StreamsProducer(self._settings, self.bridge, self.name, self._transactional_id)
+            with self.bridge.enter(self._client), self._producer.open():
                 self._call(self._enter_group)
                 try:
                     self._set_state("rebalancing")
-                    with suppress(_Stopping):
+                    with suppress(Interrupted):
                         while not self.is_stopping:
-                            self._turn()
+                            self._run_once()
                     self._try_commit()
                     self._manager.release(Share())
                 except BaseException:
@@ -215,40 +187,21 @@ class StreamThread:
                 finally:
                     self._leave()
         except BaseException as error:
-            logger.error("%s ends: %s", self.name, error)
+            logger.error("%s failed: %s", self.name, error)
             self.state = "failed"
             if not self._is_reported:
                 self._on_error(self, error)
             self._on_state(self, "failed")
         else:
             self._set_state("stopped")
-        self._answer()
-
-    def _make_producer(self) -> Producer:
-        settings = self._settings
-        config: dict[str, object] = {
-            "bootstrap.servers": settings.bootstrap_servers,
-            "client.id": f"{self.name}-producer",
-            "request.timeout.ms": settings.request_timeout_ms,
-            "linger.ms": 100 if settings.exactly_once else 20,
-        }
-        if settings.exactly_once:
-            config |= {
-                "transactional.id": self._transactional_id,
-                "transaction.timeout.ms": settings.transaction_timeout_ms,
-            }
-        return Producer(config | dict(settings.producer))
-
-    def _call(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Have the event loop of the clients do something."""
-        return self.wait_for(self._loop.start_task_soon(function, *arguments))
+        self.bridge.run_posted()
 
     def _set_state(self, state: State) -> None:
         if state != self.state:
             self.state = state
             self._on_state(self, state)
 
-    def _turn(self) -> None:
+    def _run_once(self) -> None:
         if not self._environment.has_global_stores.wait(BACKOFF_S):
             return
         try:
@@ -262,26 +215,26 @@ class StreamThread:
             else:
                 self._work()
         except KafkaError as error:
-            if not error.retriable and error.code not in _BEGIN_ANEW:
-                raise StreamsError(f"a broker refuses what {self.name} asks for: {error}") from error
-            logger.warning("%s begins anew from what was committed: %s", self.name, error)
-            self._begin_anew(error)
+            if not error.retriable and error.code not in _RECOVERABLE:
+                raise StreamsError(f"a broker rejected a request of {self.name}: {error}") from error
+            logger.warning("%s restarts from its last commit: %s", self.name, error)
+            self._recover(error)
         except StreamsError as error:
             if _is_corruption(error):
-                logger.warning("%s deletes a damaged file and restores its stores: %s", self.name, error)
-                self._begin_anew(error)
+                logger.warning("%s deletes a corrupt state file and restores its stores: %s", self.name, error)
+                self._recover(error)
                 return
             self._is_reported = True
             if not self._on_error(self, error):
                 raise
             self._is_reported = False
-            self._begin_anew(error)
+            self._recover(error)
 
-    def _begin_anew(self, error: Exception) -> None:
+    def _recover(self, error: Exception) -> None:
         self._abandon(keep_standbys=isinstance(error, KafkaError))
         self._set_state("rebalancing")
         if isinstance(error, KafkaError):
-            self._call(self._group.on_refused, error.code)
+            self._call(self._group.on_request_error, error.code)
         if not self.is_stopping:
             time.sleep(BACKOFF_S)
 
@@ -299,7 +252,7 @@ class StreamThread:
             with suppress(KafkaError):
                 self._call(self._client.network.retrying, partial(self._group.leave, True))
         else:
-            self._call(partial(self._client.briefly, self._group.leave, False, limit_s=LEAVE_S))
+            self._call(partial(self._client.best_effort, self._group.leave, False, limit_s=LEAVE_S))
 
     def _member_state(self) -> MemberState:
         state = self._environment.state
@@ -321,7 +274,7 @@ class StreamThread:
         try:
             self._join()
             self._take_tasks()
-        except _Stopping:
+        except Interrupted:
             self._is_interruptible = False
             self._abandon()
             raise
@@ -334,9 +287,7 @@ class StreamThread:
     def _join(self) -> None:
         environment = self._environment
         environment.prepare(self._call, self._client)
-        if self._is_fresh and self._settings.exactly_once:
-            self._producer.init_transactions()
-            self._is_fresh = False
+        self._producer.initialize()
         if self._inputs != environment.layout.inputs:
             self._inputs = environment.layout.inputs
             self._call(self._group.request_assignment)
@@ -347,7 +298,7 @@ class StreamThread:
             self._manager.abandon(keep_standbys=True)
         self._share = joined.assigned.share
         if joined.assigned.is_stopping:
-            environment.on_stopped_by_others(StreamsError("an error elsewhere has ended the whole application"))
+            environment.on_remote_shutdown(StreamsError("an error in another instance has shut down the application"))
 
     def _take_tasks(self) -> None:
         share, environment = self._share, self._environment
@@ -362,12 +313,8 @@ class StreamThread:
 
     def _abandon(self, *, keep_standbys: bool = False) -> None:
         """Forget what was not committed, and let go of the tasks."""
-        if self._in_transaction:
-            self._producer.abort_transaction()
-        elif not self._settings.exactly_once:
-            with suppress(KafkaError):  # the next restore has to see all that reaches the changelogs
-                self._producer.flush()
-        self._in_transaction, self._is_fresh, self._has_tasks = False, True, False
+        self._producer.abort()
+        self._has_tasks = False
         self._manager.abandon(keep_standbys=keep_standbys)
 
     # ---- records ----
@@ -379,14 +326,14 @@ class StreamThread:
             timeout_ms = min(timeout_ms, max(0, self._commit_at_ms - wall_ms()))
         if not environment.is_paused() and any(task.task.is_processable() for task in manager.running):
             timeout_ms = 0
-        if manager.on_polled(self._call(self._client.poll, timeout_ms, manager.full())):
+        if manager.on_polled(self._client.poll(self.bridge, timeout_ms, manager.full())):
             self._call(self._group.request_assignment)
         self._set_state("restoring" if manager.is_restoring else "running")
         environment.size_caches(manager.budget)
         if not environment.is_paused():
             self._process(manager.running)
         now_ms = wall_ms()
-        if now_ms >= self._commit_at_ms or any(task.task.commit_requested for task in manager.running):
+        if now_ms >= self._commit_at_ms or any(task.task.context.commit_requested for task in manager.running):
             self._commit()
         if now_ms >= self._purge_at_ms:
             self._purge_at_ms = now_ms + self._settings.purge_interval_ms
@@ -397,7 +344,7 @@ class StreamThread:
             try:
                 environment.refresh(self._call, self._client)
             except StreamsError as error:
-                logger.warning("%s goes on with the partitions that it has: %s", self.name, error)
+                logger.warning("%s keeps its current partitions: %s", self.name, error)
 
     def _process(self, running: list[StreamTask]) -> None:
         """Process what is there, the tasks in turn, for a while."""
@@ -405,36 +352,32 @@ class StreamThread:
         while True:
             for each in running:
                 task = each.task
-                task.now_ms = wall_ms()
+                task.context.now_ms = wall_ms()
                 count = task.process_many(each.slice_records)
-                if (took_ms := wall_ms() - task.now_ms) > 2 * SLICE_MS:
+                if (took_ms := wall_ms() - task.context.now_ms) > 2 * SLICE_MS:
                     each.slice_records = max(1, count // 2)
                 elif count >= each.slice_records and took_ms < SLICE_MS:
                     each.slice_records = min(2 * count, SLICE_RECORDS_MAX)
                 task.advance()
                 task.punctuate_wall_clock()
                 self._send(each)
-                self._answer()
+                self.bridge.run_posted()
             if wall_ms() >= until_ms or not any(each.task.is_processable() for each in running):
                 return
 
-    def _begin_transaction(self) -> None:
-        if self._settings.exactly_once and not self._in_transaction:
-            self._producer.begin_transaction()
-            self._in_transaction = True
-
     def _send(self, task: StreamTask) -> None:
-        if not (rows := task.task.take_rows()):
+        if not (rows := task.task.collector.take_rows()):
             return
-        self._begin_transaction()
         try:
-            deliveries = self._producer.send_many(rows)
+            deliveries = self._producer.send(rows)
         except KafkaError as error:
             if error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
                 raise StreamsError(f"task {task.task_id} cannot write: {error}") from error
             raise
         except TypeError as error:
-            raise StreamsError(f"task {task.task_id} cannot write what a serde or a processor made: {error}") from error
+            raise StreamsError(
+                f"task {task.task_id} cannot write the output of a serde or processor: {error}"
+            ) from error
         if task.positions:
             task.sent.append(deliveries)
 
@@ -442,7 +385,7 @@ class StreamThread:
         try:
             self._commit()
         except KafkaError as error:
-            if not error.retriable and error.code not in _BEGIN_ANEW:
+            if not error.retriable and error.code not in _RECOVERABLE:
                 raise
             logger.warning("%s could not commit: %s", self.name, error)
             self._abandon(keep_standbys=True)
@@ -459,29 +402,18 @@ class StreamThread:
             offsets = {p: offset for task in due for p, offset in task.next_offsets(positions).items()}
             identity = self._call(self._group.identity)
             try:
-                self._commit_as(identity, offsets)
+                self._producer.commit(self._client, offsets, identity)
             except KafkaError as error:
                 # In a streams group the member's epoch moves on beside the thread, while its tasks stay.
                 is_stale = error.code in (ErrorCode.ILLEGAL_GENERATION, ErrorCode.STALE_MEMBER_EPOCH)
                 if not is_stale or (newer := self._call(partial(self._group.identity, refresh=True))) == identity:
                     raise
-                self._commit_as(newer, offsets)
+                self._producer.commit(self._client, offsets, newer)
             for task in due:
                 task.committed |= {p: offsets[p].offset for p in task.inputs if p in offsets}
                 task.checkpoint()
                 self._purgeable |= task.committed
         self._commit_at_ms = wall_ms() + self._settings.commit_interval_ms
-
-    def _commit_as(
-        self, identity: tuple[int, str, str | None], offsets: dict[TopicPartition, OffsetAndMetadata]
-    ) -> None:
-        if self._settings.exactly_once:
-            self._begin_transaction()
-            self._producer.commit_transaction(self._settings.application_id, offsets, identity)
-            self._in_transaction = False
-        else:
-            self._producer.flush()
-            self._call(self._client.commit, offsets, identity)
 
     def _purge(self) -> None:
         """Have brokers delete what was read of the application's own topics, which they keep forever."""
@@ -489,4 +421,4 @@ class StreamThread:
         done = {p: offset for p, offset in self._purgeable.items() if p.topic in internal}
         self._purgeable.clear()
         if done:
-            self._call(self._client.briefly, self._client.topics.delete_records, done)
+            self._call(self._client.best_effort, self._client.topics.delete_records, done)

@@ -7,8 +7,15 @@ from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import Any, Final, NamedTuple
 
-from ottla.streams.queues import InputRecord, Source
-from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, Change, Headers, ValueAndTimestamp
+from ottla.streams.records import (
+    NO_HEADERS,
+    NO_TIMESTAMP,
+    Change,
+    Headers,
+    InputRecord,
+    SourceRecord,
+    ValueAndTimestamp,
+)
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.engine import KeyValueEngine
 from ottla.streams.stores.typed import (
@@ -76,7 +83,7 @@ class UnmatchedRecords:
             entries.append(_block(join_timestamped(entry[1:], _TIME.unpack_from(key)[0], own)))
         self._engine.put(key, b"".join(entries) or None)
 
-    def recall(self) -> None:
+    def refresh_earliest(self) -> None:
         """Tell the clock the time of the earliest record that waits."""
         first = self._engine.first_key()
         self.clock.earliest = MAX_TIME if first is None else _TIME.unpack_from(first)[0]
@@ -279,7 +286,7 @@ def _decode_held(data: bytes) -> Held:
     prior = block(number())
     size = number()
     old = prior if size == _SAME_AS_PRIOR else block(size)
-    source = Source(topic or None, partition, InputRecord(offset, timestamp, None, None, headers))
+    source = SourceRecord(topic or None, partition, InputRecord(offset, timestamp, None, None, headers))
     return Held(block(number()), old, prior, timestamp, headers, source)
 
 

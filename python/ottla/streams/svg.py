@@ -5,7 +5,8 @@ from __future__ import annotations
 from html import escape
 from typing import Final, NamedTuple
 
-from ottla.streams.topology import SinkSpec, SourceSpec, Topology
+from ottla.streams.node_specs import SinkSpec, SourceSpec
+from ottla.streams.topology import Topology
 
 _WIDTH: Final = 250
 _HEIGHT: Final = 34

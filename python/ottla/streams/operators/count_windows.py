@@ -6,8 +6,9 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Any, Final, NamedTuple
 
+from ottla.streams.core.context import TaskContext
 from ottla.streams.errors import StreamsError
-from ottla.streams.operators.node import Getter, StoreView, TableNode, TaskView, View
+from ottla.streams.operators.node import Getter, StoreView, TableNode, View
 from ottla.streams.records import Change, Headers, ValueAndTimestamp
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.builders import StoreBuilder, StoreSetup
@@ -89,8 +90,8 @@ class _CountGetter:
 class _CountView(StoreView):
     __slots__ = ()
 
-    def open(self, task: TaskView, node: str) -> Getter:
-        return _CountGetter(task.store(self._name, node))
+    def open(self, context: TaskContext, node: str) -> Getter:
+        return _CountGetter(context.store(self._name, node))
 
 
 class CountAggregate(TableNode):
@@ -117,14 +118,14 @@ class CountAggregate(TableNode):
         assert self.store_name is not None
         return _CountView(self.store_name)
 
-    def open(self, task: TaskView) -> None:
-        super().open(task)
+    def open(self, context: TaskContext) -> None:
+        super().open(context)
         assert self.store_name is not None
-        self._store: KeyValueStore[Any, CountedWindows] = task.store(self.store_name, self.name)
+        self._store: KeyValueStore[Any, CountedWindows] = context.store(self.store_name, self.name)
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
         if key is None or value is None:
-            self.task.drop(self.name, "null key or value")
+            self.context.drop(self.name, "null key or value")
             return
         size, advance = self._windows.size, self._windows.advance
         number, windows = self._store.get(key) or CountedWindows(0, {})

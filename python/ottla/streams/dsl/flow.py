@@ -1,46 +1,52 @@
-"""What streams, tables and groups share: where they are in the plan, and how stores are chosen for them."""
+"""What the graph-building modules share: the output of a step, and the choice of its store."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import replace
-from typing import Any, Generic, NamedTuple, TypeVar
+from dataclasses import dataclass, field, replace
+from typing import Any, NamedTuple
 
 from ottla.streams.dsl.plan import Plan, PlanNode
+from ottla.streams.operators.node import TableNode
 from ottla.streams.options import Materialized
 from ottla.streams.serdes import Serde
 from ottla.streams.stores.builders import StoreBuilder, timestamped_key_value_store, versioned_key_value_store
 
-K = TypeVar("K")
-V = TypeVar("V")
 
-
-class Place(NamedTuple):
-    """Where a stream, a table or a group is in the plan, and what is known of its records."""
+@dataclass(slots=True, eq=False)
+class Flow:
+    """The records that leave a step of the plan. Source: Kafka's AbstractStream."""
 
     plan: Plan
     name: str
-    """Of the node that its records come from."""
+    """The node that emits the records."""
     step: PlanNode
     sources: frozenset[str]
-    """The sources whose topics need the same number of partitions as those of what it is joined with."""
+    """The source nodes whose topics must be co-partitioned with those of a join's other side."""
     key_serde: Serde[Any] | None = None
     value_serde: Serde[Any] | None = None
+    needs_repartition: bool = False
+    """The keys may have changed, so the records of one key may be in any partition."""
+    repartition: PlanNode | None = field(default=None, init=False)
+    """The last repartition step that was added for this flow. Later joins or aggregations may reuse it."""
 
+    def then(self, step: PlanNode, **changes: Any) -> Flow:
+        """Add a step that reads this flow, and return its output."""
+        self.plan.add(step, self.step)
+        return replace(self, name=step.name, step=step, **changes)
 
-class Flow(Generic[K, V]):
-    """Base of streams, tables and groups."""
-
-    __slots__ = ("_at",)
-
-    def __init__(self, at: Place) -> None:
-        self._at = at
-
-    def _copartition(self, others: Iterable[Flow[Any, Any]]) -> frozenset[str]:
-        """Demand the same number of partitions. Returns all sources."""
-        sources = self._at.sources.union(*(other._at.sources for other in others))
-        self._at.plan.topology.copartitioned.append(set(sources))
+    def copartition(self, other: Flow) -> frozenset[str]:
+        """Require equal partition counts for the sources of both flows. Returns all of those sources."""
+        sources = self.sources | other.sources
+        self.plan.topology.copartitioned.append(set(sources))
         return sources
+
+
+class Table(NamedTuple):
+    """A flow of `Change`s, and the operator that maintains the table."""
+
+    flow: Flow
+    operator: TableNode
+    queryable_store_name: str | None = None
 
 
 class Store(NamedTuple):
@@ -50,6 +56,10 @@ class Store(NamedTuple):
     is_named: bool
     """By the user: it can be queried, and is there whether anything needs it or not."""
     options: Materialized[Any, Any]
+
+    @property
+    def queryable_name(self) -> str | None:
+        return self.name if self.is_named else None
 
     def window_options(self) -> Materialized[Any, Any]:
         """The options, for a store of windows or sessions. Raises ValueError."""

@@ -5,87 +5,43 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
+from typing import Any, TypeAlias
 
+from ottla.streams.config import StreamsConfig
+from ottla.streams.core.heap import Heap
 from ottla.streams.errors import StreamsError
-from ottla.streams.heap import Heap
-from ottla.streams.operators.node import Columns, convert_all
-from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, Headers, Record
-from ottla.streams.serdes import Serde
-from ottla.streams.timestamps import TimestampExtractor
+from ottla.streams.node_specs import SourceSpec
+from ottla.streams.operators.node import Columns, Node, convert_all
+from ottla.streams.records import NO_TIMESTAMP, InputRecord, Record, SourceRecord
 
-if TYPE_CHECKING:
-    from ottla.streams.operators.node import Node
-    from ottla.streams.processor import Cancellable, Punctuator
-
-
-class InputRecord(NamedTuple):
-    """A record as it was read from a topic."""
-
-    offset: int
-    timestamp: int
-    key: bytes | None
-    value: bytes | None
-    headers: Headers = NO_HEADERS
-
-
-class Source:
-    """The record that is being processed, as far as others may ask for it. The native SourceRecord has its fields."""
-
-    __slots__ = ("headers", "key", "offset", "partition", "timestamp", "topic", "value")
-
-    def __init__(self, topic: str | None, partition: int, record: InputRecord) -> None:
-        self.topic = topic
-        self.partition = partition
-        self.offset, self.timestamp, self.key, self.value, self.headers = record
-
-
-NO_SOURCE: Final = Source(None, -1, InputRecord(-1, NO_TIMESTAMP, None, None))
-
-
-Queued: TypeAlias = tuple[Any, Any, int, Source]
+Queued: TypeAlias = tuple[Any, Any, int, SourceRecord]
 """Key, value, timestamp and source of a record that can be processed; timestamp -1: the last of some that could not."""
-
-
-class Unreadable(Protocol):
-    """Told of a record whose bytes are not what the serdes expect. Raises if the application shall stop."""
-
-    def __call__(self, node: Node, source: Source, error: Exception) -> None: ...
 
 
 class RecordQueue:
     """The records of one partition. Only the first is read with the serdes, when its turn is near."""
 
-    __slots__ = (
-        "_extractor",
-        "_head",
-        "_key",
-        "_raw",
-        "_topic",
-        "_unreadable",
-        "_value",
-        "added",
-        "node",
-        "time",
-    )
+    __slots__ = ("_extractor", "_head", "_key", "_on_error", "_raw", "_topic", "_value", "added", "node", "time")
 
     def __init__(
         self,
         topic: str,
         node: Node,
-        serdes: tuple[Serde[Any], Serde[Any]],
-        extractor: TimestampExtractor | None,
-        unreadable: Unreadable,
+        spec: SourceSpec,
+        config: StreamsConfig,
+        on_error: Callable[[str, SourceRecord, Exception], None],
     ) -> None:
+        """`on_error` is called for a record that cannot be deserialized, and raises unless it is to be skipped."""
         self.node = node
         self.added = 0
         self.time = NO_TIMESTAMP
         """The latest timestamp that was taken out."""
         self._topic = topic
-        self._key, self._value = serdes[0].deserialize, serdes[1].deserialize
-        self._extractor = extractor
-        self._unreadable = unreadable
-        self._raw: deque[Source] = deque()
+        self._key = (spec.key_serde or config.default_key_serde).deserialize
+        self._value = (spec.value_serde or config.default_value_serde).deserialize
+        self._extractor = spec.timestamp_extractor or config.default_timestamp_extractor
+        self._on_error = on_error
+        self._raw: deque[SourceRecord] = deque()
         self._head: Queued | None = None
 
     def __bool__(self) -> bool:
@@ -103,7 +59,7 @@ class RecordQueue:
         assert self._head is not None
         return self._head[3].offset
 
-    def add(self, records: Sequence[Source]) -> None:
+    def add(self, records: Sequence[SourceRecord]) -> None:
         self.added += len(records)
         self._raw.extend(records)
         self._read_head()
@@ -168,15 +124,15 @@ class RecordQueue:
         return Columns(keys, values, timestamps, [source.headers for source in sources], sources)
 
     def _read_head(self) -> None:
-        left_out: Source | None = None
+        skipped: SourceRecord | None = None
         while self._head is None and self._raw:
             raw = source = self._raw.popleft()
             try:
                 key = None if raw.key is None else self._key(raw.key)
                 value = None if raw.value is None else self._value(raw.value)
             except Exception as error:
-                self._unreadable(self.node, source, error)
-                left_out = source
+                self._on_error(self.node.name, source, error)
+                skipped = source
                 continue
             timestamp = raw.timestamp
             if self._extractor is not None:
@@ -187,11 +143,11 @@ class RecordQueue:
                     node=self.node.name,
                 )
             if timestamp < 0:
-                left_out = source
+                skipped = source
             else:
                 self._head = (key, value, timestamp, source)
-        if self._head is None and left_out is not None:
-            self._head = (None, None, NO_TIMESTAMP, left_out)
+        if self._head is None and skipped is not None:
+            self._head = (None, None, NO_TIMESTAMP, skipped)
 
     def _extract(self, record: Record[Any, Any]) -> int:
         assert self._extractor is not None
@@ -203,49 +159,43 @@ class RecordQueue:
             ) from error
 
 
-class _Schedule(NamedTuple):
-    time: int
-    interval_ms: int
-    node: Node
-    punctuator: Punctuator
-    cancellable: Cancellable
+class PartitionGroup:
+    """The input queues of a task, ordered by the timestamps of their first records."""
 
-    def after(self, now: int) -> _Schedule:
-        """The next time that is later than now; those that were missed are skipped."""
-        missed = max(0, (now - self.time) // self.interval_ms)
-        return self._replace(time=self.time + (missed + 1) * self.interval_ms)
+    __slots__ = ("_idle_ms", "_idle_until", "_partition", "lagging", "queues", "ready")
 
+    def __init__(self, partition: int, max_idle_ms: int) -> None:
+        self.queues: dict[str, RecordQueue] = {}
+        """By topic. In the test driver, a key may be a pattern."""
+        self.ready: Heap[RecordQueue] = Heap(RecordQueue.head_timestamp)
+        """The queues that are not empty."""
+        self.lagging: set[str] = set()
+        """Topics with records that have not been fetched yet. Processing waits for them (KIP-695)."""
+        self._partition, self._idle_ms = partition, max_idle_ms
+        self._idle_until: dict[str, int] = {}
 
-class PunctuationQueue:
-    """Callbacks of one kind of time."""
+    def add(self, topic: str, records: Sequence[SourceRecord]) -> None:
+        """Enqueue records. Raises StreamsError if one cannot be deserialized, unless the handler skips it."""
+        queue = self.queues[topic]
+        was_empty = not queue
+        queue.add(records)
+        if was_empty and queue:
+            self.ready.push(queue)
 
-    __slots__ = ("_schedules",)
+    def add_records(self, topic: str, records: Sequence[InputRecord]) -> None:
+        """`add`, for records that do not carry their topic and partition."""
+        self.add(topic, [SourceRecord(topic, self._partition, record) for record in records])
 
-    def __init__(self) -> None:
-        self._schedules: Heap[_Schedule] = Heap(lambda schedule: schedule.time)
-
-    def schedule(
-        self,
-        node: Node,
-        interval_ms: int,
-        punctuator: Punctuator,
-        cancellable: Cancellable,
-        *,
-        first: int,
-        not_before: int | None = None,
-    ) -> None:
-        """`not_before` skips calls whose time has passed already."""
-        schedule = _Schedule(first, interval_ms, node, punctuator, cancellable)
-        self._schedules.push(schedule.after(not_before) if not_before is not None and first < not_before else schedule)
-
-    def punctuate(self, now: int, call: Callable[[Node, Punctuator, int], None]) -> bool:
-        """Call what is due. Returns whether something was."""
-        called = False
-        while (schedule := self._schedules.peek()) is not None and schedule.time <= now:
-            self._schedules.pop()
-            if not schedule.cancellable.cancelled:
-                called = True
-                call(schedule.node, schedule.punctuator, now)
-                if not schedule.cancellable.cancelled:
-                    self._schedules.push(schedule.after(now))
-        return called
+    def is_processable(self, now_ms: int) -> bool:
+        """Whether a record is buffered, and no empty queue has to be waited for (`max.task.idle.ms`)."""
+        if not len(self.ready):
+            return False
+        if self.lagging and any(not self.queues[topic] for topic in self.lagging):
+            return False
+        if self._idle_ms > 0:
+            for topic, queue in self.queues.items():
+                if queue:
+                    self._idle_until.pop(topic, None)
+                elif now_ms < self._idle_until.setdefault(topic, now_ms + self._idle_ms):
+                    return False
+        return True

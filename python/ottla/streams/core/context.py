@@ -1,0 +1,69 @@
+"""The part of a task that its nodes and stores can see. Source: Kafka's InternalProcessorContext."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from typing import Any, Protocol
+
+from ottla.streams.config import StreamsConfig
+from ottla.streams.core.collector import RecordCollector
+from ottla.streams.core.heap import Heap
+from ottla.streams.core.punctuation import Schedule, TimeKind
+from ottla.streams.errors import StreamsError
+from ottla.streams.records import NO_HEADERS, NO_SOURCE, NO_TIMESTAMP, Headers, SourceRecord
+
+
+class Background(Protocol):
+    """Runs the coroutines of `map_async` concurrently with the task."""
+
+    def start(self, function: Callable[[Any], Awaitable[Any]], value: Any) -> Future[Any]: ...
+
+    def wait(self, results: list[Future[Any]]) -> None:
+        """Block until at least one of the results is done."""
+
+
+@dataclass(slots=True, kw_only=True)
+class TaskContext:
+    """The current record, the clocks, and the services that a task offers to its nodes."""
+
+    config: StreamsConfig
+    task_id: str
+    partition: int
+
+    source: SourceRecord = NO_SOURCE
+    """The input record that caused the current processing."""
+    timestamp: int
+    headers: Headers = NO_HEADERS
+
+    stream_time: int = NO_TIMESTAMP
+    now_ms: int
+    """The wall-clock time. The runtime keeps it current."""
+
+    collector: RecordCollector
+    background: Background | None
+    is_processable: Callable[[], bool]
+    """Whether another input record follows immediately."""
+    stores: dict[tuple[str, str], Any] = field(default_factory=dict)
+    """The connected stores, by (node, store)."""
+    global_stores: dict[str, Any]
+    schedules: dict[TimeKind, Heap[Schedule]] = field(default_factory=dict)
+    """Has a key only after a processor has scheduled a punctuation by that kind of time."""
+    dropped: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """The number of dropped records, by (node, reason)."""
+    commit_requested: bool = False
+
+    def store(self, name: str, node: str) -> Any:
+        """Raises StreamsError if the store is neither global nor connected to the node."""
+        if name in self.global_stores:
+            return self.global_stores[name]
+        if (node, name) not in self.stores:
+            raise StreamsError(
+                f"{node} has no store {name}: connect it, or name it where the processor is added", node=node
+            )
+        return self.stores[node, name]
+
+    def drop(self, node: str, reason: str) -> None:
+        self.dropped[node, reason] += 1

@@ -1,0 +1,86 @@
+"""Instantiates and links the nodes of one task. Source: Kafka's InternalTopologyBuilder.buildSubtopology."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import partial
+from operator import attrgetter
+from typing import Any, Final
+
+from ottla.streams.config import log_and_fail
+from ottla.streams.core.context import TaskContext
+from ottla.streams.core.error_handling import HandledError, handle_error
+from ottla.streams.core.sink import SinkNode
+from ottla.streams.errors import StreamsError
+from ottla.streams.node_specs import ProcessorSpec, SinkSpec
+from ottla.streams.operators.foreign_key import SubscriptionSend
+from ottla.streams.operators.node import Node, PassThrough, Process
+from ottla.streams.operators.stateless import Branch
+from ottla.streams.operators.stream_join import JoinWindow
+from ottla.streams.processor import WrappedNode
+from ottla.streams.records import Headers
+from ottla.streams.topology import Topology
+
+_FORWARD_SAME_RECORD: Final = (PassThrough, Branch, JoinWindow)
+"""In Kafka these nodes forward the record object that they receive. All others create a new one."""
+
+
+def build_nodes(topology: Topology, names: Collection[str], context: TaskContext) -> dict[str, Node]:
+    """The nodes with these names, linked but not yet opened, parents first."""
+    config, nodes = context.config, dict[str, Node]()
+    for spec in topology.nodes.values():
+        if spec.name not in names:
+            continue
+        if isinstance(spec, ProcessorSpec):
+            node = spec.prototype.spawn(spec.name)
+        elif isinstance(spec, SinkSpec):
+            topic = topology.full_topic_name(spec.topic, config.application_id) if isinstance(spec.topic, str) else None
+            node = SinkNode(spec, context, topic).spawn(spec.name)
+        else:
+            node = PassThrough().spawn(spec.name)
+        nodes[spec.name] = node
+        if config.processor_wrapper is not None and isinstance(spec, ProcessorSpec):
+            node = WrappedNode(node, config.processor_wrapper)
+        for parent in spec.parents:
+            nodes[parent].children.append(node)
+    has_handler = config.processing_handler is not log_and_fail or config.dead_letter_topic is not None
+    for node in nodes.values():
+        node.link(partial(_guard, context) if has_handler else attrgetter("process"))
+        if config.kafka_exact and not (isinstance(node, _FORWARD_SAME_RECORD) and topology.nodes[node.name].parents):
+            node.forward = _preserve_raw_bytes(context, node.forward)
+    return nodes
+
+
+def _guard(context: TaskContext, node: Node) -> Process:
+    """Call the processing exception handler at the node that fails, so that its siblings still get the record."""
+    process = node.process
+    if isinstance(node, SinkNode):
+        return process
+
+    def guarded(key: Any, value: Any, timestamp: int, headers: Headers) -> None:
+        try:
+            process(key, value, timestamp, headers)
+        except HandledError:
+            raise
+        except Exception as error:
+            if context.config.kafka_exact and isinstance(error, TypeError) and isinstance(node, SubscriptionSend):
+                # In Kafka, a foreign key of the wrong type bypasses this node's handler.
+                raise StreamsError(f"{node.name} got a wrong type: {error}", node=node.name) from error
+            context.timestamp, context.headers = timestamp, headers
+            handle_error(context, context.config.processing_handler, node.name, error)
+
+    return guarded
+
+
+def _preserve_raw_bytes(context: TaskContext, forward: Process) -> Process:
+    """Kafka's sinks clear a record's raw input bytes, which empties later dead letters. A new record has a copy."""
+
+    def preserving(key: Any, value: Any, timestamp: int, headers: Headers) -> None:
+        source = context.source
+        raw = source.key, source.value
+        try:
+            forward(key, value, timestamp, headers)
+        finally:
+            source.key, source.value = raw
+
+    return preserving

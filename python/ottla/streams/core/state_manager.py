@@ -1,0 +1,116 @@
+"""The state stores of a task and their changelogs. Source: Kafka's ProcessorStateManager."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from ottla.streams.core.collector import header_bytes, too_large
+from ottla.streams.core.context import TaskContext
+from ottla.streams.core.error_handling import HandledError, attribute_error, cause, nodes_in_traceback, should_fail
+from ottla.streams.core.sink import SinkNode
+from ottla.streams.describe import java_hash_order
+from ottla.streams.errors import ProcessorStateError, StorageError, StreamsError
+from ottla.streams.node_specs import ProcessorSpec
+from ottla.streams.records import Headers, SourceRecord
+from ottla.streams.stores.builders import StoreSetup
+from ottla.streams.stores.cache import CacheBudget
+from ottla.streams.stores.engine import Engines
+from ottla.streams.stores.memory import MemoryEngines
+from ottla.streams.stores.typed import ChangeLog, StateStore
+from ottla.streams.topology import Topology
+
+
+class StateManager:
+    """Creates, restores, flushes and closes the stores."""
+
+    def __init__(
+        self, topology: Topology, context: TaskContext, budget: CacheBudget | None, engines: Engines | None
+    ) -> None:
+        self.stores: dict[str, Any] = {}
+        self.changelogs: dict[str, str] = {}
+        """Changelog topic -> store."""
+        self.budget = budget or CacheBudget(context.config.cache_max_bytes)
+        self._topology, self._context, self._engines = topology, context, engines or MemoryEngines()
+
+    def connect(self, processor: ProcessorSpec) -> None:
+        """Give a processor its stores. They are flushed in the order of their creation, which is Kafka's."""
+        for name in java_hash_order(processor.stores):
+            if name not in self.stores:
+                self.stores[name] = self._create(name)
+            self._context.stores[processor.name, name] = self.stores[name]
+
+    def _create(self, name: str) -> StateStore:
+        topology, config = self._topology, self._context.config
+        builder = topology.stores.get(name) or topology.global_stores[name]
+        is_global = name in topology.global_stores
+        topic = None if is_global else topology.changelog_topic(name, config.application_id)
+        log = self._changelog(topic) if topic is not None and builder.logging else None
+        if topic is not None:
+            self.changelogs[topic] = name
+        budget = self.budget if builder.caching and config.cache_max_bytes and not is_global else None
+        engines = MemoryEngines() if builder.in_memory and not is_global else self._engines
+        return builder.build(StoreSetup(config, self._context, log, budget, engines))
+
+    def _changelog(self, topic: str) -> ChangeLog:
+        context = self._context
+        collector, partition = context.collector, context.partition
+
+        def log(key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
+            size = len(key) + len(value or b"")
+            if headers:
+                size += header_bytes(headers)
+            if size <= collector.record_bytes_max:
+                collector.rows.append((topic, partition, key, value, timestamp, headers))
+                return
+            node, error = self._topology.users_of(self.changelogs[topic])[0], too_large(f"a record for {topic}", size)
+            if should_fail(context, context.config.production_handler, node, error):
+                # A processor may catch the error. Queue the record anyway, so that the commit fails too.
+                collector.rows.append((topic, partition, key, value, timestamp, headers))
+                raise HandledError(node, error)
+
+        return log
+
+    def restore(self, topic: str, records: Iterable[SourceRecord]) -> None:
+        """Apply changelog records, before `Task.open`. Raises ProcessorStateError."""
+        store = self.changelogs[topic]
+        restore = self.stores[store].restore
+        for record in records:
+            try:
+                if record.key is not None:
+                    restore(record.key, record.value, record.timestamp, record.headers)
+            except StorageError:
+                raise
+            except Exception as error:
+                node = self._topology.users_of(store)[0]
+                where = f"{topic}-{self._context.partition} offset {record.offset}"
+                text = f"{node}: the record at {where} does not fit store {store}. Did another topology write it?"
+                raise ProcessorStateError(text, node=node) from error
+
+    def flush(self) -> None:
+        """Flush every store, then raise the first StreamsError, if any."""
+        first: StreamsError | None = None
+        for store in self.stores.values():
+            try:
+                _flush(store)
+            except StreamsError as error:
+                first = first or error
+        if first is not None:
+            raise first
+
+    def close(self) -> None:
+        for store in self.stores.values():
+            if hasattr(store, "close"):
+                store.close()
+
+
+def _flush(store: StateStore) -> None:
+    try:
+        store.flush()
+    except Exception as error:
+        if isinstance(error, StreamsError) and not any(
+            method == "process" and not isinstance(node, SinkNode) for method, node in nodes_in_traceback(error)
+        ):
+            raise  # as in Kafka, only the errors of processors are wrapped
+        failed = attribute_error(error, f" while store {store.name} was flushed")
+        raise ProcessorStateError(str(failed), node=failed.node) from cause(error)

@@ -1,0 +1,247 @@
+"""A task processes one partition of each input topic of a sub-topology. Source: Kafka's StreamTask.
+
+Records enter through `inputs`. `process` handles the next one, and `commit` flushes the caches. Output and changelog
+records accumulate in `collector`. A task performs no I/O and reads no clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from ottla.streams.config import StreamsConfig
+from ottla.streams.core.collector import RecordCollector
+from ottla.streams.core.context import Background, TaskContext
+from ottla.streams.core.error_handling import (
+    HandledError,
+    attribute_error,
+    cause,
+    handle_deserialization_error,
+    location,
+    should_fail,
+)
+from ottla.streams.core.partition_group import PartitionGroup, Queued, RecordQueue
+from ottla.streams.core.processor_topology import build_nodes
+from ottla.streams.core.punctuation import Punctuator, punctuate
+from ottla.streams.core.sink import SinkNode
+from ottla.streams.core.state_manager import StateManager
+from ottla.streams.errors import StreamsError
+from ottla.streams.node_specs import ProcessorSpec, SourceSpec
+from ottla.streams.operators.batched import BufferingNode, MapBatches
+from ottla.streams.operators.node import Node
+from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, InputRecord, SourceRecord
+from ottla.streams.stores.cache import CacheBudget
+from ottla.streams.stores.engine import Engines
+from ottla.streams.topology import Topology
+from ottla.streams.windows import MAX_TIME
+
+
+class Task:
+    """Moves records from the input queues through the nodes.
+
+    Args:
+        subtopologies: The ids of the sub-topologies to run. By default, all but those of global stores.
+        budget: The cache budget that the tasks of a thread share.
+        global_stores: The stores of the global task.
+        engines: The storage engines. By default, stores are in memory.
+        matched_topics: The topics that match each source pattern.
+        partition_count: Returns the number of partitions of a topic.
+        opened: Pass False to restore the stores first, and then call `open`.
+    """
+
+    def __init__(
+        self,
+        topology: Topology,
+        config: StreamsConfig,
+        *,
+        now_ms: int,
+        partition: int = 0,
+        subtopologies: Iterable[int] | None = None,
+        budget: CacheBudget | None = None,
+        global_stores: dict[str, Any] | None = None,
+        engines: Engines | None = None,
+        matched_topics: Mapping[str, Sequence[str]] | None = None,
+        partition_count: Callable[[str], int] = lambda topic: 1,
+        background: Background | None = None,
+        opened: bool = True,
+    ) -> None:
+        groups = topology.subtopologies()
+        chosen = [number for number, names in enumerate(groups) if not topology.is_global(names)]
+        chosen = chosen if subtopologies is None else list(subtopologies)
+        self.needs_commit = False
+        self.inputs = PartitionGroup(partition, config.max_task_idle_ms)
+        self.collector = RecordCollector(partition_count)
+        self.context = TaskContext(
+            config=config,
+            task_id=f"{chosen[0] if len(chosen) == 1 else 0}_{partition}",
+            partition=partition,
+            timestamp=now_ms,
+            now_ms=now_ms,
+            collector=self.collector,
+            background=background,
+            is_processable=self.is_processable,
+            global_stores=global_stores or {},
+        )
+        self.state = StateManager(topology, self.context, budget, engines)
+        self._nodes = build_nodes(topology, {name for number in chosen for name in groups[number]}, self.context)
+        on_error = partial(handle_deserialization_error, self.context)
+        for name, node in self._nodes.items():
+            if isinstance(spec := topology.nodes[name], ProcessorSpec):
+                self.state.connect(spec)
+            elif isinstance(spec, SourceSpec):
+                pattern = "" if spec.pattern is None else spec.pattern.pattern
+                for topic in spec.topics or (matched_topics or {}).get(pattern, (pattern,)):
+                    full = topology.full_topic_name(topic, config.application_id)
+                    self.inputs.queues[full] = RecordQueue(full, node, spec, config, on_error)
+        self._buffering = [node for node in self._nodes.values() if isinstance(node, BufferingNode)]
+        self._expiring = [store for store in self.state.stores.values() if getattr(store, "expiry", None) is not None]
+        if opened:
+            self.open()
+
+    def open(self) -> None:
+        """Initialize the nodes and the user's processors. Raises StreamsError."""
+        for node in self._nodes.values():
+            try:
+                node.open(self.context)
+            except Exception as error:
+                raise StreamsError(f"{node.name} cannot be opened: {error}", node=node.name) from error
+
+    def close(self) -> None:
+        """Close all nodes and stores, then raise the first StreamsError, if any."""
+        errors = []
+        for node in self._nodes.values():
+            try:
+                node.close()
+            except Exception as error:
+                errors.append(StreamsError(f"{node.name} cannot be closed: {error}", node=node.name))
+        self.state.close()
+        if errors:
+            raise errors[0]
+
+    # ---- processing ----
+
+    def is_processable(self) -> bool:
+        return self.inputs.is_processable(self.context.now_ms)
+
+    def process(self) -> None:
+        """Process the record with the lowest timestamp. Raises StreamsError, which names the node that failed."""
+        ready = self.inputs.ready
+        queue = ready.pop()
+        record = queue.take()
+        if queue:
+            ready.push(queue)
+        self._forward(queue.node, (record,))
+
+    def process_many(self, limit: int) -> int:
+        """Process up to `limit` records while the task is processable. Returns their number."""
+        inputs, context, ready, left = self.inputs, self.context, self.inputs.ready, limit
+        while left > 0 and inputs.is_processable(context.now_ms):
+            queue = ready.pop()
+            other, buffered = ready.peek(), len(queue)
+            if other is not None or not self._forward_columns(queue, left):
+                self._forward(queue.node, queue.take_run(left, MAX_TIME if other is None else other.head_timestamp()))
+            left -= max(1, buffered - len(queue))
+            if queue:
+                ready.push(queue)
+        return limit - left
+
+    def _forward(self, node: Node, records: Iterable[Queued]) -> None:
+        context, forward, expiring, schedules = self.context, node.forward, self._expiring, self.context.schedules
+        self.needs_commit = True
+        for key, value, timestamp, source in records:
+            if timestamp > context.stream_time:
+                context.stream_time = timestamp
+            elif timestamp < 0:  # the placeholder for skipped records
+                continue
+            context.source, context.timestamp = source, timestamp
+            context.headers = headers = source.headers
+            try:
+                if expiring:
+                    for store in expiring:
+                        store.expire(context.stream_time)
+                    context.timestamp, context.headers = timestamp, headers
+                forward(key, value, timestamp, headers)
+            except Exception as error:
+                raise attribute_error(error, f" for the record at {location(source)}") from cause(error)
+            if "stream" in schedules:
+                punctuate(schedules["stream"], context.stream_time, self._punctuate)
+
+    def _forward_columns(self, queue: RecordQueue, limit: int) -> bool:
+        """Pass whole columns to a `map_batches` that directly follows the source. Returns whether that was possible."""
+        context, children = self.context, queue.node.children
+        if len(children) != 1 or not isinstance(node := children[0], MapBatches):
+            return False
+        if "stream" in context.schedules or self._expiring:
+            return False
+        if context.dropped or (columns := queue.take_columns(min(limit, node.free_capacity))) is None:
+            return False  # if the input has bad records, most attempts would be wasted
+        self.needs_commit, context.stream_time = True, max(context.stream_time, queue.time)
+        try:
+            return node.process_columns(columns)
+        except Exception as error:
+            raise attribute_error(error) from cause(error)
+
+    def punctuate_wall_clock(self) -> None:
+        if (schedules := self.context.schedules.get("wall-clock")) is not None:
+            self.needs_commit |= punctuate(schedules, self.context.now_ms, self._punctuate)
+
+    def _punctuate(self, node: str, punctuator: Punctuator, time: int) -> None:
+        context = self.context
+        context.source = SourceRecord(None, -1, InputRecord(-1, time, None, None))
+        context.timestamp, context.headers = time, NO_HEADERS
+        try:
+            punctuator(time)
+        except Exception as error:
+            if isinstance(error, HandledError) or should_fail(context, context.config.processing_handler, node, error):
+                raise StreamsError(f"the punctuation of {node} at {time} failed", node=node) from cause(error)
+
+    def advance(self, *, finish: bool = False) -> None:
+        """Forward the results of `map_async` and `map_batches` that are ready. With `finish`, wait for all."""
+        for node in self._buffering:  # in topological order, since one may feed the next
+            try:
+                node.finish() if finish else node.advance()
+            except StreamsError:
+                raise
+            except Exception as error:
+                raise attribute_error(error) from cause(error)
+
+    def commit(self) -> None:
+        """Flush caches and buffers if anything was processed since the last commit. Raises StreamsError."""
+        if not self.needs_commit:
+            return
+        self.needs_commit = self.context.commit_requested = False
+        # A cache may feed a buffering node, or a store that has already been flushed.
+        state = self.state
+        for _ in range(len(self._buffering) + 1 + (0 if self.context.config.kafka_exact else len(state.stores))):
+            flushes = state.budget.flushes
+            self.advance(finish=True)
+            state.flush()
+            if state.budget.flushes == flushes:
+                break
+
+    # ---- progress ----
+
+    def record_counts(self) -> dict[str, int]:
+        """The number of records that each source has read and each sink has written, by node name."""
+        counts = {name: node.count for name, node in self._nodes.items() if isinstance(node, SinkNode)}
+        for queue in self.inputs.queues.values():
+            counts[queue.node.name] = counts.get(queue.node.name, 0) + queue.added - len(queue)
+        return counts
+
+    def times(self) -> dict[str, int]:
+        """The partition times, by topic, and the clocks of nodes, by "node/clock". They are committed with offsets."""
+        times = {topic: queue.time for topic, queue in self.inputs.queues.items() if queue.time != NO_TIMESTAMP}
+        for node in self._nodes.values():
+            times |= {f"{node.name}/{name}": time for name, time in node.times().items() if time != NO_TIMESTAMP}
+        return times
+
+    def restore_times(self, times: Mapping[str, int]) -> None:
+        """Continue from the `times` of the task's previous owner. Call this after `open`."""
+        self.needs_commit = True  # a processor's `init` may have written records
+        for topic, queue in self.inputs.queues.items():
+            queue.time = max(queue.time, times.get(topic, NO_TIMESTAMP))
+            self.context.stream_time = max(self.context.stream_time, queue.time)
+        for node in self._nodes.values():
+            prefix = f"{node.name}/"
+            node.restore_times({key.removeprefix(prefix): ms for key, ms in times.items() if key.startswith(prefix)})

@@ -1,0 +1,73 @@
+"""The producer of a stream thread and its transactions. Source: Kafka's StreamsProducer."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import AbstractContextManager, suppress
+from typing import Any
+
+from ottla.client import Deliveries, OffsetAndMetadata, Producer, TopicPartition
+from ottla.client.lowlevel import block
+from ottla.errors import KafkaError
+from ottla.streams.core.collector import OutputRow
+from ottla.streams.runtime.bridge import Bridge
+from ottla.streams.runtime.client import ThreadClient
+from ottla.streams.runtime.settings import RuntimeSettings
+
+
+class StreamsProducer:
+    """Sends records and commits them with input offsets, under either guarantee. The methods raise KafkaError."""
+
+    def __init__(self, settings: RuntimeSettings, bridge: Bridge, name: str, transactional_id: str) -> None:
+        config: dict[str, object] = {
+            "bootstrap.servers": settings.bootstrap_servers,
+            "client.id": f"{name}-producer",
+            "request.timeout.ms": settings.request_timeout_ms,
+            "linger.ms": 100 if settings.exactly_once else 20,
+        }
+        if settings.exactly_once:
+            config |= {"transactional.id": transactional_id, "transaction.timeout.ms": settings.transaction_timeout_ms}
+        self._producer: Producer[Any, Any] = Producer(config | dict(settings.producer))
+        self._settings, self._bridge = settings, bridge
+        self._is_initialized = self._in_transaction = False
+
+    def open(self) -> AbstractContextManager[object]:
+        return self._bridge.enter(self._producer)
+
+    def initialize(self) -> None:
+        """End a transaction that an earlier process, or this one before an error, may have left open."""
+        if self._settings.exactly_once and not self._is_initialized:
+            self._bridge.call(self._producer.init_transactions)
+            self._is_initialized = True
+
+    def _begin(self) -> None:
+        if self._settings.exactly_once and not self._in_transaction:
+            self._bridge.call(self._producer.begin_transaction)
+            self._in_transaction = True
+
+    def send(self, rows: list[OutputRow]) -> Deliveries:
+        self._begin()
+        return block(self._producer.send_many(rows))  # encodes the batches here, not on the client thread
+
+    def commit(
+        self,
+        client: ThreadClient,
+        offsets: Mapping[TopicPartition, OffsetAndMetadata],
+        identity: tuple[int, str, str | None],
+    ) -> None:
+        if self._settings.exactly_once:
+            self._begin()
+            self._bridge.call(self._producer.commit_transaction, self._settings.application_id, offsets, identity)
+            self._in_transaction = False
+        else:
+            self._bridge.call(self._producer.flush)
+            self._bridge.call(client.commit, offsets, identity)
+
+    def abort(self) -> None:
+        """Abort the transaction, if there is one. Never raises KafkaError."""
+        if self._in_transaction:
+            self._bridge.call(self._producer.abort_transaction)
+        elif not self._settings.exactly_once:
+            with suppress(KafkaError):  # the next restore must see every record that reaches the changelogs
+                self._bridge.call(self._producer.flush)
+        self._is_initialized = self._in_transaction = False
