@@ -109,7 +109,7 @@ def test_a_batch_has_a_value_for_each_row() -> None:
     builder.stream("in", **TEXT).map_batches(lambda batch: [], name="none").to("out")
     with TopologyTestDriver(builder.build()) as driver:
         source = driver.create_input_topic("in", serdes.STRING, serdes.STRING)
-        with pytest.raises(StreamsError, match="gave 0 values for a batch of 1 records"):
+        with pytest.raises(StreamsError, match="returned 0 values for a batch of 1 records"):
             source.pipe_input("k", "a")
 
 

@@ -52,10 +52,10 @@ def test_says_what_a_deploy_changes(tmp_path: Path) -> None:
     options = ("--application-id", "shop")
     found = run("diff", tmp_path / "before.py:builder", tmp_path / "after.py:builder", *options, status=1)
     assert found.splitlines() == [
-        "+ store totals: begins empty",
-        "- store counts: what it holds is lost",
-        "+ topic shop-totals-changelog: is made",
-        "- topic shop-counts-changelog: is not used any more",
+        "+ store totals: starts empty",
+        "- store counts: its contents are lost",
+        "+ topic shop-totals-changelog: is created",
+        "- topic shop-counts-changelog: is no longer used",
     ]
     assert "is no topology" in run("describe", tmp_path / "before.py:Materialized", status=2)
 

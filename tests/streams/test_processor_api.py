@@ -145,7 +145,7 @@ def test_what_does_not_fit_is_refused_by_name() -> None:
     ]:
         with pytest.raises(TopologyError, match=message):
             refused()
-    with TopologyTestDriver(topology) as driver, pytest.raises(UnknownTopicError, match="topic X is no input"):
+    with TopologyTestDriver(topology) as driver, pytest.raises(UnknownTopicError, match="topic X is not an input"):
         driver.create_input_topic("X", serdes.STRING, serdes.STRING).pipe_input("k", "v")
 
 

@@ -1,6 +1,6 @@
-"""Stream processing in a library: topologies of streams and tables, what runs them, and a driver to test them.
+"""Kafka Streams for Python: build topologies of streams and tables, run them on a cluster, and test them.
 
-See docs/streams.md.
+Start with `StreamsBuilder`, `Streams` and `TopologyTestDriver`. See docs/streams.md.
 """
 
 from ottla.streams import serdes, stores, timestamps

@@ -1,4 +1,4 @@
-"""`Streams`: an application that runs."""
+"""`Streams`, the client that runs a topology on a cluster."""
 
 from __future__ import annotations
 
@@ -38,15 +38,30 @@ logger = logging.getLogger("ottla.streams")
 
 
 class Streams:
-    """Runs a topology on the topics of a cluster.
+    """Runs one instance of a Streams application. Kafka's `KafkaStreams`.
 
     ```
     Streams(topology, {"application.id": "words", "bootstrap.servers": "localhost:9092"}).run()
     ```
 
-    `run` is for a program of its own. Beside other code, `with Streams(...)` runs it until the end of the block, and so
-    does `async with Streams(...)` under asyncio and Trio. Processing has threads of its own either way, so that neither
-    waits for the other.
+    Use `run` in a standalone program. Within a larger program, `with Streams(...)` runs the instance until the block
+    ends, and so does `async with Streams(...)` under asyncio or Trio. Processing always happens in dedicated threads.
+
+    Args:
+        topology: The topology to run.
+        config: Settings by their Kafka names. `application.id` and `bootstrap.servers` are required.
+        state_listener: Called as `state_listener(new_state, old_state)` after each state change.
+        restore_listener: Called with a `Restoration` whenever an active task has restored more of its state.
+        standby_listener: Called with an event ("started", "loaded", "promoted" or "migrated") and the standby task's
+            `Restoration` (KIP-988).
+        uncaught_exception_handler: Called, in the failing thread, with an error that would end it. Returns
+            "shutdown-client" (the default), "shutdown-application" or "replace-thread", which continues from the last
+            commit (KIP-671).
+        kafka_exact: Reproduce Kafka Streams 4.3 even where it loses results. See "Differences from Kafka Streams" in
+            docs/streams.md.
+
+    Raises:
+        ValueError: A setting is missing, unknown or invalid. The message names it.
     """
 
     def __init__(
@@ -60,16 +75,6 @@ class Streams:
         uncaught_exception_handler: Callable[[BaseException], Reaction] | None = None,
         kafka_exact: bool = False,
     ) -> None:
-        """Args:
-            config: Settings by Kafka's names.
-            state_listener: Called with the new state and the old one.
-            restore_listener: Called while tasks get their state back, with what is left.
-            standby_listener: Called when a standby has "started", "loaded" records, is "promoted" or has "migrated".
-            uncaught_exception_handler: Called with an error that ends a thread, in that thread. By default the
-                instance stops; "replace-thread" goes on from what was committed.
-            kafka_exact: Do as Kafka Streams 4.3 does where that loses results: see "Differences" in docs/streams.md.
-        Raises: ValueError, which names the setting.
-        """
         self.topology = topology
         self.config = StreamsConfig.parse(config, kafka_exact=kafka_exact)
         self.settings = RuntimeSettings.parse(config)
@@ -77,7 +82,7 @@ class Streams:
             if self.settings.group_protocol == "streams" and isinstance(spec, SourceSpec) and spec.pattern is not None:
                 raise ValueError(f"group.protocol: {spec.name} reads a pattern, which needs the classic protocol")
         self.error: BaseException | None = None
-        """What ended the application."""
+        """The error that stopped the instance, if any."""
         self._listener = state_listener
         self._restore_listener = restore_listener
         self._standby_listener = standby_listener
@@ -92,18 +97,25 @@ class Streams:
         self._global: GlobalThread | None = None
         self._server: QueryServer | None = None
 
-    # ---- life ----
+    # ---- lifecycle ----
 
     @property
     def state(self) -> ApplicationState:
-        """As Kafka's `KafkaStreams.state()`."""
+        """The current state, such as "REBALANCING" or "RUNNING". Kafka's `KafkaStreams.state`."""
         return self._state
 
     def start(self) -> None:
-        """Begin, without waiting for anything. Raises RuntimeError the second time, OSError (state.dir)."""
+        """Start the threads and return without waiting for tasks. Kafka's `KafkaStreams.start`.
+
+        Raises:
+            RuntimeError: The instance was already started or closed.
+            OSError: `state.dir` is not writable, or `application.server` cannot be bound.
+            ValueError: `state.snapshot.dir` is a URL of an unsupported kind.
+            StreamsError: The processor of a global store failed to initialize.
+        """
         with self._changing():
             if self._state != "CREATED":
-                raise RuntimeError(f"the application was started before: it is {self._state}")
+                raise RuntimeError(f"the application was already started: it is {self._state}")
             self._environment = Environment(
                 self.topology,
                 self.config,
@@ -130,7 +142,14 @@ class Streams:
                 self.add_thread()
 
     def add_thread(self) -> str:
-        """One more thread. Returns its name."""
+        """Start another stream thread. Kafka's `KafkaStreams.addStreamThread` (KIP-663).
+
+        Returns:
+            The name of the new thread.
+
+        Raises:
+            RuntimeError: The instance is neither running nor rebalancing.
+        """
         with self._changed:
             if self._state not in ("REBALANCING", "RUNNING"):
                 raise RuntimeError(f"the application is {self._state}")
@@ -146,7 +165,14 @@ class Streams:
             return thread.name
 
     def remove_thread(self, timeout_s: float = CLOSE_TIMEOUT_S) -> str | None:
-        """Stop one thread; the others take its tasks. Returns its name, or None if only one thread is left."""
+        """Stop one stream thread, whose tasks move to others. Kafka's `KafkaStreams.removeStreamThread` (KIP-663).
+
+        Args:
+            timeout_s: The maximum time to wait for the thread to end, in seconds.
+
+        Returns:
+            The name of the thread, or `None` if only one is left. The last thread is never removed.
+        """
         with self._changed:
             others = [each for each in self._threads if not each.is_stopping]
             if len(others) < 2:
@@ -160,12 +186,25 @@ class Streams:
 
     @property
     def environment(self) -> Environment:
+        """The state that the instance's threads share. For internal use.
+
+        Raises:
+            RuntimeError: The instance has not been started.
+        """
         if self._environment is None:
             raise RuntimeError("the application was not started")
         return self._environment
 
     def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> bool:
-        """Commit, leave the group and end. Returns whether all threads ended in time."""
+        """Commit, leave the group and stop all threads. Kafka's `KafkaStreams.close`.
+
+        Args:
+            timeout_s: The maximum time to wait for the threads, in seconds.
+
+        Returns:
+            Whether all stream threads ended in time. When called from a stream thread, such as in a listener, it
+            returns `False` at once and the shutdown continues in the background.
+        """
         with self._changing():
             if self._state == "CREATED":
                 self._set_state("NOT_RUNNING")
@@ -173,7 +212,7 @@ class Streams:
                 self._set_state("PENDING_SHUTDOWN")
         for thread in self._threads:
             thread.stop()
-        if any(thread.is_current for thread in self._threads):  # a listener calls: a thread cannot wait for itself
+        if any(thread.is_current for thread in self._threads):  # a thread cannot join itself
             threading.Thread(target=self.close, args=(timeout_s,), daemon=True).start()
             return False
         until_s = time.monotonic() + timeout_s
@@ -193,7 +232,13 @@ class Streams:
         return ended
 
     def run(self) -> None:
-        """Start, and return after Ctrl-C, SIGTERM or `close`, when all is committed. Raises the error that ended it."""
+        """Start the instance, and block until Ctrl-C, SIGTERM or `close`. Then commit and return.
+
+        Signals are handled only if this is called in the main thread. Errors at startup are as for `start`.
+
+        Raises:
+            StreamsError: An error stopped the instance. `__cause__` is that error.
+        """
         stopped = threading.Event()
 
         def stop(number: int, frame: FrameType | None) -> None:
@@ -210,14 +255,27 @@ class Streams:
                 signal.signal(number, handler)
 
     async def run_async(self) -> None:
-        """Start, and run until cancelled. Raises the error that ended it."""
+        """Start the instance, and run it until it is cancelled or closed. Works under asyncio and Trio.
+
+        Raises:
+            StreamsError: An error stopped the instance. `__cause__` is that error.
+        """
         async with self:
             await self.wait_for("PENDING_ERROR", "ERROR", "NOT_RUNNING")
 
     def wait(self, *states: ApplicationState, timeout_s: float | None = None) -> ApplicationState:
-        """Block until the application is in one of these states (by default RUNNING), or has ended.
+        """Block until the instance reaches one of the given states, or stops.
 
-        Raises: TimeoutError; StreamsError if it ended by an error.
+        Args:
+            *states: The states to wait for. Defaults to "RUNNING".
+            timeout_s: The maximum time to wait, in seconds. By default there is no limit.
+
+        Returns:
+            The state that was reached.
+
+        Raises:
+            TimeoutError: The time limit passed first.
+            StreamsError: An error stopped the instance before it reached one of `states`.
         """
         wanted = {*(states or ("RUNNING",)), "NOT_RUNNING", "ERROR", "ERROR" if "ERROR" in states else "PENDING_ERROR"}
         with self._changed:
@@ -228,13 +286,23 @@ class Streams:
             return self._state
 
     async def wait_for(self, *states: ApplicationState) -> ApplicationState:
-        """`wait` under asyncio or Trio."""
+        """Like `wait`, for asyncio and Trio. Use a cancel scope or `asyncio.timeout` to limit the wait.
+
+        Args:
+            *states: The states to wait for. Defaults to "RUNNING".
+
+        Returns:
+            The state that was reached.
+
+        Raises:
+            StreamsError: An error stopped the instance before it reached one of `states`.
+        """
         return await anyio.to_thread.run_sync(lambda: self.wait(*states), abandon_on_cancel=True)
 
     def _raise_error(self) -> None:
         if self.error is not None:
             raise StreamsError(
-                f"the application ended: {self.error}", node=getattr(self.error, "node", None)
+                f"the application failed: {self.error}", node=getattr(self.error, "node", None)
             ) from self.error
 
     def __enter__(self) -> Self:
@@ -263,38 +331,73 @@ class Streams:
     # ---- while it runs ----
 
     def pause(self) -> None:
-        """Process nothing until `resume`. The instance keeps its tasks. It may be paused before it starts."""
+        """Suspend processing until `resume`. Kafka's `KafkaStreams.pause` (KIP-834).
+
+        The instance keeps its tasks. It may be paused before it is started.
+        """
         self._paused.set()
 
     def resume(self) -> None:
+        """Continue processing after `pause`. Kafka's `KafkaStreams.resume` (KIP-834)."""
         self._paused.clear()
         for thread in self._threads:
             thread.wake()
 
     @property
     def is_paused(self) -> bool:
+        """Whether processing is paused. Kafka's `KafkaStreams.isPaused`."""
         return self._paused.is_set()
 
     def status(self) -> dict[str, Any]:
-        """Topology, tasks, counts and restore progress of this instance, as `GET /status` serves them."""
+        """Describe this instance: its topology, threads, tasks, record counts and restore progress.
+
+        Returns:
+            The JSON-compatible object that `GET /status` serves. "Monitoring" in docs/streams.md lists the fields.
+
+        Raises:
+            RuntimeError: The instance has not been started.
+        """
         return status(self.environment, self._state, list(self._threads))
 
     def query(self, store: str, query: Query, *, partition: int | None = None, standby: bool = False) -> list[Row]:
-        """Ask a store, here or on the instances that have what is asked for: rows of keys and values.
+        """Query a store, on whichever instances host the data. After Kafka's `KafkaStreams.query` (KIP-796).
 
         Args:
-            partition: Only this one. For a key it is found by the key's hash.
-            standby: A copy will do, which may be behind.
-        Raises: StreamsError while a partition is moving, or if its instance has no `application.server`.
+            store: The name of the store.
+            query: A `KeyQuery`, `RangeQuery`, `WindowQuery` or `VersionsQuery`.
+            partition: Query only this partition. By default, a query for a key goes to the partition of the key's hash,
+                and other queries go to all partitions.
+            standby: Accept results from standby tasks, which may lag.
+
+        Returns:
+            `(key, value)` pairs. Keys of window and session stores are `Windowed`. Values of timestamped and window
+            stores, which include those of tables, are `ValueAndTimestamp`. Past versions are `VersionedRecord`.
+
+        Raises:
+            StreamsError: The store does not exist or does not support the query, its task is migrating, its instance
+                has no `application.server`, or it has not reached the query's `position_bound`.
+            RuntimeError: The instance has not been started.
         """
         return Interactive(self.environment, self._query_here).query(store, query, partition=partition, standby=standby)
 
     def query_metadata_for_key(self, store: str, key: Any) -> KeyQueryMetadata:
-        """The instances that have a key of a store. Raises StreamsError: for a global store, and while starting."""
+        """Find the instances that host a key. Kafka's `KafkaStreams.queryMetadataForKey` (KIP-535).
+
+        Args:
+            store: The name of the store.
+            key: The key, before serialization.
+
+        Returns:
+            The partition of the key, and the addresses of its active and standby hosts.
+
+        Raises:
+            StreamsError: The store is global or does not exist, or the instance is still starting.
+            RuntimeError: The instance has not been started.
+        """
         return Interactive(self.environment, self._query_here).metadata(store, key)
 
     def _query_here(self, store: str, query: Query, partition: int | None, standby: bool) -> list[list[Row]]:
-        """Have the threads look between two records."""
+        """Query the local tasks. Each stream thread runs the query between two records."""
         futures = [thread.query(store, query, partition, standby) for thread in self._threads]
         if (caller := next((thread for thread in self._threads if thread.is_current), None)) is not None:
             return [rows for future in futures for rows in caller.bridge.wait_for(future)]
@@ -303,7 +406,7 @@ class Streams:
         except TimeoutError:
             raise StreamsError(f"store {store} is not available: its thread is busy") from None
 
-    # ---- told by threads ----
+    # ---- callbacks from the threads ----
 
     @contextmanager
     def _changing(self) -> Iterator[None]:
@@ -336,7 +439,7 @@ class Streams:
                 self._set_state("RUNNING" if states == {"running"} else "REBALANCING")
 
     def _on_thread_error(self, thread: StreamThread, error: BaseException) -> bool:
-        """Returns whether the thread shall begin anew."""
+        """Returns whether the thread should restart from its last commit."""
         reaction: Reaction = "shutdown-client"
         if self._handler is not None:
             try:
@@ -350,7 +453,7 @@ class Streams:
         return False
 
     def _on_error(self, error: BaseException) -> None:
-        """Close the instance, which then is in the state ERROR."""
+        """Close the instance, which ends in the state ERROR."""
         with self._changing():
             self.error = self.error or error
             if self._state in ("REBALANCING", "RUNNING"):

@@ -1,7 +1,7 @@
-"""A topology as text, character by character as Kafka's `Topology.describe()` has it, so that both can be compared.
+"""Renders a topology exactly as Kafka's `Topology.describe()` does, so that the two can be compared.
 
-That takes two orders of Java's: names of stores and topics come as from a HashSet, neighbours of a node as from a
-TreeSet whose entries grow while it is filled.
+This requires two of Java's iteration orders: stores and topics are listed in HashSet order, and the neighbors of a node
+in the order of a TreeSet whose sort keys change while it is filled.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _MASK: Final = (1 << 32) - 1
 
 
 def java_hash_order(names: Collection[str]) -> list[str]:
-    """Names in the order in which Java's HashSet gives them."""
+    """Sort names into the iteration order of Java's HashSet."""
     buckets = 16
     while len(names) > buckets * 3 // 4:
         buckets *= 2
@@ -31,7 +31,7 @@ def java_hash_order(names: Collection[str]) -> list[str]:
 
 def _units(name: str) -> list[int]:
     data = name.encode("utf-16-be")
-    return [data[place] << 8 | data[place + 1] for place in range(0, len(data), 2)]
+    return [data[position] << 8 | data[position + 1] for position in range(0, len(data), 2)]
 
 
 class _Described:
@@ -40,7 +40,7 @@ class _Described:
     def __init__(self, name: str) -> None:
         self.name = name
         self.size = 1
-        """How many nodes are behind it, itself included, counted once for each way."""
+        """The number of downstream nodes, including this one, counted once per path."""
         self.predecessors, self.successors = _TreeSet(), _TreeSet()
 
     def rank(self) -> tuple[int, str]:
@@ -48,7 +48,7 @@ class _Described:
 
 
 class _TreeSet:
-    """A red-black tree. Ranks change after insertion, so the tree's shape decides where a later node goes."""
+    """A red-black tree. Ranks change after insertion, so the tree's shape determines where a later node goes."""
 
     __slots__ = ("is_red", "node", "sides")
 
@@ -83,7 +83,7 @@ class _TreeSet:
         self._lift(side)
 
     def _lift(self, side: int) -> None:
-        """Rotate. The colors stay in their places."""
+        """Rotate the child on this side up. Colors stay with their positions."""
         child = self.sides[side]
         self.node, child.node = child.node, self.node
         self.sides[side], child.sides[side] = child.sides[side], child.sides[1 - side]
@@ -130,6 +130,7 @@ def _linked(specs: Mapping[str, NodeSpec], names: Iterable[str]) -> list[_Descri
 
 
 def describe(specs: Mapping[str, NodeSpec], subtopologies: Iterable[tuple[list[str], bool]]) -> str:
+    """Render the nodes. Each sub-topology is given as (node names, whether it belongs to a global store)."""
     text = ["Topologies:\n "]
     for number, (names, is_global) in enumerate(subtopologies):
         nodes = _linked(specs, names)

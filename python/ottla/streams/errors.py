@@ -1,39 +1,46 @@
-"""What can go wrong in a Streams application. Each error names the node, topic or store that it is about."""
+"""The exceptions of Streams. Each message names the node, topic or store at fault."""
 
 from __future__ import annotations
 
 
 class StreamsError(Exception):
-    """A record, a punctuation or a store failed; `__cause__` is the reason. Kafka's StreamsException."""
+    """Processing failed, or a request could not be served. Kafka's `StreamsException`.
+
+    `__cause__` holds the original error, if there is one.
+
+    Args:
+        message: What failed.
+        node: The name of the topology node that failed.
+    """
 
     def __init__(self, message: str, *, node: str | None = None) -> None:
         super().__init__(message)
         self.node = node
-        """The node of the topology in which it happened, if it happened in one."""
+        """The name of the topology node that failed, or `None` if the error belongs to no node."""
 
 
 class TopologyError(StreamsError):
-    """The topology cannot be built or run as described. Kafka's TopologyException."""
+    """The topology is invalid, or does not fit its topics. Kafka's `TopologyException`."""
 
 
 class ProcessorStateError(StreamsError):
-    """A state store failed, or what follows one when its cache is flushed. Kafka's ProcessorStateException."""
+    """A store failed, or a downstream node failed during a cache flush. Kafka's `ProcessorStateException`."""
 
 
 class StorageError(ProcessorStateError):
-    """The disk below a store failed, or is full. No error handler may skip it: the store has lost writes."""
+    """A store's disk failed or is full. Exception handlers cannot skip this error, because writes were lost."""
 
 
 class TaskCorruptedError(StorageError):
-    """A task's file is damaged. The thread deletes it and restores the stores. Kafka's TaskCorruptedException."""
+    """A task's state file is corrupt, and will be restored from changelogs. Kafka's `TaskCorruptedException`."""
 
 
 class SerializationError(ValueError):
-    """Bytes are not what a serde expects."""
+    """A value cannot be serialized, or bytes do not have the expected format. Kafka's `SerializationException`."""
 
 
 class UnknownTopicError(KeyError):
-    """A topic is no input of the topology, or nothing was ever written to it."""
+    """In a test, a topic is not an input of the topology, or an output topic has no more records."""
 
     def __str__(self) -> str:
         return str(self.args[0])

@@ -1,4 +1,4 @@
-"""Names that users give to nodes and stores. Names of topics are made of them, so they must be fit for that."""
+"""Validates the names of nodes and stores, which become part of topic names."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _ALLOWED: Final = re.compile(r"[A-Za-z0-9._-]{1,249}")
 
 
 def checked_name(name: str) -> str:
-    """Raises TopologyError for a name that no topic can have."""
+    """Return the name. Raises TopologyError if it is not legal in a topic name."""
     if not _ALLOWED.fullmatch(name) or name in (".", ".."):
         raise TopologyError(
             f"{name!r} cannot be a name: 1 to 249 ASCII letters, digits, dots, underscores and hyphens expected, and "

@@ -13,18 +13,18 @@ from ottla.streams.serdes import Serde
 from ottla.streams.timestamps import TimestampExtractor
 
 TopicExtractor: TypeAlias = Callable[[Any, Any, RecordMetadata], str]
-"""Takes key, value, and where the record came from."""
+"""Called as `(key, value, metadata)`. Returns the topic to write to. Kafka's `TopicNameExtractor`."""
 Partitioner: TypeAlias = Callable[[str, Any, Any, int], "Iterable[int] | None"]
-"""Takes topic, key, value and the number of partitions.
+"""Called as `(topic, key, value, partition_count)`. Kafka's `StreamPartitioner` (KIP-837).
 
-Returns the partitions to write to; None: as the key's hash says.
+Returns the partitions to write to, or `None` to use the hash of the key.
 """
 OffsetReset: TypeAlias = Literal["earliest", "latest", "none"]
 
 
 @dataclass(slots=True, kw_only=True)
 class SourceSpec:
-    """Reads topics."""
+    """A node that reads topics."""
 
     name: str
     topics: tuple[str, ...] = ()
@@ -38,7 +38,7 @@ class SourceSpec:
 
 @dataclass(slots=True, kw_only=True)
 class ProcessorSpec:
-    """Runs a node, of which each task has a copy."""
+    """A node that processes records. Each task runs a copy of `prototype`."""
 
     name: str
     prototype: Node
@@ -48,7 +48,7 @@ class ProcessorSpec:
 
 @dataclass(slots=True, kw_only=True)
 class SinkSpec:
-    """Writes to a topic, or to the one that a function says."""
+    """A node that writes to a fixed topic, or to one that a function chooses for each record."""
 
     name: str
     topic: str | TopicExtractor

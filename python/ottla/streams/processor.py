@@ -1,4 +1,4 @@
-"""The Processor API: nodes that users write. As Kafka's, in snake_case."""
+"""The Processor API: base classes for custom nodes, and the nodes that run them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ VOut = TypeVar("VOut")
 
 
 class ProcessorContext(Generic[KOut, VOut]):
-    """What a processor can do besides computing. One for each node of each task."""
+    """Gives a processor access to its stores, its children and the clocks. Kafka's `ProcessorContext`.
+
+    Each processor instance receives its context in `Processor.init`.
+    """
 
     __slots__ = ("_children", "_key", "_node", "_task")
 
@@ -32,10 +35,15 @@ class ProcessorContext(Generic[KOut, VOut]):
         self._key: tuple[Any] | None = (None,) if fixed_key else None
 
     def forward(self, record: Record[KOut, VOut], child: str | None = None) -> None:
-        """Hand a record to all nodes behind this one, or to one of them by its name.
+        """Send a record downstream. Kafka's `ProcessorContext.forward`.
 
-        Raises: StreamsError if there is no such child, or if a fixed-key processor changed the key. ValueError for a
-            negative timestamp.
+        Args:
+            record: The record. Downstream nodes have processed it when this method returns.
+            child: The name of the only child to send it to. By default it goes to all children.
+
+        Raises:
+            StreamsError: There is no such child, or a `FixedKeyProcessor` changed the key.
+            ValueError: The record's timestamp is negative.
         """
         key, value, timestamp, headers = record
         checked_timestamp(timestamp)
@@ -57,12 +65,22 @@ class ProcessorContext(Generic[KOut, VOut]):
     def schedule(
         self, interval_ms: int, time: TimeKind, punctuator: Punctuator, *, start_ms: int | None = None
     ) -> Cancellable:
-        """Have `punctuator` called each time that `interval_ms` have passed.
+        """Call a function periodically. Kafka's `ProcessorContext.schedule` (KIP-138).
 
         Args:
-            time: "stream" is the time of the records, which stands still when none come.
-            start_ms: The first call, to which all others are aligned. By default one interval from now, or the first
-                record.
+            interval_ms: The time between calls, in milliseconds. Missed calls are skipped.
+            time: "stream" follows the record timestamps, and does not advance without input. "wall-clock" follows the
+                system clock.
+            punctuator: Called with the current time of that kind, in milliseconds since the Unix epoch. It may use
+                stores and forward records.
+            start_ms: The time to which all calls are aligned, in milliseconds since the Unix epoch (KIP-1146). By
+                default, the first call happens with the first record (stream time) or after one interval (wall clock).
+
+        Returns:
+            A handle that cancels the schedule.
+
+        Raises:
+            ValueError: `interval_ms` is less than 1, or `start_ms` is negative.
         """
         if interval_ms < 1:
             raise ValueError(f"interval_ms must be at least 1, got {interval_ms}")
@@ -81,71 +99,117 @@ class ProcessorContext(Generic[KOut, VOut]):
         return schedule.cancellable
 
     def commit(self) -> None:
-        """Ask for a commit soon."""
+        """Request a commit as soon as possible. Kafka's `ProcessorContext.commit`."""
         self._task.commit_requested = True
 
     def get_state_store(self, name: str) -> Any:
-        """Raises StreamsError if the store is not connected to this processor."""
+        """Get this task's instance of a store. Kafka's `ProcessorContext.getStateStore`.
+
+        Args:
+            name: The name of a store that is global or connected to this processor.
+
+        Returns:
+            The store. Its type depends on the builder; see `ottla.streams.stores`.
+
+        Raises:
+            StreamsError: The store is not connected to this processor.
+        """
         return self._task.store(name, self._node.name)
 
     @property
     def record_metadata(self) -> RecordMetadata:
+        """The topic, partition and offset of the current input record. `(None, -1, -1)` in a punctuation."""
         source = self._task.source
         return RecordMetadata(source.topic, source.partition, source.offset)
 
     @property
     def current_stream_time_ms(self) -> int:
-        """The latest timestamp that this task has seen; -1 before the first record."""
+        """The highest timestamp that this task has processed, or -1 before the first record."""
         return self._task.stream_time
 
     @property
     def current_system_time_ms(self) -> int:
+        """The task's cached wall-clock time, in milliseconds since the Unix epoch."""
         return self._task.now_ms
 
     @property
     def task_id(self) -> str:
+        """The id of the task, as "<sub-topology>_<partition>"."""
         return self._task.task_id
 
     @property
     def application_id(self) -> str:
+        """The `application.id` setting."""
         return self._task.config.application_id
 
 
 class Processor(Generic[KIn, VIn, KOut, VOut]):
-    """Base class of processors. Each task has an instance of its own."""
+    """The base class of custom processors. Kafka's `Processor`.
+
+    The type parameters are the input key, input value, output key and output value. Each task creates a separate
+    instance, and calls it from one thread.
+    """
 
     context: ProcessorContext[KOut, VOut]
 
     def init(self, context: ProcessorContext[KOut, VOut]) -> None:
-        """Get stores and schedule punctuations. Called once, before the first record."""
+        """Prepare the processor, once, before the first record. Override this to get stores and schedule punctuations.
+
+        Args:
+            context: The processor's context. The default implementation saves it as `self.context`.
+        """
         self.context = context
 
     def process(self, record: Record[KIn, VIn]) -> None:
+        """Process one record. Subclasses must override this, and emit results with `context.forward`.
+
+        Args:
+            record: The input record. An exception goes to `processing.exception.handler`.
+        """
         raise NotImplementedError
 
     def close(self) -> None:
-        """The task ends."""
+        """Release resources when the task closes. Do not close stores here."""
 
 
 class FixedKeyProcessor(Processor[KIn, VIn, KIn, VOut]):
-    """A processor that leaves keys as they are, so that what follows needs no repartition topic."""
+    """A processor that must not change keys, and so causes no repartitioning. Kafka's `FixedKeyProcessor`.
+
+    The type parameters are the key, input value and output value. Forward `record.with_value(...)`. See KIP-820.
+    """
 
 
 class ValueTransformer:
-    """Base of what `KTable.transform_values` runs: like a mapper, with stores and a context. Each task has its own."""
+    """The base class for `KTable.transform_values`. Kafka's `ValueTransformerWithKey`.
+
+    Each task creates separate instances.
+    """
 
     context: Any
 
     def init(self, context: Any) -> None:
-        """Get stores. `context.forward` is not for transformers."""
+        """Prepare the transformer, once, before the first record. Override this to get stores.
+
+        Args:
+            context: A `ProcessorContext` whose `forward` has no effect. The default implementation saves it as
+                `self.context`.
+        """
         self.context = context
 
     def transform(self, key: Any, value: Any) -> Any:
-        """The new value. Also called for deletes, with None."""
+        """Compute a new value. Subclasses must override this.
+
+        Args:
+            key: The key of the row.
+            value: The value of the row, or `None` for a deletion.
+
+        Returns:
+            The new value. `None` deletes the row.
+        """
         raise NotImplementedError
 
     def close(self) -> None:
-        """The task ends."""
+        """Release resources when the task closes."""
 
 
 def context_for(name: str, task: TaskContext) -> ProcessorContext[Any, Any]:
@@ -156,7 +220,7 @@ def context_for(name: str, task: TaskContext) -> ProcessorContext[Any, Any]:
 
 
 class UserNode(Node):
-    """Runs a processor."""
+    """The node that runs a user's processor."""
 
     __slots__ = ("_fixed_key", "_processor", "_supplier", "_targets", "_user_context")
 
@@ -165,10 +229,12 @@ class UserNode(Node):
         self._fixed_key = fixed_key
 
     def link(self, entry_point: Callable[[Node], Process]) -> None:
+        """Also index the children by name, for `ProcessorContext.forward`."""
         super().link(entry_point)
         self._targets = {child.name: entry_point(child) for child in self.children}
 
     def open(self, task: TaskContext) -> None:
+        """Create and initialize the processor."""
         super().open(task)
         self._processor = self._supplier()
         self._user_context: ProcessorContext[Any, Any] = ProcessorContext(
@@ -177,9 +243,11 @@ class UserNode(Node):
         self._processor.init(self._user_context)
 
     def close(self) -> None:
+        """Close the processor."""
         self._processor.close()
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
+        """Pass the record to the processor."""
         task = self.context
         task.timestamp, task.headers = timestamp, headers
         if self._fixed_key:
@@ -188,7 +256,7 @@ class UserNode(Node):
 
 
 class WrappedNode(Node):
-    """Stands in for a node among its parents' children, and passes each record through `processor.wrapper.class`."""
+    """Replaces a node among its parents' children, and passes each record through `processor.wrapper.class`."""
 
     __slots__ = ("_process",)
 
@@ -197,4 +265,5 @@ class WrappedNode(Node):
         self._process = wrapper(node.name, lambda record: node.process(*record))
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
+        """Pass the record to the wrapper."""
         self._process(Record(key, value, timestamp, headers))

@@ -1,6 +1,6 @@
-"""Interactive queries: what may be asked of the stores of a running application, and how it is answered. Pure.
+"""Interactive queries: the query types, their execution on a store, and their encoding between instances.
 
-As Kafka's interactive queries v2. A query of one key is answered by the instance that has it.
+Modeled on Kafka's interactive queries v2 (KIP-796).
 """
 
 from __future__ import annotations
@@ -22,29 +22,40 @@ from ottla.streams.windows import MAX_TIME, Window, Windowed
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Bounded:
     position_bound: Mapping[TopicPartition, int] = field(default_factory=dict, hash=False)
-    """Offsets of input records that the answer must include, or the query fails. Kafka's PositionBound."""
+    """Input offsets that the result must reflect, or else the query fails. Kafka's `PositionBound`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyQuery(_Bounded):
-    """The value of a key. `as_of_ms`: what it was then, in a versioned store."""
+    """Looks up one key in a key-value or versioned store. Kafka's `KeyQuery` and `VersionedKeyQuery`."""
 
     key: Any
     as_of_ms: int | None = None
+    """For a versioned store, return the version that was valid at this time, in milliseconds since the epoch."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RangeQuery(_Bounded):
-    """All keys from `first` to `last`, both included, in the order of their bytes. None: no bound."""
+    """Scans a key range of a key-value or versioned store. Kafka's `RangeQuery` (KIP-805).
+
+    Keys are ordered by their serialized bytes.
+    """
 
     first: Any = None
+    """The inclusive lower bound. `None` means no bound."""
     last: Any = None
+    """The inclusive upper bound. `None` means no bound."""
     reverse: bool = False
+    """Return the rows in descending order."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VersionsQuery(_Bounded):
-    """All versions of a key that were valid between these times, the latest first."""
+    """Lists the versions of a key in a versioned store. Kafka's `MultiVersionedKeyQuery` (KIP-968).
+
+    Returns every version that was valid at some time from `first_ms` to `last_ms`, newest first. Both bounds are
+    inclusive, in milliseconds since the Unix epoch.
+    """
 
     key: Any
     first_ms: int = 0
@@ -53,24 +64,30 @@ class VersionsQuery(_Bounded):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WindowQuery(_Bounded):
-    """Windows that start from `first_ms` to `last_ms`, of one key or of all; of sessions those that end then."""
+    """Scans a window or session store. Kafka's `WindowKeyQuery` and `WindowRangeQuery` (KIP-806).
+
+    Returns the windows that start from `first_ms` to `last_ms`. For sessions, it returns those of `key` that overlap
+    this range or, without a key, those that end in it. Both bounds are inclusive, in milliseconds since the Unix epoch.
+    """
 
     key: Any = None
+    """The key to look up. `None` selects all keys."""
     first_ms: int = 0
     last_ms: int = MAX_TIME
 
 
 class KeyQueryMetadata(NamedTuple):
-    """Where a key is. Hosts are `application.server` addresses; None while the task moves, or if it has no address."""
+    """The instances that host a key, by their `application.server`. Kafka's `KeyQueryMetadata` (KIP-535)."""
 
     active_host: str | None
+    """`None` while the task is migrating, or if its instance has no address."""
     standby_hosts: tuple[str, ...]
     partition: int
 
 
 Query: TypeAlias = KeyQuery | RangeQuery | VersionsQuery | WindowQuery
 Row: TypeAlias = tuple[Any, Any]
-"""Key (with its window, in stores that have them) and value, with its time where the store keeps that."""
+"""A key, with its window if the store has windows, and a value, with its timestamp if the store keeps one."""
 
 KINDS: Final[dict[str, type[Query]]] = {
     "key": KeyQuery,
@@ -81,7 +98,7 @@ KINDS: Final[dict[str, type[Query]]] = {
 
 
 def execute_query(store: Any, query: Query) -> list[Row]:
-    """Look something up in a store. Raises StreamsError for what the store does not have."""
+    """Run a query on a local store. Raises StreamsError if the store does not support it."""
     return list(_rows(store, query))
 
 
@@ -128,6 +145,7 @@ def _text(data: bytes) -> str:
 
 
 def encode_query(store: Any, query: Query) -> bytes:
+    """Encode a query for another instance."""
     fields = {name: getattr(query, name) for name in query.__slots__}
     if query.position_bound:
         fields["position_bound"] = list(query.position_bound.items())
@@ -139,7 +157,7 @@ def encode_query(store: Any, query: Query) -> bytes:
 
 
 def decode_query(store: Any, data: bytes) -> Query:
-    """Raises ValueError, KeyError, TypeError for what is no query."""
+    """Raises ValueError, KeyError or TypeError if the data is not a valid query."""
     fields = json.loads(data)
     kind = KINDS[fields.pop("kind")]
     fields["position_bound"] = {TopicPartition(*p): int(offset) for p, offset in fields.get("position_bound", ())}
@@ -150,6 +168,7 @@ def decode_query(store: Any, data: bytes) -> Query:
 
 
 def encode_rows(store: Any, rows: list[Row]) -> bytes:
+    """Encode the result of a query for another instance."""
     found = []
     for key, value in rows:
         row: dict[str, Any] = {}
@@ -165,6 +184,7 @@ def encode_rows(store: Any, rows: list[Row]) -> bytes:
 
 
 def decode_rows(store: Any, data: bytes) -> list[Row]:
+    """The inverse of `encode_rows`."""
     rows = []
     for row in json.loads(data):
         key = store.key_serde.deserialize(base64.b64decode(row["key"]))

@@ -1,4 +1,4 @@
-"""What flows through a topology: records, changes of tables, and values with their time."""
+"""The values that flow through a topology: records, table changes and timestamped values."""
 
 from __future__ import annotations
 
@@ -14,49 +14,61 @@ NO_HEADERS: Headers = ()
 NO_TIMESTAMP = -1
 
 new_tuple: Final[Any] = tuple.__new__
-"""`new_tuple(Change, (new, old, True))` makes a named tuple without calling Python code, for hot paths."""
+"""`new_tuple(Change, (new, old, True))` creates a named tuple without running Python code, for hot paths."""
 
 
 def checked_timestamp(timestamp: int) -> int:
-    """Raises ValueError for a negative timestamp, which no topic takes."""
+    """Return the timestamp. Raises ValueError if it is negative."""
     if timestamp < 0:
         raise ValueError(f"a timestamp must not be negative, got {timestamp}")
     return timestamp
 
 
 class Record(NamedTuple, Generic[K, V]):
-    """One record, as processors get and forward it. Never changes: the `with_` methods make others."""
+    """An immutable record, as processors receive and forward it. Kafka's `Record`."""
 
     key: K
     value: V
     timestamp: int
-    """Milliseconds since the epoch."""
+    """Milliseconds since the Unix epoch."""
     headers: Headers = NO_HEADERS
+    """`(name, value)` pairs. A value is bytes or `None`."""
 
     def with_key(self, key: K2) -> Record[K2, V]:
+        """Return a copy with a different key."""
         return Record(key, self.value, self.timestamp, self.headers)
 
     def with_value(self, value: V2) -> Record[K, V2]:
+        """Return a copy with a different value."""
         return Record(self.key, value, self.timestamp, self.headers)
 
     def with_timestamp(self, timestamp: int) -> Record[K, V]:
+        """Return a copy with a different timestamp.
+
+        Args:
+            timestamp: Milliseconds since the Unix epoch.
+
+        Raises:
+            ValueError: The timestamp is negative.
+        """
         return Record(self.key, self.value, checked_timestamp(timestamp), self.headers)
 
     def with_headers(self, headers: Headers) -> Record[K, V]:
+        """Return a copy with different headers."""
         return Record(self.key, self.value, self.timestamp, headers)
 
 
 class Change(NamedTuple):
-    """What a table tells those behind it: the new value of a key, and the old one where somebody needs it."""
+    """An update of a table: the new value of a key, and the old value if a downstream node needs it."""
 
     new: Any
     old: Any = None
     is_latest: bool = True
-    """False for a record of a versioned table that came after a newer one of its key."""
+    """False for an out-of-order update of a versioned table."""
 
 
 class ValueAndTimestamp(NamedTuple, Generic[V]):
-    """A value in a timestamped store."""
+    """A stored value and its timestamp, in milliseconds since the Unix epoch. Kafka's `ValueAndTimestamp`."""
 
     value: V
     timestamp: int
@@ -65,15 +77,17 @@ class ValueAndTimestamp(NamedTuple, Generic[V]):
 
 
 class VersionedRecord(NamedTuple, Generic[V]):
-    """A value in a versioned store, valid from `timestamp` until before `valid_to` (None: still the latest)."""
+    """One version of a key in a versioned store. Kafka's `VersionedRecord` (KIP-889)."""
 
     value: V
     timestamp: int
+    """When the version became valid, in milliseconds since the Unix epoch."""
     valid_to: int | None = None
+    """When the next version became valid, or `None` if this is the latest."""
 
 
 class RecordMetadata(NamedTuple):
-    """Where the record that is being processed came from: (None, -1, -1) while time has a callback run."""
+    """The origin of the current input record; `(None, -1, -1)` in a punctuation. Kafka's `RecordMetadata`."""
 
     topic: str | None
     partition: int
@@ -81,7 +95,7 @@ class RecordMetadata(NamedTuple):
 
 
 class InputRecord(NamedTuple):
-    """A record as it was read from a topic."""
+    """A serialized record, without its topic and partition."""
 
     offset: int
     timestamp: int
@@ -91,7 +105,7 @@ class InputRecord(NamedTuple):
 
 
 class SourceRecord:
-    """The record that is being processed, as far as others may ask for it. The native SourceRecord has its fields."""
+    """A serialized input record and its origin. The native class of the same name has the same fields."""
 
     __slots__ = ("headers", "key", "offset", "partition", "timestamp", "topic", "value")
 

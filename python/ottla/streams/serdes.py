@@ -1,6 +1,6 @@
-"""How keys and values become bytes and back. A serde never sees None: null stays null.
+"""Serdes convert keys and values to bytes and back. `None` bypasses them and stays null.
 
-Numbers and windowed keys have the formats of Kafka's serdes, so that Java applications read them.
+Numbers and windowed keys use the formats of Kafka's `Serdes` and `WindowedSerdes`, so Java applications can read them.
 """
 
 from __future__ import annotations
@@ -22,7 +22,15 @@ K = TypeVar("K")
 
 @dataclass(frozen=True, slots=True)
 class Serde(Generic[T]):
-    """Two functions that are each other's opposite. Both raise what they like for what is not theirs."""
+    """A serializer and its matching deserializer. Kafka's `Serde`.
+
+    ```
+    ORDER = Serde[Order](to_bytes, from_bytes)
+    ```
+
+    Neither function is called with `None`. Both may raise any exception for invalid input. A `TypeError` from
+    `serialize` means that the topology has the wrong serde, so it bypasses `production.exception.handler`.
+    """
 
     serialize: Callable[[T], bytes]
     deserialize: Callable[[bytes], T]
@@ -30,7 +38,7 @@ class Serde(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class WindowedSerde(Serde[Windowed[K]]):
-    """Of keys with their windows. `KStream.to` partitions them by the key alone, which `inner` writes."""
+    """A serde for `Windowed` keys. `KStream.to` partitions such keys by the inner key alone."""
 
     inner: Serde[K]
 
@@ -70,14 +78,21 @@ def _to_json(value: Any) -> bytes:
 
 
 BYTES: Final[Serde[bytes]] = Serde(_same, bytes)
+"""Passes bytes through unchanged."""
 STRING: Final[Serde[str]] = Serde(str.encode, bytes.decode)
-"""UTF-8. Takes nothing but `str`."""
+"""UTF-8. Accepts only `str`."""
 SHORT: Final[Serde[int]] = _number("a short", ">h")
+"""A big-endian signed 16-bit integer."""
 INTEGER: Final[Serde[int]] = _number("an integer", ">i")
+"""A big-endian signed 32-bit integer."""
 LONG: Final[Serde[int]] = _number("a long", ">q")
+"""A big-endian signed 64-bit integer."""
 FLOAT: Final[Serde[float]] = _number("a float", ">f")
+"""A big-endian 32-bit IEEE 754 number."""
 DOUBLE: Final[Serde[float]] = _number("a double", ">d")
+"""A big-endian 64-bit IEEE 754 number."""
 JSON: Final[Serde[Any]] = Serde(_to_json, json.loads)
+"""Compact JSON in UTF-8, as the `json` module maps it."""
 
 _START: Final = Struct(">q")
 _END_AND_START: Final = Struct(">qq")
@@ -87,7 +102,15 @@ _MAX: Final = (1 << 63) - 1
 
 
 def time_windowed(inner: Serde[K], size_ms: int) -> Serde[Windowed[K]]:
-    """Keys of hopping, tumbling and sliding windows: the key, then the start of its window (8 bytes)."""
+    """Create a serde for keys of time windows. Kafka's `WindowedSerdes.timeWindowedSerdeFrom`.
+
+    Args:
+        inner: The serde of the key without its window.
+        size_ms: The window size in milliseconds, from which the window's end is computed.
+
+    Returns:
+        A serde that writes the key, followed by the window's start (8 bytes).
+    """
 
     def serialize(key: Windowed[K]) -> bytes:
         if not isinstance(key, Windowed):
@@ -102,7 +125,14 @@ def time_windowed(inner: Serde[K], size_ms: int) -> Serde[Windowed[K]]:
 
 
 def session_windowed(inner: Serde[K]) -> Serde[Windowed[K]]:
-    """Keys of sessions: the key, then the end and the start of its session (8 bytes each)."""
+    """Create a serde for keys of session windows. Kafka's `WindowedSerdes.sessionWindowedSerdeFrom`.
+
+    Args:
+        inner: The serde of the key without its window.
+
+    Returns:
+        A serde that writes the key, followed by the session's end and start (8 bytes each).
+    """
 
     def serialize(key: Windowed[K]) -> bytes:
         if not isinstance(key, Windowed):
@@ -117,9 +147,14 @@ def session_windowed(inner: Serde[K]) -> Serde[Windowed[K]]:
 
 
 def changed(inner: Serde[Any]) -> Serde[Change]:
-    """Changes of a table, between its old and its new group, in the format of Kafka's ChangedSerializer.
+    """Create a serde for the repartition topic of a grouped table. Kafka's `ChangedSerializer`.
 
-    The values come first; with two of them a varint says how long the new one is. The last byte says which they are.
+    Args:
+        inner: The serde of the values.
+
+    Returns:
+        A serde that writes the new value and the old one, followed by a byte that says which are present. If both are,
+        a varint with the length of the new value comes first.
     """
 
     def serialize(change: Change) -> bytes:
@@ -147,8 +182,8 @@ def changed(inner: Serde[Any]) -> Serde[Change]:
             return Change(inner.deserialize(body), None, is_latest)
         if kind != _BOTH:
             raise SerializationError(f"a change of kind 0 to 5 expected, got {data[-1]}")
-        start = next(place for place, byte in enumerate(body, 1) if byte < 0x80)
-        end = start + (sum((byte & 0x7F) << 7 * place for place, byte in enumerate(body[:start])) >> 1)
+        start = next(position for position, byte in enumerate(body, 1) if byte < 0x80)
+        end = start + (sum((byte & 0x7F) << 7 * position for position, byte in enumerate(body[:start])) >> 1)
         return Change(inner.deserialize(body[start:end]), inner.deserialize(body[end:]), is_latest)
 
     return Serde(serialize, deserialize)

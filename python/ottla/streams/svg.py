@@ -1,4 +1,4 @@
-"""A topology as a picture: topics at the left, then nodes in the order in which records pass them. Pure."""
+"""Renders a topology as an SVG diagram, in which records flow from left to right."""
 
 from __future__ import annotations
 
@@ -26,13 +26,15 @@ font-family="sans-serif" font-size="11">
 
 
 class Box(NamedTuple):
+    """One labeled box of the diagram."""
+
     kind: str
-    """topic, node or store."""
+    """One of topic, node and store."""
     name: str
 
 
 def boxes(topology: Topology) -> tuple[list[Box], list[tuple[Box, Box]]]:
-    """What is drawn, and the arrows between."""
+    """The boxes to draw, and the arrows between them."""
     found: dict[Box, None] = {}
     arrows: list[tuple[Box, Box]] = []
 
@@ -50,7 +52,7 @@ def boxes(topology: Topology) -> tuple[list[Box], list[tuple[Box, Box]]]:
             for topic in spec.topics or ((spec.pattern.pattern,) if spec.pattern else ()):
                 add(Box("topic", topic), node)
         elif isinstance(spec, SinkSpec):
-            add(node, Box("topic", spec.topic if isinstance(spec.topic, str) else "as a function says"))
+            add(node, Box("topic", spec.topic if isinstance(spec.topic, str) else "chosen per record"))
         else:
             for store in spec.stores:
                 add(node, Box("store", store))
@@ -58,7 +60,7 @@ def boxes(topology: Topology) -> tuple[list[Box], list[tuple[Box, Box]]]:
 
 
 def _columns(nodes: list[Box], arrows: list[tuple[Box, Box]]) -> dict[Box, int]:
-    """Each box right of all that lead to it, as far as there is no circle."""
+    """Place each box to the right of its predecessors, except within cycles."""
     columns = dict.fromkeys(nodes, 0)
     for _ in range(len(nodes)):
         moved = False
@@ -72,26 +74,26 @@ def _columns(nodes: list[Box], arrows: list[tuple[Box, Box]]) -> dict[Box, int]:
 
 
 def to_svg(topology: Topology) -> str:
-    """The picture as SVG. Hover over a box for its whole name."""
+    """The diagram as an SVG document. A tooltip shows the full name of each box."""
     nodes, arrows = boxes(topology)
     columns = _columns(nodes, arrows)
     rows: dict[int, int] = {}
-    places: dict[Box, tuple[int, int]] = {}
+    positions: dict[Box, tuple[int, int]] = {}
     for box in sorted(nodes, key=lambda box: columns[box]):
-        before = [places[start][1] for start, end in arrows if end == box and start in places]
+        before = [positions[start][1] for start, end in arrows if end == box and start in positions]
         y = max(rows.get(columns[box], _MARGIN), min(before, default=_MARGIN))
         rows[columns[box]] = y + _HEIGHT + _GAP_Y
-        places[box] = _MARGIN + columns[box] * (_WIDTH + _GAP_X), y
-    width = max((x for x, _ in places.values()), default=0) + _WIDTH + _MARGIN
-    height = max((y for _, y in places.values()), default=0) + _HEIGHT + _MARGIN
+        positions[box] = _MARGIN + columns[box] * (_WIDTH + _GAP_X), y
+    width = max((x for x, _ in positions.values()), default=0) + _WIDTH + _MARGIN
+    height = max((y for _, y in positions.values()), default=0) + _HEIGHT + _MARGIN
     parts = [_HEAD.format(width=width, height=height)]
     for start, end in arrows:
-        (x1, y1), (x2, y2) = places[start], places[end]
+        (x1, y1), (x2, y2) = positions[start], positions[end]
         x1, y1, y2 = x1 + _WIDTH, y1 + _HEIGHT // 2, y2 + _HEIGHT // 2
         bend = max(_GAP_X // 2, abs(x2 - x1) // 2)
         curve = f"M{x1} {y1}C{x1 + bend} {y1} {x2 - bend} {y2} {x2} {y2}"
         parts.append(f'<path d="{curve}" fill="none" stroke="#555" marker-end="url(#end)"/>\n')
-    for box, (x, y) in places.items():
+    for box, (x, y) in positions.items():
         label = box.name if len(box.name) <= _LABEL_MAX else f"{box.name[: _LABEL_MAX - 1]}…"
         radius = {"topic": 16, "node": 4, "store": 0}[box.kind]
         parts.append(

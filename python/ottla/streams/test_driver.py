@@ -1,7 +1,4 @@
-"""Runs a topology in a test, without a broker: records go in, results come out, and time is what the test says.
-
-As Kafka's TopologyTestDriver: every topic has one partition, and each record is followed by a commit.
-"""
+"""Runs a topology in a test, synchronously and without a broker."""
 
 from __future__ import annotations
 
@@ -28,9 +25,12 @@ S = TypeVar("S")
 
 
 class TestInputTopic(Generic[K, V]):
-    """Writes records to an input topic. Made by `TopologyTestDriver.create_input_topic`."""
+    """Writes records to an input topic of a test. Kafka's `TestInputTopic` (KIP-470).
 
-    __test__ = False  # to pytest
+    Create one with `TopologyTestDriver.create_input_topic`.
+    """
+
+    __test__ = False  # keeps pytest from collecting the class
 
     def __init__(
         self, driver: TopologyTestDriver, topic: str, serdes: tuple[Serde[K], Serde[V]], start_ms: int, advance_ms: int
@@ -44,12 +44,19 @@ class TestInputTopic(Generic[K, V]):
     def pipe_input(
         self, key: K | None, value: V | None, timestamp: int | None = None, headers: Headers = NO_HEADERS
     ) -> None:
-        """Write a record, and process all that follows from it.
+        """Write a record, and process it and all its results before returning.
 
         Args:
-            timestamp: In milliseconds. By default the topic's own time, which `auto_advance_ms` moves on with each
-                record.
-        Raises: StreamsError, as the application would.
+            key: The key, before serialization.
+            value: The value, before serialization.
+            timestamp: Milliseconds since the Unix epoch. Defaults to this topic's clock, which then advances by
+                `auto_advance_ms`.
+            headers: `(name, value)` pairs.
+
+        Raises:
+            StreamsError: Processing failed, as it would in the application.
+            UnknownTopicError: No source reads this topic.
+            ValueError: The timestamp is negative.
         """
         if timestamp is None:
             timestamp = self._now_ms
@@ -59,23 +66,35 @@ class TestInputTopic(Generic[K, V]):
         self._driver.pipe_record(self._topic, key_data, value_data, checked_timestamp(timestamp), headers)
 
     def pipe_record(self, record: Record[K, V]) -> None:
+        """Like `pipe_input`, with the key, value, timestamp and headers of a `Record`."""
         self.pipe_input(*record)
 
     def pipe_key_value_list(self, records: Iterable[tuple[K, V]]) -> None:
+        """Call `pipe_input` for each `(key, value)` pair."""
         for key, value in records:
             self.pipe_input(key, value)
 
     def advance_time(self, advance_ms: int) -> None:
-        """Move the topic's own time on."""
+        """Advance this topic's clock, which supplies default timestamps. The wall clock is unaffected.
+
+        Args:
+            advance_ms: The amount, in milliseconds.
+
+        Raises:
+            ValueError: `advance_ms` is negative.
+        """
         if advance_ms < 0:
             raise ValueError(f"advance_ms must not be negative, got {advance_ms}")
         self._now_ms += advance_ms
 
 
 class TestOutputTopic(Generic[K, V]):
-    """Reads what was written to a topic. Made by `TopologyTestDriver.create_output_topic`."""
+    """Reads the records that a test's topology wrote to a topic. Kafka's `TestOutputTopic` (KIP-470).
 
-    __test__ = False  # to pytest
+    Create one with `TopologyTestDriver.create_output_topic`. Every `read_` method consumes the records that it returns.
+    """
+
+    __test__ = False  # keeps pytest from collecting the class
 
     def __init__(self, records: deque[OutputRecord], topic: str, serdes: tuple[Serde[K], Serde[V]]) -> None:
         self._records = records
@@ -83,49 +102,78 @@ class TestOutputTopic(Generic[K, V]):
         self._key, self._value = serdes
 
     def read_record(self) -> Record[K, V]:
-        """The next record. Raises UnknownTopicError if there is none."""
+        """Read the next record.
+
+        Raises:
+            UnknownTopicError: There are no more records.
+        """
         if not self._records:
-            raise UnknownTopicError(f"nothing more was written to topic {self._topic}")
+            raise UnknownTopicError(f"topic {self._topic} has no more records")
         raw = self._records.popleft()
         key: Any = None if raw.key is None else self._key.deserialize(raw.key)
         value: Any = None if raw.value is None else self._value.deserialize(raw.value)
         return Record(key, value, raw.timestamp, raw.headers)
 
     def read_value(self) -> V:
+        """Read the value of the next record.
+
+        Raises:
+            UnknownTopicError: There are no more records.
+        """
         return self.read_record().value
 
     def read_key_value(self) -> tuple[K, V]:
+        """Read the next record as `(key, value)`.
+
+        Raises:
+            UnknownTopicError: There are no more records.
+        """
         record = self.read_record()
         return record.key, record.value
 
     def read_records_to_list(self) -> list[Record[K, V]]:
-        """All that is left."""
+        """Read all remaining records, oldest first."""
         return [self.read_record() for _ in range(len(self._records))]
 
     def read_key_values_to_list(self) -> list[tuple[K, V]]:
+        """Read all remaining records as `(key, value)` pairs, oldest first."""
         return [(record.key, record.value) for record in self.read_records_to_list()]
 
     def read_key_values_to_map(self) -> dict[K, V]:
-        """The last value of each key, of all that is left."""
+        """Read all remaining records, and return the last value of each key."""
         return dict(self.read_key_values_to_list())
 
     def read_values_to_list(self) -> list[V]:
+        """Read the values of all remaining records, oldest first."""
         return [record.value for record in self.read_records_to_list()]
 
     def is_empty(self) -> bool:
+        """Return whether all records have been read."""
         return not self._records
 
     def get_queue_size(self) -> int:
+        """Return the number of unread records."""
         return len(self._records)
 
 
 class TopologyTestDriver:
-    """Runs one instance of a topology. Also a context manager, which closes it.
+    """Runs a topology synchronously, without a broker. Kafka's `TopologyTestDriver`.
+
+    Every topic has one partition, stores are in memory, and each record is followed by a commit. Use the driver as a
+    context manager, or call `close`.
 
     Args:
-        config: As for the application, by Kafka's dotted names or parsed.
-        initial_wall_clock_time_ms: Where its clock begins. It moves with `advance_wall_clock_time` only.
-        kafka_exact: Do as Kafka Streams 4.3 does where that loses results: see "Differences" in docs/streams.md.
+        topology: The topology to test.
+        config: Settings by their Kafka names, or a `StreamsConfig`. Settings of the runtime and the clients are
+            ignored.
+        initial_wall_clock_time_ms: The initial wall-clock time, in milliseconds since the Unix epoch. Only
+            `advance_wall_clock_time` changes it.
+        kafka_exact: Reproduce Kafka Streams 4.3 even where it loses results. See "Differences from Kafka Streams" in
+            docs/streams.md.
+
+    Raises:
+        ValueError: A setting has an invalid value.
+        StreamsError: A processor failed to initialize.
     """
 
     def __init__(
@@ -170,18 +218,39 @@ class TopologyTestDriver:
         start_timestamp_ms: int | None = None,
         auto_advance_ms: int = 0,
     ) -> TestInputTopic[K, V]:
-        """A topic to write to. Serdes that are not given are the application's defaults, here and below."""
+        """Create a writer for an input topic. Kafka's `TopologyTestDriver.createInputTopic`.
+
+        Args:
+            topic: The topic name.
+            key_serde: The serde for keys. Defaults to `default.key.serde`.
+            value_serde: The serde for values. Defaults to `default.value.serde`.
+            start_timestamp_ms: The first default timestamp, in milliseconds since the Unix epoch. Defaults to the
+                driver's wall-clock time.
+            auto_advance_ms: How much the default timestamp advances after each record that uses it.
+
+        Returns:
+            The writer.
+        """
         start_ms = self._now_ms if start_timestamp_ms is None else start_timestamp_ms
         return TestInputTopic(self, topic, self._serdes(key_serde, value_serde), start_ms, auto_advance_ms)
 
     def create_output_topic(
         self, topic: str, key_serde: Serde[K] | None = None, value_serde: Serde[V] | None = None
     ) -> TestOutputTopic[K, V]:
-        """A topic to read from. Each record comes out once, whoever reads it."""
+        """Create a reader for an output or internal topic. Kafka's `TopologyTestDriver.createOutputTopic`.
+
+        Args:
+            topic: The topic name.
+            key_serde: The serde for keys. Defaults to `default.key.serde`.
+            value_serde: The serde for values. Defaults to `default.value.serde`.
+
+        Returns:
+            The reader. All readers of a topic share one queue, so each record is read once.
+        """
         return TestOutputTopic(self._records_of(topic), topic, self._serdes(key_serde, value_serde))
 
     def produced_topic_names(self) -> set[str]:
-        """Topics that something was written to, those of the application's own included."""
+        """Return the names of all topics that were written to, including repartition and changelog topics."""
         return set(self._written)
 
     def _serdes(self, key: Serde[Any] | None, value: Serde[Any] | None) -> tuple[Serde[Any], Serde[Any]]:
@@ -193,12 +262,32 @@ class TopologyTestDriver:
     # ---- time and records ----
 
     def pipe_record(self, topic: str, key: bytes | None, value: bytes | None, timestamp: int, headers: Headers) -> None:
-        """Write a record's bytes. Raises UnknownTopicError if no source reads the topic."""
-        if not self._feed(topic, key, value, timestamp, headers, then_work=True):
-            raise UnknownTopicError(f"topic {topic} is no input of this topology")
+        """Write a serialized record, and process it and all its results before returning.
+
+        Args:
+            topic: The topic name.
+            key: The serialized key.
+            value: The serialized value.
+            timestamp: Milliseconds since the Unix epoch.
+            headers: `(name, value)` pairs.
+
+        Raises:
+            UnknownTopicError: No source reads the topic.
+            StreamsError: Processing failed.
+        """
+        if not self._feed(topic, key, value, timestamp, headers, process_now=True):
+            raise UnknownTopicError(f"topic {topic} is not an input of this topology")
 
     def advance_wall_clock_time(self, advance_ms: int) -> None:
-        """Move the clock, and have done what was scheduled for that time."""
+        """Advance the wall clock, and run the wall-clock punctuations that are due.
+
+        Args:
+            advance_ms: The amount, in milliseconds.
+
+        Raises:
+            ValueError: `advance_ms` is negative.
+            StreamsError: A punctuation or its results failed.
+        """
         if advance_ms < 0:
             raise ValueError(f"advance_ms must not be negative, got {advance_ms}")
         self._now_ms += advance_ms
@@ -215,7 +304,7 @@ class TopologyTestDriver:
         timestamp: int,
         headers: Headers,
         *,
-        then_work: bool = False,
+        process_now: bool = False,
     ) -> bool:
         record = InputRecord(self._offsets.get(topic, 0), timestamp, key, value, headers)
         found = False
@@ -224,7 +313,7 @@ class TopologyTestDriver:
             self._offsets[topic] = record.offset + 1
             found = True
             self._task.inputs.add_records(queue, [record])
-            if then_work:
+            if process_now:
                 self._work()
         if self._global is not None and topic in self._global.inputs.queues:
             self._offsets[topic] = record.offset + 1
@@ -253,27 +342,34 @@ class TopologyTestDriver:
     # ---- stores ----
 
     def get_all_state_stores(self) -> dict[str, Any]:
-        """All stores by their names, global ones included."""
+        """Return all stores by name, including global stores."""
         return self._task.state.stores | (self._global.state.stores if self._global is not None else {})
 
     def get_state_store(self, name: str) -> Any:
-        """A store, or None. The methods below also check its kind."""
+        """Return the store with this name, of any kind, or `None` if there is none."""
         return self.get_all_state_stores().get(name)
 
     def get_key_value_store(self, name: str) -> KeyValueStore[Any, Any] | None:
+        """Return the plain key-value store with this name, or `None` if it is missing or of another kind."""
         return self._store(name, KeyValueStore)
 
     def get_timestamped_key_value_store(self, name: str) -> TimestampedKeyValueStore[Any, Any] | None:
-        """The store of a table."""
+        """Return the timestamped store with this name, or `None` if it is missing or of another kind.
+
+        Tables without windows or versions use this kind of store.
+        """
         return self._store(name, TimestampedKeyValueStore)
 
     def get_versioned_key_value_store(self, name: str) -> VersionedKeyValueStore[Any, Any] | None:
+        """Return the versioned store with this name, or `None` if it is missing or of another kind."""
         return self._store(name, VersionedKeyValueStore)
 
     def get_window_store(self, name: str) -> WindowStore[Any, Any] | None:
+        """Return the window store with this name, or `None` if it is missing or of another kind."""
         return self._store(name, WindowStore)
 
     def get_session_store(self, name: str) -> SessionStore[Any, Any] | None:
+        """Return the session store with this name, or `None` if it is missing or of another kind."""
         return self._store(name, SessionStore)
 
     def _store(self, name: str, kind: type[S]) -> S | None:
@@ -281,7 +377,11 @@ class TopologyTestDriver:
         return store if isinstance(store, kind) else None
 
     def close(self) -> None:
-        """End the processors."""
+        """Close the processors and stores.
+
+        Raises:
+            StreamsError: A processor failed to close.
+        """
         self._task.close()
         if self._global is not None:
             self._global.close()

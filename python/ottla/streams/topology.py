@@ -1,8 +1,6 @@
-"""What runs: nodes and how they are joined, stores, topics. Made by hand (the Processor API) or by
-`StreamsBuilder.build()`.
+"""The description of an application: its nodes, stores and topics. Each `Task` instantiates a part of it.
 
-Source: Kafka's Topology and InternalTopologyBuilder. Nothing here runs: a `Task` makes nodes and stores of its own
-    from it.
+Source: Kafka's Topology and InternalTopologyBuilder.
 """
 
 from __future__ import annotations
@@ -37,18 +35,19 @@ _REPARTITION: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "segmen
 
 @dataclass(frozen=True, slots=True)
 class InternalTopic:
-    """A topic that the application makes for itself."""
+    """A repartition or changelog topic, which the application creates."""
 
     name: str
     config: dict[str, str]
     partitions: int | None = None
-    """None: as many as the topics that it belongs to."""
+    """`None` derives the partition count from related topics."""
 
 
 class Topology:
-    """Nodes, stores and topics, under names that must be unique.
+    """A graph of sources, processors and sinks, with their stores. Kafka's `Topology`.
 
-    All methods raise TopologyError for what does not fit.
+    Get one from `StreamsBuilder.build`, or assemble one with the Processor API: `add_source`, `add_processor`,
+    `add_state_store` and `add_sink`. Add parents before their children. Node names must be unique.
     """
 
     def __init__(self) -> None:
@@ -56,11 +55,11 @@ class Topology:
         self.stores: dict[str, StoreBuilder] = {}
         self.global_stores: dict[str, StoreBuilder] = {}
         self.global_topics: dict[str, str] = {}
-        """Topic -> store."""
+        """Topic -> the global store that it fills."""
         self.changelogs: dict[str, str] = {}
-        """Store -> the source topic that is its changelog too."""
+        """Store -> the source topic that also serves as its changelog."""
         self.copartitioned: list[set[str]] = []
-        """Sources whose topics need the same number of partitions."""
+        """Groups of sources whose topics must have equal partition counts."""
         self._internal_topics: dict[str, int | None] = {}
         self._groups: dict[str, str] = {}
 
@@ -76,7 +75,24 @@ class Topology:
         timestamp_extractor: TimestampExtractor | None = None,
         offset_reset: OffsetReset | None = None,
     ) -> Topology:
-        """Read topics, or all that match `pattern`."""
+        """Add a node that reads topics. Kafka's `Topology.addSource`.
+
+        Args:
+            name: The name of the node.
+            *topics: The topic names. Give either these or `pattern`.
+            pattern: A regular expression. Every topic whose whole name matches is read.
+            key_serde: The serde for keys. Defaults to `default.key.serde`.
+            value_serde: The serde for values. Defaults to `default.value.serde`.
+            timestamp_extractor: Determines the timestamp of each record. Defaults to `default.timestamp.extractor`.
+            offset_reset: Where to start without a committed offset. Defaults to `auto.offset.reset`.
+
+        Returns:
+            This topology, for chaining.
+
+        Raises:
+            TopologyError: The name is taken, another source reads one of the topics, or not exactly one of `topics` and
+                `pattern` is given.
+        """
         if bool(topics) == (pattern is not None):
             raise TopologyError(f"source {name} needs topics or a pattern", node=name)
         compiled = re.compile(pattern) if isinstance(pattern, str) else pattern
@@ -100,9 +116,19 @@ class Topology:
         return self
 
     def add_processor(self, name: str, supplier: ProcessorSupplier, *parents: str) -> Topology:
-        """Run a processor, which `supplier` makes for each task.
+        """Add a node that runs a custom processor. Kafka's `Topology.addProcessor`.
 
-        A `FixedKeyProcessor` class is kept from changing keys.
+        Args:
+            name: The name of the node.
+            supplier: Creates a processor for each task. If it is a `FixedKeyProcessor` subclass, changing a key is an
+                error.
+            *parents: The names of the nodes whose output it receives.
+
+        Returns:
+            This topology, for chaining.
+
+        Raises:
+            TopologyError: The name is taken, there is no parent, or a parent is unknown or a sink.
         """
         fixed_key = isinstance(supplier, type) and issubclass(supplier, FixedKeyProcessor)
         return self.add_node(name, UserNode(supplier, fixed_key=fixed_key), parents)
@@ -116,7 +142,23 @@ class Topology:
         value_serde: Serde[Any] | None = None,
         partitioner: Partitioner | None = None,
     ) -> Topology:
-        """Write to a topic, or to the one that a function of key, value and metadata says."""
+        """Add a node that writes to a topic. Kafka's `Topology.addSink`.
+
+        Args:
+            name: The name of the node.
+            topic: The topic name, or a function `(key, value, metadata)` that returns it for each record.
+            *parents: The names of the nodes whose output it writes.
+            key_serde: The serde for keys. Defaults to `default.key.serde`.
+            value_serde: The serde for values. Defaults to `default.value.serde`.
+            partitioner: Called as `partitioner(topic, key, value, partition_count)`. Returns the partitions to write
+                to, or `None` to use the hash of the key.
+
+        Returns:
+            This topology, for chaining.
+
+        Raises:
+            TopologyError: The name is taken, there is no parent, or a parent is unknown or a sink.
+        """
         self._add(
             SinkSpec(
                 name=name,
@@ -130,7 +172,18 @@ class Topology:
         return self
 
     def add_state_store(self, store: StoreBuilder, *processors: str) -> Topology:
-        """Add a store, and connect it to processors."""
+        """Add a store, and connect it to processors. Kafka's `Topology.addStateStore`.
+
+        Args:
+            store: A builder from `ottla.streams.stores`.
+            *processors: The names of the processors that may use the store.
+
+        Returns:
+            This topology, for chaining.
+
+        Raises:
+            TopologyError: Another store has the same name, or a processor is unknown.
+        """
         if self.stores.get(store.name, store) is not store:
             raise TopologyError(f"there is another store {store.name}")
         if store.name in self.global_stores:
@@ -149,7 +202,22 @@ class Topology:
         supplier: ProcessorSupplier,
         **source_options: Any,
     ) -> Topology:
-        """Add a store that every instance has whole, kept up by a processor that reads `topic`."""
+        """Add a store that every instance fills from a whole topic. Kafka's `Topology.addGlobalStore`.
+
+        Args:
+            store: A builder from `ottla.streams.stores`. Every processor can read the store without connecting it.
+            source_name: The name of the new source node.
+            topic: The topic to read.
+            processor_name: The name of the new processor node.
+            supplier: Creates the processor that writes the topic's records to the store.
+            **source_options: `key_serde`, `value_serde` and `timestamp_extractor`, as for `add_source`.
+
+        Returns:
+            This topology, for chaining.
+
+        Raises:
+            TopologyError: A name is taken, or another source reads the topic.
+        """
         return self.add_global_node(store, source_name, topic, processor_name, UserNode(supplier), **source_options)
 
     def add_read_only_state_store(
@@ -161,7 +229,22 @@ class Topology:
         supplier: ProcessorSupplier,
         **source_options: Any,
     ) -> Topology:
-        """Add a store whose changelog is an input topic: a processor fills it, others read it."""
+        """Add a store whose changelog is an input topic. Kafka's `Topology.addReadOnlyStateStore` (KIP-813).
+
+        Args:
+            store: A builder from `ottla.streams.stores`. Its `logging` is turned off.
+            source_name: The name of the new source node.
+            topic: The topic to read, and to restore from.
+            processor_name: The name of the new processor node.
+            supplier: Creates the processor that writes the topic's records to the store.
+            **source_options: The keyword arguments of `add_source`.
+
+        Returns:
+            This topology, for chaining.
+
+        Raises:
+            TopologyError: A name is taken, or another source reads the topic.
+        """
         store.logging = False
         self.add_source(source_name, topic, **source_options)
         self.add_processor(processor_name, supplier, source_name)
@@ -170,6 +253,18 @@ class Topology:
         return self
 
     def connect_processor_and_state_stores(self, processor: str, *stores: str) -> Topology:
+        """Let a processor use stores. Kafka's `Topology.connectProcessorAndStateStores`.
+
+        Args:
+            processor: The name of the processor.
+            *stores: The names of stores that were added before.
+
+        Returns:
+            This topology, for chaining.
+
+        Raises:
+            TopologyError: The processor or a store is unknown, a store is global, or no store is given.
+        """
         if not stores:
             raise TopologyError(f"no stores given for {processor}", node=processor)
         for store in stores:
@@ -177,7 +272,7 @@ class Topology:
         return self
 
     def describe(self) -> str:
-        """The topology as text, in Kafka's words."""
+        """Return the topology as text, in the exact format of Kafka's `Topology.describe`."""
         return describe(self.nodes, [(names, self.is_global(names)) for names in self.subtopologies()])
 
     # ---- for the DSL ----
@@ -185,6 +280,7 @@ class Topology:
     def add_node(
         self, name: str, prototype: Node, parents: Iterable[str], stores: Iterable[StoreBuilder] = ()
     ) -> Topology:
+        """Like `add_processor`, for an operator of the DSL and its stores. For internal use."""
         self._add(ProcessorSpec(name=name, prototype=prototype, parents=self._known(name, tuple(parents))))
         for store in stores:
             self.add_state_store(store, name)
@@ -199,6 +295,7 @@ class Topology:
         prototype: Node,
         **source_options: Any,
     ) -> Topology:
+        """Like `add_global_store`, for an operator of the DSL. For internal use."""
         self._check_topic(topic)
         if source_name == processor_name:
             raise TopologyError(
@@ -214,7 +311,7 @@ class Topology:
         return self
 
     def add_internal_topic(self, topic: str, partitions: int | None = None) -> None:
-        """A repartition topic. Its name gets the application's id in front."""
+        """Mark a topic as a repartition topic, whose name is prefixed with `application.id`. For internal use."""
         self._internal_topics[topic] = partitions
 
     def _add(self, spec: NodeSpec) -> None:
@@ -223,7 +320,7 @@ class Topology:
         self.nodes[spec.name] = spec
         self._groups[spec.name] = spec.name
         for parent in spec.parents:
-            self._unite(spec.name, parent)
+            self._union(spec.name, parent)
 
     def _known(self, name: str, parents: tuple[str, ...]) -> tuple[str, ...]:
         if not parents:
@@ -245,7 +342,7 @@ class Topology:
     def _connect(self, processor: str, store: str) -> None:
         if store in self.global_stores:
             raise TopologyError(
-                f"{store} is a global store: all processors have it without being connected", node=processor
+                f"{store} is a global store: every processor can read it without connecting it", node=processor
             )
         if store not in self.stores:
             raise TopologyError(f"there is no store {store} yet", node=processor)
@@ -253,30 +350,31 @@ class Topology:
         if spec is None:
             raise TopologyError(f"there is no processor {processor} yet", node=processor)
         if not isinstance(spec, ProcessorSpec):
-            raise TopologyError(f"{processor} is no processor: it can have no store", node=processor)
+            raise TopologyError(f"{processor} is not a processor, so it cannot have a store", node=processor)
         for user in self.users_of(store):
-            self._unite(user, processor)
+            self._union(user, processor)
             break
         if store not in spec.stores:
             spec.stores.append(store)
 
-    # ---- what there is ----
+    # ---- inspection ----
 
     def source_topics(self) -> list[str]:
+        """Return the topics that sources name, including repartition topics (without their prefix) but not patterns."""
         return [topic for spec in self.nodes.values() if isinstance(spec, SourceSpec) for topic in spec.topics]
 
     def repartition_topics(self) -> dict[str, int | None]:
-        """Topics that the application writes to itself, and how many partitions they were given."""
+        """Return the repartition topics (without their prefix), each with its explicit partition count or `None`."""
         return dict(self._internal_topics)
 
     def users_of(self, store: str) -> list[str]:
-        """The processors that a store is connected to."""
+        """Return the names of the processors that a store is connected to."""
         return [spec.name for spec in self.nodes.values() if isinstance(spec, ProcessorSpec) and store in spec.stores]
 
     def subtopologies(self) -> list[list[str]]:
-        """The names of the nodes that share tasks, in the order of their ids.
+        """Return the node names of each sub-topology, indexed by its id.
 
-        Global stores have one each, without tasks.
+        Each global store has a sub-topology, for which no tasks are created.
         """
         groups: dict[str, list[str]] = {}
         for name in self.nodes:
@@ -284,24 +382,24 @@ class Topology:
         return list(groups.values())
 
     def is_global(self, nodes: Iterable[str]) -> bool:
-        """Whether these nodes keep a global store up."""
+        """Return whether the named nodes maintain a global store."""
         specs = (self.nodes[name] for name in nodes)
         return any(
             isinstance(spec, SourceSpec) and any(topic in self.global_topics for topic in spec.topics) for spec in specs
         )
 
     def full_topic_name(self, topic: str, application_id: str) -> str:
-        """The name that the topic has in the cluster."""
+        """Return the name of a topic in the cluster: repartition topics are prefixed with `application_id`."""
         return f"{application_id}-{topic}" if topic in self._internal_topics else topic
 
     def changelog_topic(self, store: str, application_id: str) -> str | None:
-        """The topic that the store is restored from, if there is one."""
+        """Return the topic from which a store is restored, or `None` if its logging is off."""
         if store in self.changelogs:
             return self.changelogs[store]
         return f"{application_id}-{store}-changelog" if self.stores[store].logging else None
 
     def internal_topics(self, config: StreamsConfig) -> list[InternalTopic]:
-        """The topics that must be there before the application starts, by name."""
+        """Return the repartition and changelog topics that the application needs, sorted by name."""
         topics = [
             InternalTopic(self.full_topic_name(topic, config.application_id), dict(_REPARTITION), partitions)
             for topic, partitions in self._internal_topics.items()
@@ -320,5 +418,5 @@ class Topology:
             name = self._groups[name]
         return name
 
-    def _unite(self, one: str, other: str) -> None:
+    def _union(self, one: str, other: str) -> None:
         self._groups[self._root(one)] = self._root(other)

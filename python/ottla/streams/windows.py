@@ -1,8 +1,4 @@
-"""Windows of time: which there are for a record, and until when they take late ones.
-
-Source: Kafka's TimeWindows, SlidingWindows, SessionWindows, UnlimitedWindows and JoinWindows. All times in
-    milliseconds.
-"""
+"""Window specifications for aggregations and joins. All times are in milliseconds."""
 
 from __future__ import annotations
 
@@ -15,14 +11,18 @@ MAX_TIME: Final = (1 << 63) - 1
 
 
 class Window(NamedTuple):
-    """`end` is exclusive for hopping and tumbling windows, inclusive for sliding ones and sessions."""
+    """The bounds of a window, in milliseconds since the Unix epoch. Kafka's `Window`.
+
+    `end` is exclusive for tumbling and hopping windows, and inclusive for sliding windows and sessions. For
+    `CountWindows`, the bounds are record numbers.
+    """
 
     start: int
     end: int
 
 
 class Windowed(NamedTuple, Generic[K]):
-    """The key of a windowed table: a key in one window."""
+    """The key of a windowed table: a record key and a window. Kafka's `Windowed`."""
 
     key: K
     window: Window
@@ -30,13 +30,20 @@ class Windowed(NamedTuple, Generic[K]):
 
 @dataclass(frozen=True, slots=True)
 class TimeWindows:
-    """Hopping windows: a new one begins every `advance_ms`. They are tumbling ones if that is their size."""
+    """Tumbling or hopping windows of a fixed size, aligned to the Unix epoch. Kafka's `TimeWindows`.
+
+    Args:
+        size_ms: The length of a window, in milliseconds.
+        advance_ms: The distance between window starts. Defaults to `size_ms`, which gives tumbling windows.
+        grace_ms: How long a window accepts out-of-order records after its end, in milliseconds of stream time.
+
+    Raises:
+        ValueError: `size_ms` is not positive, `advance_ms` is not between 1 and `size_ms`, or `grace_ms` is negative.
+    """
 
     size_ms: int
     advance_ms: int | None = None
-    """As `size_ms` unless given."""
     grace_ms: int = 0
-    """How long after its end a window takes late records."""
 
     def __post_init__(self) -> None:
         if self.size_ms <= 0:
@@ -48,7 +55,7 @@ class TimeWindows:
         _check_grace(self.grace_ms)
 
     def windows_for(self, timestamp: int) -> list[Window]:
-        """The windows that a record of this time belongs to, the earliest first."""
+        """Return the windows that contain a timestamp, earliest first. Kafka's `Windows.windowsFor`."""
         size, advance = self.size_ms, self.advance_ms
         assert advance is not None
         first = max(0, timestamp - size + advance) // advance * advance
@@ -57,7 +64,14 @@ class TimeWindows:
 
 @dataclass(frozen=True, slots=True)
 class UnlimitedWindows:
-    """One window that begins at `start_ms` and never ends."""
+    """A single window that never ends. Kafka's `UnlimitedWindows`.
+
+    Args:
+        start_ms: The start of the window, in milliseconds since the Unix epoch. Earlier records are ignored.
+
+    Raises:
+        ValueError: `start_ms` is negative.
+    """
 
     start_ms: int = 0
 
@@ -67,19 +81,30 @@ class UnlimitedWindows:
 
     @property
     def size_ms(self) -> int:
+        """The largest possible timestamp."""
         return MAX_TIME
 
     @property
     def grace_ms(self) -> int:
+        """Always 0, because the window never closes."""
         return 0
 
     def windows_for(self, timestamp: int) -> list[Window]:
+        """Return the window in a list, which is empty if the timestamp is before `start_ms`."""
         return [Window(self.start_ms, MAX_TIME)] if timestamp >= self.start_ms else []
 
 
 @dataclass(frozen=True, slots=True)
 class SlidingWindows:
-    """A window for each set of records of a key that lie at most `time_difference_ms` apart."""
+    """Windows aligned to record timestamps, one per distinct set of records. Kafka's `SlidingWindows` (KIP-450).
+
+    Args:
+        time_difference_ms: The maximum distance between two records in a window, in milliseconds.
+        grace_ms: How long a window accepts out-of-order records after its end, in milliseconds of stream time.
+
+    Raises:
+        ValueError: An argument is negative.
+    """
 
     time_difference_ms: int
     grace_ms: int = 0
@@ -92,7 +117,16 @@ class SlidingWindows:
 
 @dataclass(frozen=True, slots=True)
 class SessionWindows:
-    """A window for each run of records of a key without a gap of more than `inactivity_gap_ms`."""
+    """Windows that cover periods of activity of a key. Kafka's `SessionWindows` (KIP-94).
+
+    Args:
+        inactivity_gap_ms: The longest gap between two records of one session, in milliseconds.
+        grace_ms: How long a session accepts out-of-order records after its end plus the gap, in milliseconds of stream
+            time.
+
+    Raises:
+        ValueError: An argument is negative.
+    """
 
     inactivity_gap_ms: int
     grace_ms: int = 0
@@ -105,14 +139,20 @@ class SessionWindows:
 
 @dataclass(frozen=True, slots=True)
 class CountWindows:
-    """Windows of `size` records of a key each, whatever their times. A new one begins every `advance` records.
+    """Windows of a fixed number of records per key, regardless of time. Kafka Streams has no equivalent.
 
-    The start and end of such a window are the numbers of its records: the first one of a key has number 0.
+    The start and the end of such a window are record numbers. The first record of a key has number 0.
+
+    Args:
+        size: The number of records in a window.
+        advance: The number of records between window starts. Defaults to `size`.
+
+    Raises:
+        ValueError: `size` is not positive, or `advance` is negative or above `size`.
     """
 
     size: int
     advance: int = 0
-    """As `size` unless given."""
 
     def __post_init__(self) -> None:
         if self.size <= 0:
@@ -125,12 +165,23 @@ class CountWindows:
 
 @dataclass(frozen=True, slots=True)
 class JoinWindows:
-    """Which records of two streams meet: those of the other side from `before_ms` before until `after_ms` after."""
+    """How far apart the timestamps of two joined records may be. Kafka's `JoinWindows`.
+
+    A left record at time `t` matches right records from `t - before_ms` to `t + after_ms`, inclusive.
+
+    Args:
+        time_difference_ms: The default for `before_ms` and `after_ms`, in milliseconds.
+        grace_ms: How long a window accepts out-of-order records after its end, in milliseconds of stream time.
+        before_ms: How much earlier the right record may be.
+        after_ms: How much later the right record may be.
+
+    Raises:
+        ValueError: `time_difference_ms`, `grace_ms` or the sum of `before_ms` and `after_ms` is negative.
+    """
 
     time_difference_ms: int
     grace_ms: int = 0
     before_ms: int | None = None
-    """As `time_difference_ms` unless given; `after_ms` too."""
     after_ms: int | None = None
 
     def __post_init__(self) -> None:
@@ -146,16 +197,19 @@ class JoinWindows:
 
     @property
     def before(self) -> int:
+        """The effective `before_ms`."""
         assert self.before_ms is not None
         return self.before_ms
 
     @property
     def after(self) -> int:
+        """The effective `after_ms`."""
         assert self.after_ms is not None
         return self.after_ms
 
     @property
     def size_ms(self) -> int:
+        """The length of the window: `before` plus `after`."""
         return self.before + self.after
 
 

@@ -1,7 +1,7 @@
-"""A binary heap that gives entries of equal rank in the order in which Java's PriorityQueue does.
+"""A binary heap that breaks ties exactly as Java's PriorityQueue does.
 
-Kafka Streams takes the next record, and the next punctuation, from such a queue: for equal timestamps its order is
-that of the heap.
+Kafka Streams takes the next record and the next punctuation from such a queue, so the heap's layout determines their
+order when timestamps are equal.
 """
 
 from __future__ import annotations
@@ -27,18 +27,18 @@ class Heap(Generic[T]):
 
     def push(self, entry: T) -> None:
         entries, rank = self._entries, self._rank
-        place = len(entries)
+        position = len(entries)
         entries.append(entry)
-        if place == 0:
+        if position == 0:
             return
         mine = rank(entry)
-        while place > 0:
-            parent = (place - 1) >> 1
+        while position > 0:
+            parent = (position - 1) >> 1
             if mine >= rank(entries[parent]):
                 break
-            entries[place] = entries[parent]
-            place = parent
-        entries[place] = entry
+            entries[position] = entries[parent]
+            position = parent
+        entries[position] = entry
 
     def pop(self) -> T:
         """Raises IndexError if the heap is empty."""
@@ -47,13 +47,13 @@ class Heap(Generic[T]):
         if not entries:
             return last
         first = entries[0]
-        mine, place, size = rank(last), 0, len(entries)
-        while (child := 2 * place + 1) < size:
+        mine, position, size = rank(last), 0, len(entries)
+        while (child := 2 * position + 1) < size:
             if child + 1 < size and rank(entries[child]) > rank(entries[child + 1]):
                 child += 1
             if mine <= rank(entries[child]):
                 break
-            entries[place] = entries[child]
-            place = child
-        entries[place] = last
+            entries[position] = entries[child]
+            position = child
+        entries[position] = last
         return first

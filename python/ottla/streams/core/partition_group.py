@@ -1,4 +1,4 @@
-"""Records that wait for their turn, and callbacks that wait for their time."""
+"""The input queues of a task. Source: Kafka's PartitionGroup and RecordQueue."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from ottla.streams.operators.node import Columns, Node, convert_all
 from ottla.streams.records import NO_TIMESTAMP, InputRecord, Record, SourceRecord
 
 Queued: TypeAlias = tuple[Any, Any, int, SourceRecord]
-"""Key, value, timestamp and source of a record that can be processed; timestamp -1: the last of some that could not."""
+"""Key, value, timestamp and source of a deserialized record. Timestamp -1 marks a placeholder for skipped records."""
 
 
 class RecordQueue:
-    """The records of one partition. Only the first is read with the serdes, when its turn is near."""
+    """The buffered records of one partition. Only the first one is deserialized ahead of time."""
 
     __slots__ = ("_extractor", "_head", "_key", "_on_error", "_raw", "_topic", "_value", "added", "node", "time")
 
@@ -35,7 +35,7 @@ class RecordQueue:
         self.node = node
         self.added = 0
         self.time = NO_TIMESTAMP
-        """The latest timestamp that was taken out."""
+        """The partition time: the highest timestamp taken so far."""
         self._topic = topic
         self._key = (spec.key_serde or config.default_key_serde).deserialize
         self._value = (spec.value_serde or config.default_value_serde).deserialize
@@ -45,7 +45,6 @@ class RecordQueue:
         self._head: Queued | None = None
 
     def __bool__(self) -> bool:
-        """Whether records wait."""
         return self._head is not None
 
     def head_timestamp(self) -> int:
@@ -55,7 +54,7 @@ class RecordQueue:
         return len(self._raw) + (self._head is not None)
 
     def first_offset(self) -> int:
-        """Of the first record that waits."""
+        """The offset of the first buffered record."""
         assert self._head is not None
         return self._head[3].offset
 
@@ -74,7 +73,7 @@ class RecordQueue:
         return head
 
     def take_run(self, limit: int, before: int) -> Iterator[Queued]:
-        """`take` up to `limit` records: the first one, and the next ones while their timestamps are below `before`."""
+        """Take up to `limit` records: the first one, and the next ones while their timestamps are below `before`."""
         raw, read_key, read_value = self._raw, self._key, self._value
         if self._extractor is not None:
             yield self.take()
@@ -101,14 +100,14 @@ class RecordQueue:
             except Exception:
                 raw.appendleft(source)  # _read_head reports it
                 break
-            if timestamp > time:  # noqa: PLR1730  # a call of max costs several times as much
+            if timestamp > time:  # noqa: PLR1730  # calling max() is several times slower
                 time = timestamp
             yield head
         self.time = time
         self._read_head()
 
     def take_columns(self, limit: int) -> Columns | None:
-        """`take` up to `limit` records at once. Takes none and returns None if one of them needs a closer look."""
+        """Take up to `limit` records as columns. Takes none and returns None if any needs individual handling."""
         if self._extractor is not None or self._head is None or self._head[2] < 0:
             return None
         sources = [self._head[3], *islice(self._raw, limit - 1)]

@@ -26,6 +26,8 @@ class Cancellable:
 
 
 class Schedule(NamedTuple):
+    """A scheduled punctuation of one node."""
+
     time: int
     """When the next call is due."""
     interval_ms: int

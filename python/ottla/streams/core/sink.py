@@ -1,4 +1,4 @@
-"""The node that turns records into bytes for a topic. Source: Kafka's SinkNode and RecordCollectorImpl."""
+"""The node that serializes records for an output topic. Source: Kafka's SinkNode and RecordCollectorImpl."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from ottla.streams.records import Headers, RecordMetadata
 
 
 class SinkNode(Node):
-    """Writes to a topic."""
+    """Appends records to the task's collector. `topic` is None if a function chooses it for each record."""
 
     __slots__ = ("_collector", "_is_plain", "_serialize_key", "_serialize_value", "_spec", "_topic", "count")
 
@@ -42,7 +42,9 @@ class SinkNode(Node):
             if size > collector.record_bytes_max:
                 raise too_large("the record", size)
         except TypeError as error:
-            text = f"{self.name}: the serdes do not fit what goes to topic {self._topic or self._spec.topic}: {error}"
+            text = (
+                f"{self.name}: the serdes do not match the records for topic {self._topic or self._spec.topic}: {error}"
+            )
             raise StreamsError(text, node=self.name) from error
         except Exception as error:
             handle_error(self.context, self.context.config.production_handler, self.name, error)

@@ -1,1 +1,1 @@
-"""Streams, tables and what can be done with them: `StreamsBuilder` and what its methods return."""
+"""The Streams DSL. `builder` and `api` hold the public classes; the other modules build the logical plan."""

@@ -54,7 +54,7 @@ class Store(NamedTuple):
 
     name: str
     is_named: bool
-    """By the user: it can be queried, and is there whether anything needs it or not."""
+    """The user named the store, so it is queryable and is always created."""
     options: Materialized[Any, Any]
 
     @property
@@ -62,7 +62,7 @@ class Store(NamedTuple):
         return self.name if self.is_named else None
 
     def window_options(self) -> Materialized[Any, Any]:
-        """The options, for a store of windows or sessions. Raises ValueError."""
+        """The options for a window or session store. Raises ValueError if they set `ttl_ms`."""
         if self.options.ttl_ms is not None:
             raise ValueError(f"store {self.name}: windows take retention_ms, not ttl_ms")
         return self.options
@@ -94,10 +94,7 @@ def choose_store(
     key_serde: Serde[Any] | None = None,
     value_serde: Serde[Any] | None = None,
 ) -> Store:
-    """The store as described, with a generated name if it has none.
-
-    The serdes are those to be taken if none are given.
-    """
+    """Resolve `materialized`: generate a name if it has none, and default to the given serdes."""
     options = (materialized or Materialized()).with_defaults(key_serde, value_serde)
     if options.name is not None:
         return Store(options.name, True, options)

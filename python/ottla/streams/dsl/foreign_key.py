@@ -1,4 +1,4 @@
-"""How a join of two tables by a foreign key is planned. Source of names: Kafka's KTableImpl."""
+"""Adds a foreign-key join of two tables to the plan (KIP-213). Node names follow Kafka's KTableImpl."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def join_foreign_key(
         value: Serde[Any],
         partitioner: Partitioner | None = None,
     ) -> tuple[PlanNode, PlanNode]:
-        """The two ends of a topic between both tables."""
+        """The sink and the source of an internal topic between the two tables."""
 
         def write_sink(topology: Topology, parents: list[str]) -> None:
             topology.add_internal_topic(topic)

@@ -1,7 +1,4 @@
-"""How joins of a stream are planned.
-
-Source of names: Kafka's KStreamImpl, KStreamImplJoin and the store factories of joins.
-"""
+"""Adds the joins of `KStream` to the plan. Node and store names follow Kafka's KStreamImpl and KStreamImplJoin."""
 
 from __future__ import annotations
 
@@ -46,7 +43,7 @@ def join_streams(
     outer: bool = False,
     joined: StreamJoined[Any, Any, Any] | None = None,
 ) -> Flow:
-    """Join two streams. `left`: records of this one have results without a partner too; `outer`: those of both."""
+    """Join two streams. Unmatched records of `this` have results if `left`, and those of `other` if `outer`."""
     options = joined or _DEFAULTS
     name, plan = options.name, this.plan
     this = _by_key(this, None if name is None else f"{name}-left", options.key_serde, options.value_serde)
@@ -152,7 +149,7 @@ def join_table(
     value_serde: Serde[Any] | None = None,
     name: str | None = None,
 ) -> Flow:
-    """Join a stream with a table, or with a global table if there is a `selector`."""
+    """Join a stream with a table, or with the view of a global table."""
     plan = stream.plan
     if isinstance(table, Table) == (selector is not None):
         raise TypeError("a join takes a selector if, and only if, the other side is a GlobalKTable")
@@ -184,7 +181,7 @@ def join_table(
 
 
 class _TableJoinStep(Step):
-    """Checks, when all stores are known, that a table that is waited for remembers long enough."""
+    """Checks, once all stores are known, that the table's history covers the grace period."""
 
     def __init__(
         self,

@@ -1,7 +1,7 @@
-"""What the DSL's calls have asked for, until it becomes a topology: a graph, which may be improved first.
+"""The logical plan: the graph that DSL calls build, which is optimized and then written to a `Topology`.
 
-Names and the order of nodes are Kafka's, as topics and stores of running applications depend on them.
-Source: Kafka's InternalStreamsBuilder and its graph nodes.
+Generated names and the order of nodes match Kafka's, because the topics and stores of deployed applications depend on
+them. Source: Kafka's InternalStreamsBuilder and its graph nodes.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from ottla.streams.topology import Topology
 
 
 class FollowsVersions(Protocol):
-    """An operator that leaves out what is not the latest version, if the table before it is a versioned one."""
+    """An operator that ignores out-of-order updates if its upstream table is versioned (KIP-914)."""
 
     versioned: bool
 
 
 class PlanNode:
-    """One step. Steps without `write` of their own only hold others together."""
+    """A step of the plan. Source: Kafka's GraphNode."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -41,13 +41,13 @@ class PlanNode:
         self.is_merge = False
         self.is_written = False
         self.joins_null_keys = False
-        """Records without a key have results here, so they must get through repartition topics before it."""
+        """Records without a key have results here, so upstream repartition steps must not drop them."""
         self.versioned: bool | None = None
-        """Whether its output is a versioned table. None: as its parents' outputs."""
+        """Whether the output is a versioned table. None inherits that from the parents."""
         self.grace_ms: int | None = None
-        """How long after their end its windows take records."""
+        """How long the step's windows accept records after their end."""
         self.followers: list[tuple[FollowsVersions, str | None]] = []
-        """Operators to be told that a parent is versioned: any, or the one with that name."""
+        """Operators to mark as versioned if the named parent is. A name of None matches any parent."""
 
     def add(self, child: PlanNode) -> None:
         self.children[child] = None
@@ -61,11 +61,11 @@ class PlanNode:
         return [parent.name for parent in self.parents]
 
     def write(self, topology: Topology) -> None:
-        """Add what it stands for."""
+        """Add the step's nodes, stores and topics to the topology."""
 
 
 class Step(PlanNode):
-    """Most operators: one node, its own stores, and stores of others that it reads."""
+    """One processor node, with the stores that it owns and the names of other stores that it reads."""
 
     def __init__(
         self, name: str, operator: Node, *, stores: Iterable[StoreBuilder] = (), connected: Iterable[str] = ()
@@ -94,7 +94,7 @@ class MaterializedStep(Step):
 
 
 class Custom(PlanNode):
-    """A step that writes itself with a function."""
+    """A step that a function writes to the topology."""
 
     def __init__(self, name: str, write: Callable[[Topology, list[str]], None]) -> None:
         super().__init__(name)
@@ -105,7 +105,7 @@ class Custom(PlanNode):
 
 
 class StreamSource(PlanNode):
-    """Reads topics. Those of several calls for the same topics become one."""
+    """Reads topics as a stream. Sources of the same topics are merged."""
 
     def __init__(self, name: str, topics: tuple[str, ...], pattern: str | None, options: dict[str, Any]) -> None:
         super().__init__(name)
@@ -125,7 +125,7 @@ class StreamSource(PlanNode):
 
 
 class TableSourceStep(PlanNode):
-    """Reads a topic into a table. With `reuse.ktable.source.topics` that topic is the changelog too."""
+    """Reads a topic into a table. With `reuse.ktable.source.topics`, the topic is also the changelog."""
 
     def __init__(
         self, name: str, source_name: str, topic: str, operator: Any, store: StoreBuilder, options: dict[str, Any]
@@ -148,7 +148,7 @@ class TableSourceStep(PlanNode):
 
 
 class Repartition(PlanNode):
-    """Writes a stream to a topic by its new keys, and reads it again."""
+    """Writes a stream to an internal topic by its new keys, and reads it back."""
 
     def __init__(
         self,
@@ -165,7 +165,7 @@ class Repartition(PlanNode):
         self.key_serde = key_serde
         self.value_serde = value_serde
         self.can_merge = can_merge
-        """With `merge.repartition.topics` it may become one with others."""
+        """Whether `merge.repartition.topics` may combine it with others."""
         self.partitioner = partitioner
         self.partitions = partitions
         self.keeps_null_keys = True
@@ -189,7 +189,7 @@ class RepartitionNames(NamedTuple):
 
 
 class StreamJoinStep(PlanNode):
-    """Joins two streams: a node for each side, and one where their results come together."""
+    """Joins two streams: one node for each side, and one that merges their results."""
 
     def __init__(
         self,
@@ -203,7 +203,7 @@ class StreamJoinStep(PlanNode):
     ) -> None:
         super().__init__(name)
         self.window_nodes = window_nodes
-        """The steps that keep the records of each side."""
+        """The nodes that write each side's records to its window store."""
         self.sides = sides
         self.stores = stores
         self.unmatched = unmatched
@@ -222,7 +222,7 @@ class StreamJoinStep(PlanNode):
 
 
 class Plan:
-    """The graph, and the numbers in generated names."""
+    """The graph, and the counter for generated names."""
 
     def __init__(self, config: StreamsConfig) -> None:
         self.config = config
@@ -231,16 +231,16 @@ class Plan:
         self._number = 0
         self._priority = 0
         self._groups: dict[PlanNode, list[Repartition]] = {}
-        """Steps that change keys, with the repartition topics that they make necessary."""
+        """For each step that changes keys, the repartition steps that it causes."""
         self._nodes: list[PlanNode] = []
         self._generated: dict[str, list[str]] = {"changelog topics": [], "stores": [], "repartition topics": []}
 
     # ---- names ----
 
     def new_name(self, prefix: str, given: str | None = None, suffix: str = "") -> str:
-        """The given name with its suffix, or a generated one.
+        """The given name with its suffix, or else a generated name.
 
-        A number is used up either way, as others depend on it.
+        A number is consumed in both cases, as in Kafka, because later generated names depend on it.
         """
         generated = f"{prefix}{self._number:010}"
         self._number += 1
@@ -252,7 +252,7 @@ class Plan:
     def note_generated(
         self, *, store: str | None = None, changelog: str | None = None, repartition: str | None = None
     ) -> None:
-        """Remember a name that nobody gave, for `ensure.explicit.internal.resource.naming`."""
+        """Record a generated name, for `ensure.explicit.internal.resource.naming`."""
         for names, name in zip(self._generated.values(), (changelog, store, repartition), strict=True):
             if name is not None:
                 names.append(name)
@@ -293,7 +293,7 @@ class Plan:
         while len(pending):
             node = pending.pop()
             if node not in written and all(parent in written for parent in node.parents):
-                if not node.is_written:  # by an earlier `build`
+                if not node.is_written:  # an earlier `build` may have written it
                     node.write(self.topology)
                 node.is_written = True
                 written.add(node)
@@ -337,7 +337,7 @@ class Plan:
                 node.keeps_null_keys = node in keeps
 
     def _merge_repartitions(self) -> None:
-        """One topic behind a step that changes keys, instead of one for each that groups or joins by them."""
+        """Use one topic after a key-changing step, instead of one for each join or aggregation that follows it."""
         self._move_after_merges()
         for changer, repartitions in self._groups.items():
             if not repartitions:
@@ -354,7 +354,7 @@ class Plan:
                 child = _child_towards(changer, replaced)
                 if child is None and self.config.kafka_exact:
                     raise TopologyError(f"Kafka cannot merge the topic of {replaced.name}", node=replaced.name)
-                if child is None:  # an earlier merge has put a topic between them
+                if child is None:  # an earlier merge has inserted a topic between them
                     continue
                 merged.add(child)
                 changer.remove(child)
@@ -373,7 +373,7 @@ class Plan:
             repartitions.clear()
 
     def _move_after_merges(self) -> None:
-        """Where several changed streams were merged, the topic belongs behind the merge."""
+        """If several re-keyed streams are merged, place the shared topic after the merge."""
         moved: list[PlanNode] = []
         downstream: dict[PlanNode, list[PlanNode]] = {}
         for merge in self._nodes:
@@ -391,11 +391,7 @@ class Plan:
             self._groups.pop(changer, None)
 
     def repartition_names(self, prefix: str, *, given: bool) -> RepartitionNames:
-        """Names around a repartition topic.
-
-        Args:
-            given: The prefix comes from the user, not from a generated name.
-        """
+        """Name a repartition topic and its nodes. `given` says that the user chose the prefix."""
         topic = prefix if prefix.endswith("-repartition") else f"{prefix}-repartition"
         if not given:
             self.note_generated(repartition=topic)
@@ -425,7 +421,7 @@ def is_versioned(node: PlanNode) -> bool:
 
 
 def find_grace_ms(node: PlanNode, *downstream: str) -> int:
-    """How long windows before this step take late records. Raises TopologyError if there are none."""
+    """The longest grace period of the windows upstream. Raises TopologyError if there are no windows."""
     if node.grace_ms is not None:
         return node.grace_ms
     if not node.parents:
@@ -434,7 +430,7 @@ def find_grace_ms(node: PlanNode, *downstream: str) -> int:
 
 
 def _find_upstream(node: PlanNode, wanted: Callable[[PlanNode], bool]) -> PlanNode | None:
-    """The step itself or the first one before it that is wanted."""
+    """The first step that satisfies `wanted`, searching depth-first from `node` towards the root."""
     if wanted(node):
         return node
     for parent in node.parents:
@@ -447,12 +443,12 @@ def _find_upstream(node: PlanNode, wanted: Callable[[PlanNode], bool]) -> PlanNo
 
 
 def _child_towards(first: PlanNode, last: PlanNode) -> PlanNode | None:
-    """The child of the first step that leads to the last one, which it may be itself."""
+    """The child of `first` on the path to `last`. It may be `last` itself."""
     return _find_upstream(last, lambda node: first in node.parents)
 
 
 def _key_changing_parent(node: PlanNode) -> PlanNode | None:
-    """The step that changes keys before a repartition topic, if no value was changed since."""
+    """The nearest upstream step that changes keys, unless a step in between changes values."""
     changer = _find_upstream(node, lambda each: each.changes_key)
     return changer if changer is _find_upstream(node, lambda each: each.changes_key or each.changes_value) else None
 

@@ -195,7 +195,7 @@ def suppress(table: Table, suppressed: Suppressed) -> Table:
 
 
 class _SuppressStep(Step):
-    """Refuses a table that is versioned because the one before it is."""
+    """Rejects a table that inherits its versioning from an upstream table."""
 
     def write(self, topology: Topology) -> None:
         if all(is_versioned(parent) for parent in self.parents):

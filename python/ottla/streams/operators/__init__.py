@@ -1,5 +1,5 @@
-"""The nodes of a running topology. The DSL makes one of each as a prototype; every task runs copies of its own.
+"""The nodes of a running topology. The DSL creates a prototype of each, and every task runs a copy.
 
-A record goes from node to node as four arguments of plain calls: key, value, timestamp, headers. What tables send is
-a `Change`.
+A record passes from node to node as the four arguments of a plain call: key, value, timestamp and headers. The value
+that a table emits is a `Change`.
 """

@@ -1,7 +1,4 @@
-"""Aggregates without windows, of streams and of tables.
-
-Source: Kafka's KStreamAggregate, KStreamReduce, KTableAggregate and KTableReduce.
-"""
+"""Aggregations without windows. Source: Kafka's KStreamAggregate, KStreamReduce and KTableAggregate."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ from ottla.streams.records import Change, Headers
 
 
 class StreamAggregate(StoredTable):
-    """Each record changes the aggregate of its key."""
+    """Updates the aggregate of each record's key."""
 
     __slots__ = ("_aggregator", "_in_cache", "_initializer")
 
@@ -41,13 +38,13 @@ class StreamAggregate(StoredTable):
             old, new_timestamp = self._initializer(), timestamp
         else:
             old, new_timestamp = found.value, found.timestamp
-            if timestamp > new_timestamp:  # noqa: PLR1730  # a call of max costs several times as much
+            if timestamp > new_timestamp:  # noqa: PLR1730  # calling max() is several times slower
                 new_timestamp = timestamp
         self._update(key, self._aggregator(key, value, old), old, new_timestamp, timestamp, headers)
 
 
 class StreamReduce(StoredTable):
-    """Like an aggregate that begins with the first value."""
+    """An aggregation whose initial value is the first value of the key."""
 
     __slots__ = ("_reducer",)
 
@@ -68,7 +65,7 @@ class StreamReduce(StoredTable):
 
 
 class TableAggregate(StoredTable):
-    """A change of the table takes the old value out of the aggregate and puts the new one in."""
+    """For each change of a grouped table, subtracts the old value from the aggregate and adds the new one."""
 
     __slots__ = ("_adder", "_initializer", "_subtractor")
 

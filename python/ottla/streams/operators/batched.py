@@ -1,6 +1,6 @@
-"""Operators that do not answer record by record: functions that wait for others, and functions of whole batches.
+"""Operators that emit their results later: `map_async` and `map_batches`.
 
-What they hold is forwarded before each commit, so that nothing is committed that has no result yet.
+They are drained before each commit, so that no offset is committed before its result exists.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ class _Buffered(NamedTuple):
 
 
 class BufferingNode(Node):
-    """Base of nodes that hold records back until `finish`."""
+    """The base of nodes that may buffer records until `finish`."""
 
     __slots__ = ()
 
     def advance(self) -> None:
-        """Forward what is ready."""
+        """Forward the results that are ready."""
 
     def finish(self) -> None:
-        """Forward all."""
+        """Wait for all results, and forward them."""
         raise NotImplementedError
 
     def _emit(self, buffered: _Buffered, key: Any, value: Any, timestamp: int) -> None:
@@ -48,7 +48,7 @@ class BufferingNode(Node):
 
 
 class MapAsync(BufferingNode):
-    """Other values, from a function that waits for somebody, for some records at a time."""
+    """Maps values with a coroutine function, with a bounded number of calls in flight."""
 
     __slots__ = ("_background", "_concurrency", "_in_flight", "_mapper", "_ordered")
 
@@ -107,7 +107,7 @@ class MapAsync(BufferingNode):
 
 
 class MapBatches(BufferingNode):
-    """Other values, from a function of Arrow batches."""
+    """Maps values with a function of Arrow record batches."""
 
     __slots__ = ("_arrow", "_batch", "_function", "_max_records")
 
@@ -138,7 +138,7 @@ class MapBatches(BufferingNode):
 
     @property
     def free_capacity(self) -> int:
-        """How many more records the batch takes."""
+        """How many more records fit in the current batch."""
         return self._max_records - len(self._batch.keys)
 
     def process_columns(self, columns: Columns) -> bool:
@@ -167,7 +167,7 @@ class MapBatches(BufferingNode):
                 handle_error(context, context.config.processing_handler, self.name, error)
             return
         if len(values) != len(buffered.keys):
-            text = f"{self.name} gave {len(values)} values for a batch of {len(buffered.keys)} records"
+            text = f"{self.name} returned {len(values)} values for a batch of {len(buffered.keys)} records"
             raise StreamsError(text, node=self.name)
         results = buffered._replace(values=values)
         if len(self.children) != 1 or not self.children[0].process_columns(results):

@@ -1,4 +1,4 @@
-"""Aggregates by windows of so many records each. Kafka Streams has none."""
+"""Aggregations over windows of a fixed number of records. Kafka Streams has no equivalent."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ _OPEN: Final = Struct(">qqi")
 
 
 class CountedWindows(NamedTuple):
-    """What the store has for a key."""
+    """The stored state of one key."""
 
     number: int
-    """Of the next record."""
+    """The number of the key's next record."""
     open: dict[int, ValueAndTimestamp[Any]]
-    """The aggregates of the windows that are not full, by the numbers of their first records."""
+    """The aggregates of the incomplete windows, by the number of their first record."""
 
 
 def counted_windows(inner: Serde[Any]) -> Serde[CountedWindows]:
@@ -38,11 +38,11 @@ def counted_windows(inner: Serde[Any]) -> Serde[CountedWindows]:
 
     def deserialize(data: bytes) -> CountedWindows:
         state = CountedWindows(_NUMBER.unpack_from(data)[0], {})
-        place = _NUMBER.size
-        while place < len(data):
-            start, timestamp, size = _OPEN.unpack_from(data, place)
-            begin, place = place + _OPEN.size, place + _OPEN.size + max(size, 0)
-            value = None if size < 0 else inner.deserialize(data[begin:place])
+        position = _NUMBER.size
+        while position < len(data):
+            start, timestamp, size = _OPEN.unpack_from(data, position)
+            begin, position = position + _OPEN.size, position + _OPEN.size + max(size, 0)
+            value = None if size < 0 else inner.deserialize(data[begin:position])
             state.open[start] = ValueAndTimestamp(value, timestamp)
         return state
 
@@ -52,7 +52,7 @@ def counted_windows(inner: Serde[Any]) -> Serde[CountedWindows]:
 def counting_store(
     name: str, key_serde: Serde[Any] | None, value_serde: Serde[Any] | None, *, logging: bool
 ) -> StoreBuilder:
-    """The store of an aggregate."""
+    """The store of a `CountAggregate`."""
 
     def build(setup: StoreSetup) -> StateStore:
         values = counted_windows(setup.value_serde(value_serde))
@@ -69,7 +69,7 @@ def counting_store(
 
 
 class _CountGetter:
-    """Knows the windows that are not full."""
+    """Looks up incomplete windows. Complete ones are no longer stored."""
 
     __slots__ = ("_store",)
 
@@ -95,7 +95,7 @@ class _CountView(StoreView):
 
 
 class CountAggregate(TableNode):
-    """Each record belongs to the windows that include its number among those of its key."""
+    """Numbers the records of each key, and adds each record to the windows that include its number."""
 
     __slots__ = ("_aggregator", "_initializer", "_on_close", "_store", "_windows")
 

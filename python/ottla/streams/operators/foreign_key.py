@@ -1,11 +1,11 @@
-"""Joins of two tables where the value of the left one names a key of the right one.
+"""Foreign-key joins of two tables (KIP-213).
 
-A record of the left table subscribes, through a topic with the right table's keys, to its partner. What the partner
-has comes back through a second topic, with a digest of the left value that asked for it: an answer for an older value
-is left out.
+A left row subscribes to its foreign key through a topic that is partitioned like the right table. The right value
+returns through a second topic, with a digest of the left value that subscribed. A response whose digest no longer
+matches is stale, and is dropped.
 
 Source: Kafka's SubscriptionSendProcessorSupplier, SubscriptionReceiveProcessorSupplier,
-    SubscriptionJoinProcessorSupplier, ForeignTableJoinProcessorSupplier and ResponseJoinProcessorSupplier.
+SubscriptionJoinProcessorSupplier, ForeignTableJoinProcessorSupplier and ResponseJoinProcessorSupplier.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from ottla.streams.serdes import Serde
 _SIZE: Final = Struct(">i")
 _WITHOUT_DIGEST: Final = 0x80
 _EMPTY_VALUE: Final = 0x40
-"""Bits of the version byte. The second is not Kafka's, whose format cannot tell an empty value from none."""
+"""Flags in the version byte. The second is Ottla's: Kafka's format cannot distinguish an empty value from null."""
 _NO_DIGEST: Final = bytes(16)
 
 
@@ -41,9 +41,9 @@ class Instruction(IntEnum):
 class Subscription(NamedTuple):
     instruction: Instruction
     partition: int
-    """Of the left table, where the answer goes."""
+    """The partition of the left table, to which the response is sent."""
     digest: bytes
-    """Of the left value; all zeros for none."""
+    """The hash of the left value, or all zeros for null."""
     primary_key: bytes
 
 
@@ -58,7 +58,7 @@ def _join_head(version: int, between: bytes, digest: bytes) -> bytes:
 
 
 def _split_digest(data: bytes, start: int) -> tuple[bytes, bytes]:
-    """The digest, and what follows it."""
+    """Returns the digest and the remaining bytes."""
     return (_NO_DIGEST, data[start:]) if data[0] & _WITHOUT_DIGEST else (data[start : start + 16], data[start + 16 :])
 
 
@@ -83,7 +83,7 @@ RESPONSE: Final[Serde[Response]] = Serde(
     lambda it: _join_head(_EMPTY_VALUE if it.foreign_value == b"" else 0, b"", it.digest) + (it.foreign_value or b""),
     _read_response,
 )
-"""Kafka's SubscriptionResponseWrapper. The partition only routes it, and is not written."""
+"""Kafka's SubscriptionResponseWrapper. The partition is only used for routing, and is not serialized."""
 
 
 def digest_of(serde: Serde[Any], value: Any) -> bytes:
@@ -91,7 +91,7 @@ def digest_of(serde: Serde[Any], value: Any) -> bytes:
 
 
 class SerdeChoice(NamedTuple):
-    """The serdes of both tables. None: the application's default."""
+    """The serdes of both tables. None stands for the application's default."""
 
     primary_key: Serde[Any] | None
     value: Serde[Any] | None
@@ -115,7 +115,7 @@ class _ForeignKeyNode(Node):
 
 
 class SubscriptionSend(_ForeignKeyNode):
-    """Follows the left table. Sends subscriptions under the foreign key."""
+    """Turns changes of the left table into subscriptions, keyed by the foreign key."""
 
     __slots__ = ("_extractor", "_left", "versioned")
 
@@ -124,7 +124,7 @@ class SubscriptionSend(_ForeignKeyNode):
         self._extractor = extractor
         self._left = left
         self.versioned = False
-        """The left table is a versioned one."""
+        """Whether the left table is versioned."""
 
     def process(self, key: Any, value: Change, timestamp: int, headers: Headers) -> None:
         if self.versioned and not value.is_latest:
@@ -163,7 +163,7 @@ class SubscriptionSend(_ForeignKeyNode):
 
 
 class SubscriptionReceive(_ForeignKeyNode):
-    """Follows the subscriptions. Writes them to a store under (foreign key, primary key), and passes them on."""
+    """Stores each subscription under (foreign key, primary key), and forwards it."""
 
     __slots__ = ("_store", "store_name")
 
@@ -193,7 +193,7 @@ def _prefix(serde: Serde[Any], foreign_key: Any) -> bytes:
 
 
 class SubscriptionJoin(_ForeignKeyNode):
-    """Answers a subscription with what the right table has."""
+    """Responds to a subscription with the right table's current value."""
 
     __slots__ = ("_getter", "_view")
 
@@ -220,7 +220,7 @@ class SubscriptionJoin(_ForeignKeyNode):
 
 
 class ForeignTableJoin(_ForeignKeyNode):
-    """Follows the right table. Sends its new value to all that subscribe to the key."""
+    """Sends each change of the right table to all subscribers of its key."""
 
     __slots__ = ("_store", "store_name", "versioned")
 
@@ -228,7 +228,7 @@ class ForeignTableJoin(_ForeignKeyNode):
         super().__init__(serdes)
         self.store_name = store_name
         self.versioned = False
-        """The right table is a versioned one."""
+        """Whether the right table is versioned."""
 
     def open(self, context: TaskContext) -> None:
         super().open(context)
@@ -254,7 +254,7 @@ class ForeignTableJoin(_ForeignKeyNode):
 
 
 class ResponseJoin(_ForeignKeyNode):
-    """Follows the answers. Joins them with the left table's value, if that is still the one that asked."""
+    """Joins a response with the left value, unless that value has changed since it subscribed."""
 
     __slots__ = ("_getter", "_joiner", "_left", "_view")
 

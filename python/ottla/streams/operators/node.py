@@ -1,4 +1,4 @@
-"""What all nodes share: how records go on to the next ones, and how a table's values are looked up."""
+"""The base classes of nodes: how records are forwarded, and how other nodes look up a table's values."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Process: TypeAlias = Callable[[Any, Any, int, Headers], None]
 
 
 class Columns(NamedTuple):
-    """Many records, with one list for each field."""
+    """A batch of records, with one list for each field."""
 
     keys: list[Any]
     values: list[Any]
@@ -25,7 +25,7 @@ class Columns(NamedTuple):
 
 
 def convert_all(convert: Callable[[Any], Any], column: list[Any]) -> list[Any] | None:
-    """Apply one half of a serde to a column. Returns None if that fails: the caller then goes record by record."""
+    """Serialize or deserialize a column. Returns None on failure, so that the caller retries record by record."""
     try:
         return [None if each is None else convert(each) for each in column]
     except Exception:
@@ -33,7 +33,7 @@ def convert_all(convert: Callable[[Any], Any], column: list[Any]) -> list[Any] |
 
 
 def nothing(key: Any, value: Any, timestamp: int, headers: Headers) -> None:
-    """What a node without children forwards to."""
+    """The `forward` of a node without children."""
 
 
 class Node:
@@ -44,18 +44,18 @@ class Node:
     name: str
     children: list[Node]
     forward: Process
-    """Hands a record to all children, in their order."""
+    """Passes a record to all children, in order."""
     context: TaskContext
 
     def spawn(self, name: str) -> Node:
-        """A copy of this prototype for one context."""
+        """Copy this prototype for one task."""
         node = copy.copy(self)
         node.name = name
         node.children = []
         return node
 
     def link(self, entry_point: Callable[[Node], Process]) -> None:
-        """Join the children up. `entry_point` gives what to call for a child."""
+        """Set up `forward`. `entry_point` returns the function to call for a child."""
         targets = [entry_point(child) for child in self.children]
         if not targets:
             self.forward = nothing
@@ -70,18 +70,18 @@ class Node:
             self.forward = forward
 
     def open(self, context: TaskContext) -> None:
-        """Get stores and the like. Called once, before the first record."""
+        """Acquire stores and other per-task state. Called once, before the first record."""
         self.context = context
 
     def close(self) -> None:
-        """The task ends."""
+        """Called when the task closes."""
 
     def times(self) -> dict[str, int]:
-        """The times that the node goes by, if it has any of its own."""
+        """The node's clocks by name, if it has any. They are committed with the input offsets."""
         return {"time": self.stream_time} if hasattr(self, "stream_time") else {}
 
     def restore_times(self, times: Mapping[str, int]) -> None:
-        """Take over what `times` said before the task moved."""
+        """Continue from the `times` of the task's previous owner."""
         if hasattr(self, "stream_time"):
             self.stream_time = max(self.stream_time, times.get("time", NO_TIMESTAMP))  # type: ignore[has-type, misc]
 
@@ -89,12 +89,12 @@ class Node:
         raise NotImplementedError
 
     def process_columns(self, columns: Columns) -> bool:
-        """Take many records at once. False: the node took none, and wants them one by one."""
+        """Process a whole batch. Returns False, having processed nothing, if the node needs single records."""
         return False
 
 
 class PassThrough(Node):
-    """Where streams come together, and where topics are read."""
+    """Forwards records unchanged. Used for sources, merges and branches."""
 
     __slots__ = ()
 
@@ -103,28 +103,28 @@ class PassThrough(Node):
 
 
 class Getter(Protocol):
-    """Looks up the values of a table from another node."""
+    """Looks up the values of a table from another node. Source: Kafka's KTableValueGetter."""
 
     versioned: bool
 
     def get(self, key: Any) -> ValueAndTimestamp[Any] | None: ...
 
     def get_as_of(self, key: Any, timestamp: int) -> ValueAndTimestamp[Any] | VersionedRecord[Any] | None:
-        """What was valid then. Only for versioned tables."""
+        """The version that was valid at that time. Only for versioned tables."""
 
 
 class View(Protocol):
-    """How other nodes get at the values of a table."""
+    """Creates getters for a table. Source: Kafka's KTableValueGetterSupplier."""
 
     def store_names(self) -> tuple[str, ...]:
-        """The stores that a node must be connected to for it."""
+        """The stores that a node must be connected to in order to use the view."""
 
     def open(self, context: TaskContext, node: str) -> Getter:
-        """For one node of one context."""
+        """Create a getter for one node of one task."""
 
 
 class StoreView:
-    """The values are in a store."""
+    """The view of a table that has a key-value store."""
 
     __slots__ = ("_name",)
 
@@ -162,7 +162,7 @@ class _SessionGetter(_WindowGetter):
 
 
 class WindowView(StoreView):
-    """The values are in a store of windows."""
+    """The view of a table that has a window store."""
 
     __slots__ = ()
 
@@ -171,7 +171,7 @@ class WindowView(StoreView):
 
 
 class SessionView(StoreView):
-    """The values are in a store of sessions."""
+    """The view of a table that has a session store."""
 
     __slots__ = ()
 
@@ -182,7 +182,7 @@ class SessionView(StoreView):
 class TableNode(Node):
     """A node whose output is a table.
 
-    `sends_old` and `store_name` are settled while the topology is built: what comes behind a table may need old
+    `sends_old` and `store_name` may change while the topology is built, because downstream operators may need old
     values or a store.
     """
 
@@ -193,7 +193,7 @@ class TableNode(Node):
         self.sends_old = False
 
     def send_old(self, *, force: bool) -> bool:
-        """Have old values sent. Without `force`, only if that takes no further store. Returns whether they are."""
+        """Enable old values in changes. Without `force`, only if that needs no new store. Returns whether it did."""
         self.sends_old = True
         return True
 
@@ -203,7 +203,7 @@ class TableNode(Node):
 
 
 class StoredTable(TableNode):
-    """A table node that may write its results to a key-value store, whose cache then forwards them."""
+    """A table node that may write its results to a key-value store. If that has a cache, the cache forwards them."""
 
     __slots__ = ("_cached", "_keeps_headers", "store")
 
@@ -220,7 +220,7 @@ class StoredTable(TableNode):
                 self.store.on_expired = self._expired
 
     def _expired(self, key: Any, timestamp: int) -> None:
-        """A row that expires is deleted like any other, so that joins and aggregates of the table follow."""
+        """Delete an expired row like any other, so that downstream joins and aggregations are updated."""
         if (found := self.store.get(key)) is not None:
             self._update(key, None, found.value, timestamp, timestamp, ())
 
@@ -236,7 +236,7 @@ class StoredTable(TableNode):
         self.forward(key, change, timestamp if new is None else new.timestamp, headers)
 
     def _update(self, key: Any, new: Any, old: Any, new_timestamp: int, timestamp: int, headers: Headers) -> None:
-        """Write a result and forward it, unless the cache will."""
+        """Store a result, and forward it unless the cache will."""
         kept = headers if self._keeps_headers else ()
         valid_to = self.store.update(key, new, new_timestamp, kept, timestamp, headers)
         if valid_to is not None and not self._cached:

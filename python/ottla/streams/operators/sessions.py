@@ -1,4 +1,4 @@
-"""Aggregates by sessions. Source: Kafka's KStreamSessionWindowAggregate."""
+"""Aggregations over session windows. Source: Kafka's KStreamSessionWindowAggregate."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from ottla.streams.windows import SessionWindows, Window, Windowed
 
 
 class SessionAggregate(TableNode):
-    """A record begins a session, or joins all of its key that are near enough into one.
+    """A record starts a session, or merges all sessions of its key that lie within the inactivity gap.
 
-    A table deletes the ones that were joined.
+    The merged sessions are deleted from the table.
     """
 
     __slots__ = (
@@ -89,7 +89,7 @@ class SessionAggregate(TableNode):
         start = end = timestamp
         aggregate = self._initializer()
         earliest_end = timestamp - self._gap
-        if not self._exact:  # a cache may still have a session that has expired
+        if not self._exact:  # the cache may still hold an expired session
             earliest_end = max(earliest_end, stream_time - self.store.retention_ms + 1)
         for session, found in self.store.find_sessions(key, earliest_end, timestamp + self._gap):
             merged.append((session, found))
@@ -108,7 +108,7 @@ class SessionAggregate(TableNode):
     def _update(self, key: Any, window: Window, new: Any, old: Any, timestamp: int, headers: Headers) -> None:
         self.store.update(key, window, new, timestamp, headers)
         if not self._cached and not self._on_close:
-            # Kafka makes a record of its own here, without the headers of the one that came.
+            # Kafka creates a new record here, without the input's headers.
             self.forward(Windowed(key, window), Change(new, old if self.sends_old else None), window.end, ())
 
     def _emit_closed(self, close_time: int, headers: Headers) -> None:

@@ -1,4 +1,4 @@
-"""Operators of streams that remember nothing."""
+"""Stateless operators of streams."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class FilterNot(Filter):
 
 
 class SkipNullKeys(Node):
-    """Before a repartition topic: a record without a key would end up anywhere."""
+    """Precedes a repartition topic, in which a record without a key would land in an arbitrary partition."""
 
     __slots__ = ()
 
@@ -46,8 +46,6 @@ class _Mapping(Node):
 
 
 class Map(_Mapping):
-    """To another key and value."""
-
     __slots__ = ()
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
@@ -77,8 +75,6 @@ class MapValuesWithKey(_Mapping):
 
 
 class FlatMap(_Mapping):
-    """To any number of keys and values."""
-
     __slots__ = ()
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
@@ -87,7 +83,7 @@ class FlatMap(_Mapping):
 
 
 class FlatMapValues(_Mapping):
-    """To any number of values of the same key. The mapper takes key and value."""
+    """The mapper takes the key and the value."""
 
     __slots__ = ()
 
@@ -106,7 +102,7 @@ class Peek(_Mapping):
 
 
 class ToStream(Node):
-    """A table's new values as a stream."""
+    """Forwards the new value of each `Change`."""
 
     __slots__ = ()
 
@@ -115,9 +111,9 @@ class ToStream(Node):
 
 
 class Branch(Node):
-    """Each record goes to the first branch that wants it.
+    """Sends each record to the child of the first predicate that is true.
 
-    The last child is the default branch, if there is one more of them.
+    If there are more children than predicates, the last child is the default branch.
     """
 
     __slots__ = ("_targets", "predicates")
@@ -129,10 +125,10 @@ class Branch(Node):
         self._targets = [entry_point(child) for child in self.children]
 
     def process(self, key: Any, value: Any, timestamp: int, headers: Headers) -> None:
-        place = 0
+        position = 0
         for predicate in self.predicates:
             if predicate(key, value):
                 break
-            place += 1
-        if place < len(self._targets):
-            self._targets[place](key, value, timestamp, headers)
+            position += 1
+        if position < len(self._targets):
+            self._targets[position](key, value, timestamp, headers)

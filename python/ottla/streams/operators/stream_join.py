@@ -1,7 +1,4 @@
-"""Joins of two streams.
-
-Source: Kafka's KStreamJoinWindow, KStreamKStreamJoin and KStreamKStreamSelfJoin.
-"""
+"""Stream-stream joins. Source: Kafka's KStreamJoinWindow, KStreamKStreamJoin and KStreamKStreamSelfJoin."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ _WRAP: Final = 1 << 64
 
 
 class JoinWindow(Node):
-    """Puts the records of one side where the other side finds them, after they were joined themselves."""
+    """Forwards each record to its side of the join, then stores it for the other side to find."""
 
     __slots__ = ("_store", "store_name")
 
@@ -36,14 +33,13 @@ class JoinWindow(Node):
 
 
 class StreamJoin(Node):
-    """One side of a join.
+    """One side of a stream-stream join.
 
-    A record that has no partner yet, and needs none, waits in the store of both sides until its window closes.
+    In a left or outer join, an unmatched record waits in a store that both sides share until its window closes.
 
     Args:
-        joiner: Takes the key, the value of this side, the value of the other.
-        before_ms: How far back partners may lie, and `after_ms` how far ahead.
-        outer: A record of this side without a partner has a result too.
+        joiner: Takes the key, this side's value and the other side's value.
+        outer: Whether unmatched records of this side have results.
     """
 
     __slots__ = (
@@ -91,7 +87,7 @@ class StreamJoin(Node):
             self._clock = self._unmatched.clock
             self._unmatched.refresh_earliest()
         else:
-            self._clock = JoinClock()  # nothing waits, so neither side needs to know the other's time
+            self._clock = JoinClock()  # no records are buffered, so the sides need not share a clock
 
     def times(self) -> dict[str, int]:
         return {"time": self._clock.stream_time}
@@ -125,12 +121,12 @@ class StreamJoin(Node):
                 unmatched.add(timestamp, self._is_left, key, ValueAndTimestamp(value, timestamp, headers))
 
     def _emit_unmatched(self, unmatched: UnmatchedRecords, headers: Headers) -> None:
-        """Forward what has waited until its window closed."""
+        """Emit the unmatched records whose windows have closed."""
         clock, grace = self._clock, self._windows.grace_ms
         ahead = self._after if self._exact else min(self._before, self._after)
         close = clock.earliest + ahead + grace
         if self._exact and close > MAX_TIME:
-            close -= _WRAP  # in Kafka the sum overflows, and it looks although nothing waits
+            close -= _WRAP  # in Kafka the sum overflows, so it scans although the store is empty
         if close >= clock.stream_time or self.context.now_ms < clock.next_ms:
             return
         clock.next_ms = self.context.now_ms + self._interval_ms
@@ -148,12 +144,12 @@ class StreamJoin(Node):
             this, other = (waiting.value, None) if is_left == self._is_left else (None, waiting.value)
             unmatched.remove(timestamp, is_left, key)
             self.forward(key, self._joiner(key, this, other), timestamp, headers if self._exact else waiting.headers)
-        if not self._exact:  # Kafka keeps the time of the last record that it looked at, and so looks again too late
+        if not self._exact:  # Kafka keeps the time of the last scanned record, so its next scan is too late
             unmatched.refresh_earliest()
 
 
 class SelfJoin(Node):
-    """A stream joined with itself, with one store instead of two."""
+    """Joins a stream with itself, using one store instead of two (KIP-862)."""
 
     __slots__ = ("_joiner", "_store", "_windows", "store_name", "stream_time")
 

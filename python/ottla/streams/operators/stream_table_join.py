@@ -13,12 +13,12 @@ from ottla.streams.stores.buffers import DelayBuffer
 
 
 class StreamTableJoin(Node):
-    """Each record of the stream meets what the table has for its key; changes of the table have no results.
+    """Joins each record of a stream with the table's value for its key. Table updates produce no results.
 
     Args:
         joiner: Takes the record's key and value, and the table's value.
-        selector: Makes the table's key of a record's key and value. None: the record's key.
-        buffer_name: The store in which records wait for late changes of a versioned table.
+        selector: Computes the table's key from the record's key and value. None uses the record's key.
+        buffer_name: The store that delays records for the grace period of a versioned table.
     """
 
     __slots__ = ("_buffer", "_get_value", "_getter", "_joiner", "_left", "_selector", "_view", "buffer_name")
@@ -53,11 +53,13 @@ class StreamTableJoin(Node):
         if value is None or (table_key is None and not self._left):
             self.context.drop(self.name, "null key or value")
             return
-        if (get_value := self._get_value) is not None and table_key is not None:  # a plain store: the short way
+        if (get_value := self._get_value) is not None and table_key is not None:  # the fast path for plain stores
             if (row := get_value(table_key)) is not None or self._left:
                 self.forward(key, self._joiner(key, value, row), timestamp, headers)
             return
-        if self._buffer is not None and (key is not None or self.context.config.kafka_exact):  # which fails on it
+        if self._buffer is not None and (
+            key is not None or self.context.config.kafka_exact
+        ):  # Kafka fails on null keys
             if self._buffer.put(key, value, timestamp, headers):
                 self._buffer.evict(self._join)
             else:

@@ -19,7 +19,7 @@ from ottla.streams.stores.buffers import SuppressBuffer
 
 
 class TableSource(StoredTable):
-    """Makes changes of a topic's records. Has a store only if somebody needs one, whose name it keeps until then."""
+    """Turns records into table changes. It gets its store only if it is queryable or another node needs one."""
 
     __slots__ = ("_planned_name",)
 
@@ -51,7 +51,7 @@ class TableSource(StoredTable):
 
 
 class _DerivedGetter:
-    """Computes the values of a table from those of the table before."""
+    """Computes a table's values on demand from those of its parent."""
 
     __slots__ = ("_compute", "_parent", "versioned")
 
@@ -88,7 +88,7 @@ class _DerivedView:
 
 
 class _Derived(StoredTable):
-    """A table that is computed from one other, value by value."""
+    """A table that is computed value by value from one parent table."""
 
     __slots__ = ("_parent",)
 
@@ -118,7 +118,7 @@ class _Derived(StoredTable):
 
 
 class TableFilter(_Derived):
-    """Deletes what does not pass."""
+    """Replaces rows that fail the predicate with tombstones."""
 
     __slots__ = ("_predicate", "_wanted", "versioned")
 
@@ -129,7 +129,7 @@ class TableFilter(_Derived):
         self._predicate = predicate
         self._wanted = wanted
         self.versioned = False
-        """The table before is a versioned one."""
+        """Whether the parent table is versioned."""
         self.sends_old = parent.send_old(force=False)
 
     def _filter(self, key: Any, value: Any) -> Any:
@@ -152,7 +152,7 @@ class TableFilter(_Derived):
 
 
 class TableMapValues(_Derived):
-    """The mapper takes key and value, and is not asked about deletes."""
+    """The mapper takes the key and the value. It is not called for tombstones."""
 
     __slots__ = ("_mapper",)
 
@@ -189,7 +189,7 @@ class TableTransformValues(_Derived):
         return _TransformView(self, self._parent.view()) if self.store_name is None else StoreView(self.store_name)
 
     def create_transformer(self, node: str, context: TaskContext) -> ValueTransformer:
-        """A transformer, with the stores of this node."""
+        """Create a transformer that has access to the stores of the named node."""
         transformer = self._supplier()
         transformer.init(context_for(node, context))
         return transformer
@@ -212,7 +212,7 @@ class TableTransformValues(_Derived):
 
 
 class _TransformView:
-    """Looks values up with a transformer of its own, which has the stores of the node that asks."""
+    """Computes values with a separate transformer, which uses the stores of the node that looks them up."""
 
     __slots__ = ("_operator", "_parent")
 
@@ -241,7 +241,7 @@ class TableGroupBy(Node):
     def __init__(self, selector: Callable[[Any, Any], tuple[Any, Any]]) -> None:
         self._selector = selector
         self.versioned = False
-        """The table before is a versioned one."""
+        """Whether the parent table is versioned."""
 
     def process(self, key: Any, value: Change, timestamp: int, headers: Headers) -> None:
         if key is None:
@@ -279,7 +279,7 @@ class _CogroupView:
 
 
 class CogroupMerge(TableNode):
-    """Where the aggregates of several streams into one store come together."""
+    """Merges the outputs of the aggregations that share a cogroup's store."""
 
     __slots__ = ("_parents",)
 
@@ -315,7 +315,7 @@ class _SuppressGetter:
         return None if prior[0] is None else ValueAndTimestamp(prior[0], NO_TIMESTAMP)
 
     def get_as_of(self, key: Any, timestamp: int) -> ValueAndTimestamp[Any] | None:
-        raise StreamsError("a table behind suppress() has no history")
+        raise StreamsError("a suppressed table has no history")
 
 
 class _SuppressView:
@@ -333,7 +333,7 @@ class _SuppressView:
 
 
 class Suppress(TableNode):
-    """Holds changes back for a time, or until their window has closed."""
+    """Buffers changes for a time limit, or until their window closes."""
 
     __slots__ = ("_buffer", "_final", "_limits", "_parent", "_wait_ms", "stream_time")
 

@@ -1,7 +1,7 @@
-"""Joins of two tables by their key.
+"""Primary-key joins of two tables.
 
 Source: Kafka's KTableKTableInnerJoin, KTableKTableLeftJoin, KTableKTableRightJoin, KTableKTableOuterJoin and
-    KTableKTableJoinMerger.
+KTableKTableJoinMerger.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from ottla.streams.operators.node import Getter, StoredTable, StoreView, TableNo
 from ottla.streams.records import Change, Headers, ValueAndTimestamp
 
 Side: TypeAlias = Literal["inner", "left", "right", "outer"]
-"""How one side takes part: "left" has results without the other side, "right" is that other side."""
+"""The role of one side. "left" and "right" are the two sides of a left join."""
 
 
 class _JoinGetter:
@@ -61,10 +61,10 @@ class _JoinView:
 
 
 class TableJoin(TableNode):
-    """One side of the join: its changes meet what the other side has.
+    """One side of the join. It joins its changes with the other side's current value.
 
     Args:
-        join: Takes the values of this side and of the other.
+        join: Takes this side's value and the other side's value.
     """
 
     __slots__ = ("_getter", "_join", "_other", "_other_view", "_side", "_this", "_this_view", "versioned")
@@ -76,7 +76,7 @@ class TableJoin(TableNode):
         self._side = side
         self._join = join
         self.versioned = False
-        """This side is a versioned table."""
+        """Whether this side's table is versioned."""
 
     def send_old(self, *, force: bool) -> bool:
         self._this.send_old(force=True)
@@ -112,7 +112,7 @@ class TableJoin(TableNode):
 
 
 class JoinMerge(StoredTable):
-    """Where the results of both sides come together."""
+    """Merges the results of both sides."""
 
     __slots__ = ("_other", "_this")
 

@@ -1,4 +1,4 @@
-"""Aggregates by hopping, tumbling, unlimited and sliding windows.
+"""Aggregations over tumbling, hopping, unlimited and sliding windows.
 
 Source: Kafka's KStreamWindowAggregate and KStreamSlidingWindowAggregate.
 """
@@ -15,7 +15,7 @@ from ottla.streams.windows import SlidingWindows, TimeWindows, UnlimitedWindows,
 
 
 class EmitClock:
-    """Whether it is time to look for closed windows: Kafka does so once in a while, in wall-clock time."""
+    """Decides when to scan for closed windows. With `kafka_exact`, scans are throttled by the wall clock."""
 
     __slots__ = ("_interval_ms", "_next_ms", "closed_until")
 
@@ -23,7 +23,7 @@ class EmitClock:
         self._interval_ms = context.config.emit_aggregates_ms if context.config.kafka_exact else 0
         self._next_ms = 0
         self.closed_until = NO_TIMESTAMP
-        """Up to which time windows were closed when their results last came out."""
+        """The window close time at the last emission."""
 
     def is_due(self, close_time: int, now_ms: int) -> bool:
         if now_ms < self._next_ms:
@@ -33,11 +33,10 @@ class EmitClock:
 
 
 class _WindowAggregate(TableNode):
-    """What aggregates by windows share.
+    """The base of windowed aggregations.
 
-    With `on_close` a window has one result, when it has closed, instead of one for each record. Kafka looks for
-    closed windows after it has stored a record, and so may have forgotten them by then; here that is done before,
-    unless `kafka_exact` asks for the former.
+    With `on_close`, each window emits one result when it closes. Kafka scans for closed windows after it has stored a
+    record, by which time they may have expired. Ottla scans first, unless `kafka_exact` is set.
     """
 
     __slots__ = (
@@ -160,9 +159,9 @@ class WindowAggregate(_WindowAggregate):
 
 
 class SlidingAggregate(_WindowAggregate):
-    """A window ends at each record and begins behind each, as far as that gives other sets of records.
+    """Each record defines up to two windows, where they contain a distinct set of records (KIP-450).
 
-    `left` is the window that ends at the record, `right` the one that begins 1 ms after it.
+    Its `left` window ends at the record, and its `right` window starts 1 ms after it.
     """
 
     __slots__ = ("_difference", "_grace")
@@ -184,10 +183,10 @@ class SlidingAggregate(_WindowAggregate):
             self.context.drop(self.name, "expired window")
             return
         if self._exact and self._difference == 0:
-            raise ValueError("the end of a window must be after its start")  # Kafka cannot run windows of one instant
+            raise ValueError("the end of a window must be after its start")  # Kafka rejects zero-length windows
         if timestamp < self._difference:
             self._process_early(key, value, timestamp, headers, close_time)
-            return  # Kafka emits nothing then
+            return  # Kafka does not scan for closed windows here
         self._process(key, value, timestamp, headers, close_time)
         if self._on_close and self._exact:
             self._emit_closed(close_time, headers)
@@ -198,8 +197,7 @@ class SlidingAggregate(_WindowAggregate):
         left: ValueAndTimestamp[Any] | None = None
         right: ValueAndTimestamp[Any] | None = None
         has_left = has_right = False
-        previous: int | None = None
-        """The last record before this one."""
+        previous: int | None = None  # the timestamp of the last record before this one
         for start, found in self.store.fetch(key, max(0, timestamp - 2 * difference), timestamp + 1, reverse=True):
             starts.add(start)
             end = start + difference
@@ -213,7 +211,7 @@ class SlidingAggregate(_WindowAggregate):
                 has_left = True
                 self._add(key, value, timestamp, headers, close_time, start, found)
                 if found.timestamp >= timestamp:
-                    return  # a record of this time was there: so are all windows
+                    return  # an earlier record had this timestamp, so all windows exist
                 previous = found.timestamp
             else:
                 left = found
@@ -229,7 +227,7 @@ class SlidingAggregate(_WindowAggregate):
             self._add_right(key, timestamp, headers, right)
 
     def _process_early(self, key: Any, value: Any, timestamp: int, headers: Headers, close_time: int) -> None:
-        """For a record so near to time 0 that its left window would begin before it.
+        """Process a record whose left window would start before time 0.
 
         All such records share the window [0, difference].
         """
@@ -267,7 +265,7 @@ class SlidingAggregate(_WindowAggregate):
         start: int,
         found: ValueAndTimestamp[Any] | None,
     ) -> None:
-        """Put the record into the window that begins at `start`."""
+        """Add the record to the window that starts at `start`."""
         end = start + self._difference
         if end < close_time:
             self.context.drop(self.name, "expired window")
@@ -279,7 +277,7 @@ class SlidingAggregate(_WindowAggregate):
         self._update(key, Window(start, end), self._aggregator(key, value, old), old, new_timestamp, timestamp, headers)
 
     def _add_right(self, key: Any, timestamp: int, headers: Headers, right: ValueAndTimestamp[Any]) -> None:
-        """Begin a window behind the record, with what a window that spans both has."""
+        """Create the record's right window from the aggregate of a window that overlaps it."""
         window = Window(timestamp + 1, timestamp + 1 + self._difference)
         self._update(key, window, right.value, None, right.timestamp, timestamp, headers)
 

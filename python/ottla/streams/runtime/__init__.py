@@ -1,1 +1,1 @@
-"""Runs topologies on topics: threads, stores on disk, groups, transactions. See docs/streams.md."""
+"""Runs topologies on a cluster: threads, on-disk stores, group membership and transactions. See docs/streams.md."""

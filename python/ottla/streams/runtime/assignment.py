@@ -1,7 +1,7 @@
-"""Who runs which task: sticky, even, and where the state is. Pure.
+"""Assigns tasks to group members: balanced, sticky, and close to existing state. Sans-I/O.
 
-The members of the group tell each other in user data, as JSON: what they have, and what they get.
-Source of the rules: Kafka's HighAvailabilityTaskAssignor (KIP-441).
+Members exchange their state and their assignments as JSON in the user data of the classic protocol. The rules follow
+Kafka's HighAvailabilityTaskAssignor (KIP-441).
 """
 
 from __future__ import annotations
@@ -15,33 +15,41 @@ from ottla.streams.errors import StreamsError
 from ottla.streams.runtime.layout import TaskId
 
 PROTOCOL: Final = "ottla-streams"
-"""The name of the assignor: Java's applications have another, and cannot join the group."""
+"""The name of the assignor. Java applications use a different one, so they cannot join the group."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberState:
-    """A thread of an instance, as it says when it joins."""
+    """What a stream thread reports when it joins the group. After Kafka's `KafkaStreamsState` (KIP-924).
+
+    `task.assignor.class` receives one for each member. A task id is a `(subtopology, partition)` tuple.
+    """
 
     process_id: str
+    """Identifies the instance. All of its threads report the same id."""
     host: str = ""
-    """`application.server`."""
+    """The instance's `application.server`, or an empty string."""
     transactional_id: str = ""
     active: tuple[TaskId, ...] = ()
+    """The tasks that the thread currently runs."""
     progress: Mapping[TaskId, int] = field(default_factory=dict)
-    """How far the state of a task is that the process has: the sum of the positions in its changelogs."""
+    """For each task whose state the instance has, the sum of its changelog offsets."""
     tags: Mapping[str, str] = field(default_factory=dict)
+    """The instance's `client.tag.*` settings, without the prefix."""
     is_stopping: bool = False
-    """An error there ends the whole application."""
+    """The member requests the shutdown of the whole application after an error."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Share:
-    """What a member gets."""
+    """The tasks assigned to one stream thread. After Kafka's `KafkaStreamsAssignment` (KIP-924)."""
 
     active: list[TaskId] = field(default_factory=list)
+    """The tasks that it processes."""
     standby: list[TaskId] = field(default_factory=list)
+    """The tasks whose state it replicates."""
     warmup: list[TaskId] = field(default_factory=list)
-    """Standbys whose member shall run the task once it has the state."""
+    """Standby tasks that become active on this member once they have caught up."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,7 +63,7 @@ class Rules:
 def assign(
     members: Mapping[str, MemberState], tasks: Iterable[TaskId], stateful: Collection[int], rules: Rules
 ) -> dict[str, Share]:
-    """Each task to one member, as even as possible; standbys to other processes."""
+    """Assign each task to one member, as evenly as possible, and its standbys to other instances."""
     shares = {member: Share() for member in sorted(members)}
     if not shares:
         return shares
@@ -80,13 +88,13 @@ def assign(
 
 
 TaskAssignor: TypeAlias = Callable[[Mapping[str, MemberState], dict[str, Share]], Mapping[str, Share]]
-"""Takes the members and the built-in assignment, both by member id. Returns the assignment to use. After KIP-924."""
+"""Takes the members and the built-in assignment, both by member id. Returns the assignment to use (KIP-924)."""
 
 
 def reassign(
     assignor: TaskAssignor, members: Mapping[str, MemberState], proposed: dict[str, Share]
 ) -> dict[str, Share]:
-    """Ask `task.assignor.class`. Raises StreamsError if it fails, or if its assignment cannot run."""
+    """Call `task.assignor.class`. Raises StreamsError if it fails or returns an invalid assignment."""
     tasks = {task for share in proposed.values() for task in share.active}
     try:
         shares = {member: Share() for member in members} | dict(assignor(members, proposed))
@@ -96,14 +104,14 @@ def reassign(
             raise ValueError("each task must be active on exactly one member")
         held = [(members[m].process_id, t) for m, s in shares.items() for t in (*s.active, *s.standby, *s.warmup)]
         if len(set(held)) < len(held) or any(task not in tasks for _, task in held):
-            raise ValueError("a standby must be of a known task that its instance does not have yet")
+            raise ValueError("a standby must be a known task that its instance does not already have")
     except Exception as error:
         raise StreamsError(f"task.assignor.class: {error}") from error
     return shares
 
 
 def _progress(members: Mapping[str, MemberState]) -> dict[TaskId, dict[str, int]]:
-    """Task -> process -> how far its state is."""
+    """Task -> process id -> the sum of its changelog offsets."""
     found: dict[TaskId, dict[str, int]] = {}
     for state in members.values():
         for task, position in state.progress.items():
@@ -115,14 +123,14 @@ def _progress(members: Mapping[str, MemberState]) -> dict[TaskId, dict[str, int]
 def _even(
     members: Mapping[str, MemberState], tasks: list[TaskId], progress: Mapping[TaskId, Mapping[str, int]]
 ) -> dict[TaskId, str]:
-    """Task -> member. A task stays where it is unless its member has too many."""
+    """Task -> member. A task stays with its member unless that member has too many."""
     share, extra = divmod(len(tasks), len(members))
     wanted: dict[TaskId, str] = {}
     loads = dict.fromkeys(sorted(members), 0)
     there = set(tasks)
     for member in sorted(members, key=lambda m: (-len(members[m].active), m)):
         mine = [task for task in members[member].active if task in there and task not in wanted]
-        # A member first gives up tasks whose state others have, and then some of each subtopology.
+        # Move first the tasks whose state other instances have, then spread over the sub-topologies.
         process = members[member].process_id
         mine.sort(key=lambda task: (sum(p != process for p in progress.get(task, ())), task.partition, task))
         limit = share + (extra > 0)
@@ -193,7 +201,7 @@ def encode_state(state: MemberState) -> bytes:
 
 
 def decode_state(data: bytes) -> MemberState:
-    """Raises ValueError, KeyError."""
+    """Raises ValueError or KeyError for malformed data."""
     found = json.loads(data)
     return MemberState(
         process_id=found["process"],
@@ -208,7 +216,7 @@ def decode_state(data: bytes) -> MemberState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InstanceView:
-    """A member, as all others know it."""
+    """What every member knows about one member, for routing queries and fencing."""
 
     process_id: str = ""
     host: str
@@ -219,13 +227,13 @@ class InstanceView:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Assigned:
-    """What the leader says to a member."""
+    """The assignment that one member receives."""
 
     share: Share
     members: Mapping[str, InstanceView]
     is_stopping: bool = False
     stopped_by: tuple[str, ...] = ()
-    """The process ids of the instances that end the application."""
+    """The process ids of the instances that requested the application's shutdown."""
 
 
 def encode_assigned(member: str, shares: Mapping[str, Share], members: Mapping[str, MemberState]) -> bytes:
@@ -256,7 +264,7 @@ def encode_assigned(member: str, shares: Mapping[str, Share], members: Mapping[s
 
 
 def decode_assigned(data: bytes) -> Assigned:
-    """Raises ValueError, KeyError."""
+    """Raises ValueError or KeyError for malformed data."""
     found = json.loads(data)
 
     def tasks(texts: Iterable[str]) -> list[TaskId]:

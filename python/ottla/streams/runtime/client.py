@@ -1,5 +1,7 @@
-"""What one thread of an application asks of the brokers. Runs on the event loop of `ottla.client.sync`, so that
-heartbeats go on while the thread computes."""
+"""The consumers and the admin requests of one Streams thread.
+
+Except for `poll` and `wake`, the methods run on the client thread: call them through a `Bridge`.
+"""
 
 from __future__ import annotations
 
@@ -36,8 +38,11 @@ from ottla.streams.runtime.settings import RuntimeSettings
 R = TypeVar("R")
 
 RECORDS_MAX: Final = 100_000
-"""A poll takes so many records at most. It should take all that was fetched: then the next fetch covers all partitions,
-and does not wait at the broker for the idle ones alone."""
+"""The maximum number of records that one poll takes from a consumer.
+
+A poll should drain everything that was fetched. The next fetch then covers all partitions, instead of waiting at the
+broker for only the idle ones.
+"""
 BEST_EFFORT_TIMEOUT_S: Final = 2.0
 DELETE_RETENTION_MS: Final = 24 * 60 * 60 * 1000
 """Kafka's default, for an application that may not read a topic's configuration."""
@@ -48,13 +53,13 @@ logger = logging.getLogger("ottla.streams")
 class Polled(NamedTuple):
     inputs: dict[TopicPartition, list[SourceRecord]]
     changes: dict[TopicPartition, list[SourceRecord]]
-    """Of changelogs."""
+    """Changelog records."""
     lagging: set[TopicPartition]
-    """Inputs of which more is there than was read."""
+    """Input partitions with records that have not been read yet."""
     restored: dict[TopicPartition, int]
-    """How far changelogs have been read."""
+    """The restore consumer's position in each changelog."""
     missing: dict[TopicPartition, int]
-    """How much more changelogs have, where that is known."""
+    """The lag of each changelog, where it is known."""
 
 
 class Bounds(NamedTuple):
@@ -72,7 +77,7 @@ class Changelog(NamedTuple):
 
 
 class ThreadClient:
-    """Two consumers, one for input and one for changelogs, and requests about offsets, transactions and topics."""
+    """An input consumer and a restore consumer, plus requests about offsets, transactions and topics."""
 
     def __init__(self, settings: RuntimeSettings, client_id: str) -> None:
         self._settings = settings
@@ -120,11 +125,11 @@ class ThreadClient:
     # ---- for the group ----
 
     def start(self, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run a coroutine as long as the client lives."""
+        """Run a coroutine until the client closes. If it fails, the next `poll` raises its error."""
         self._tasks.start_soon(function)
 
     def idle_ms(self) -> int:
-        """How long ago the thread polled last."""
+        """The time since the last poll."""
         return now_ms() - self._last_poll_ms
 
     async def joining(self, join: Callable[[], Awaitable[R]]) -> R:
@@ -137,23 +142,24 @@ class ThreadClient:
     async def best_effort(
         self, function: Callable[..., Awaitable[R]], *arguments: Any, limit_s: float = BEST_EFFORT_TIMEOUT_S
     ) -> R | None:
-        """Try something that the thread can do without. Returns None if it fails or takes long."""
+        """Try an optional request. Returns None if it fails or exceeds the time limit."""
         with suppress(KafkaError), anyio.move_on_after(limit_s):
             return await function(*arguments)
         return None
 
     def notify(self, error: Exception | None) -> None:
+        """Wake a waiting `poll`, which raises the error if there is one."""
         self._error = error or self._error
         self._woken.set()
 
     def wake(self) -> None:
-        """End a `poll` that waits. From any thread."""
+        """Wake a waiting `poll`, from any thread."""
         self._loop.call_soon_threadsafe(self.notify, None)
 
     # ---- records ----
 
     async def assign(self, inputs: Mapping[TopicPartition, int | None], changes: Mapping[TopicPartition, int]) -> None:
-        """Read these partitions from these offsets on. None: go on where the consumer is."""
+        """Read these partitions from these offsets. An offset of None keeps the current position."""
         for consumer, wanted in ((self._inputs, inputs), (self._changes, changes)):
             if set(consumer.assignment()) != set(wanted):
                 await consumer.assign(wanted)
@@ -216,13 +222,13 @@ class ThreadClient:
             tasks.cancel_scope.cancel()
 
     def positions(self) -> dict[TopicPartition, int]:
-        """Behind what `poll` gave."""
+        """For each input partition, the offset after the last polled record."""
         return {partition: offset.offset for partition, offset in self._inputs.positions().items()}
 
     # ---- offsets ----
 
     async def changelogs(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, Changelog]:
-        """Their ends are high watermarks: committed records may lie behind an open transaction. Raises KafkaError."""
+        """Ends are high watermarks, since committed records may follow an open transaction. Raises KafkaError."""
         bounds = await self.bounds(partitions, stable=False)
         topics: dict[str, tuple[str, int]] = {}
         for topic in await self.topics.describe({partition.topic for partition in partitions}) if partitions else ():
@@ -243,7 +249,7 @@ class ThreadClient:
     async def bounds(
         self, partitions: Collection[TopicPartition], *, stable: bool = True
     ) -> dict[TopicPartition, Bounds]:
-        """The first offset of each partition, and the one behind the last readable record. Raises KafkaError."""
+        """The first offset of each partition, and the offset after its last readable record. Raises KafkaError."""
         committed = stable and self._settings.exactly_once
         first = await self._offsets.list_offsets(dict.fromkeys(partitions, EARLIEST))
         end = await self._offsets.list_offsets(dict.fromkeys(partitions, LATEST), read_committed=committed)
@@ -252,7 +258,7 @@ class ThreadClient:
     async def committed(
         self, partitions: Collection[TopicPartition], stable: bool = True
     ) -> dict[TopicPartition, OffsetAndMetadata]:
-        """`stable`: wait for transactions that have offsets of these partitions. Raises KafkaError."""
+        """The group's committed offsets. `stable` waits for pending transactional commits. Raises KafkaError."""
         return (
             await self._offsets.committed(self._settings.application_id, partitions, require_stable=stable)
             if partitions
@@ -277,9 +283,9 @@ class ThreadClient:
         await self.network.retrying(once)
 
     async def fence(self, departed: Callable[[list[str]], Awaitable[list[str]]]) -> None:
-        """End the transactions of instances that are gone, instead of waiting until their time is over.
+        """Abort the transactions of departed instances, instead of waiting for them to time out.
 
-        Args: departed: Picks the transactional ids of such instances.
+        `departed` selects, from a list of transactional ids, those whose instances have left the group.
         """
         done = anyio.Event()
 
@@ -290,7 +296,7 @@ class ThreadClient:
                 logger.warning("%s cannot fence, and waits for transactions to time out: %s", self._client_id, error)
             done.set()
 
-        # Listing transactions takes every broker. While one is down, the thread does not wait for it.
+        # Listing transactions needs every broker. If one is down, continue in the background.
         self._tasks.start_soon(keep_trying)
         await self.best_effort(done.wait)
 
@@ -305,18 +311,18 @@ class ThreadClient:
     # ---- topics ----
 
     async def partition_counts(self) -> dict[str, int]:
-        """Of all topics. Raises KafkaError."""
+        """The partition count of every topic. Raises KafkaError."""
         return {topic.name: len(topic.partitions) for topic in await self.topics.list_topics()}
 
     async def find_topic(self, topic: str) -> int:
-        """The partitions of a topic, which is created where the broker allows it. Raises KafkaError."""
+        """The partition count of a topic, which is auto-created if the broker allows it. Raises KafkaError."""
         await self.network.refresh_until_known([topic], auto_create=True, timeout_ms=self._settings.request_timeout_ms)
         if not (count := self.network.view.partition_count(topic)):
             raise self.network.view.error_of(topic)
         return count
 
     async def create_topic(self, topic: NewTopic) -> None:
-        """Also if somebody else does so at the same time. Raises KafkaError."""
+        """Create a topic, unless another instance already has. Raises KafkaError."""
         try:
             await self.topics.create([topic])
         except KafkaError as error:

@@ -1,8 +1,7 @@
-"""Stores on disk: one SQLite file a task.
+"""On-disk stores: one SQLite file per task.
 
-What a task writes between two commits is one transaction of SQLite, which also holds how far the changelogs had come.
-A process that dies therefore leaves stores as they were at the last commit, and what is missing comes from the
-changelogs: nothing has to be restored from the beginning.
+A task's writes between two commits form one SQLite transaction, which also records the changelog offsets. After a
+crash, the stores are therefore as of the last commit, and only the rest of each changelog has to be restored.
 """
 
 from __future__ import annotations
@@ -21,21 +20,21 @@ FILE_NAME: Final = "state.db"
 _BEFORE_TIME: Final = -1
 _MAX: Final = (1 << 63) - 1
 _ROWS_FIRST: Final = 256
-"""So many rows of a range are read at once; who wants more gets all the others together."""
+"""A range scan reads this many rows first, and all the rest only if the caller iterates past them."""
 _BUFFERED_BYTES: Final = 200
-"""What Python needs for a buffered row besides its key and value."""
+"""Python's memory overhead for a buffered row."""
 _UNKNOWN: Final[Any] = object()
 
 
 class TaskDatabase:
-    """The stores of one task. Makes engines as `MemoryEngines` does. One thread at a time.
+    """The stores of one task. Implements `Engines`. Only one thread may use it at a time.
 
-    After an error SQLite may have rolled its transaction back. So the first StorageError is final: every later
+    After an error, SQLite may have rolled back its transaction. The first StorageError is therefore final: every later
     statement raises it again.
     """
 
     def __init__(self, directory: Path, *, node: str | None = None) -> None:
-        """Open, or begin anew if the file is damaged. Errors name `node`. Raises sqlite3.Error, OSError."""
+        """Open the file, or recreate it if it is corrupt. Errors name `node`. Raises sqlite3.Error, OSError."""
         directory.mkdir(parents=True, exist_ok=True)
         self.directory = directory
         self._node = node
@@ -61,12 +60,15 @@ class TaskDatabase:
         self._timed: dict[str, _Timed] = {}
         self._buffered: list[DiskKeyValues] = []
         self.stores: set[str] = set()
-        """Those that are kept here."""
+        """The names of the stores in this file."""
         self._half_bytes = self.free_bytes = 0
         self.resize(4 * 1024 * 1024)
 
     def execute(self, statement: str, values: Any = (), *, many: bool = False, one: bool = False) -> Any:
-        """Returns all rows, or with `one` the first row or None. Raises StorageError: any row may meet a bad page."""
+        """Returns all rows, or with `one` the first row or None. Raises StorageError.
+
+        Rows are fetched eagerly, because reading any of them may hit a corrupt page.
+        """
         if self._failure is not None:
             raise self._failure
         try:
@@ -84,40 +86,40 @@ class TaskDatabase:
         return isinstance(self._failure, TaskCorruptedError)
 
     def resize(self, memory_bytes: int) -> None:
-        """Keep so much in memory at most: half in SQLite's pages, half in buffered rows."""
+        """Set the memory budget: half for SQLite's page cache, and half for buffered rows."""
         if memory_bytes // 2 != self._half_bytes:
             self._half_bytes = memory_bytes // 2
             self.execute(f"PRAGMA cache_size=-{max(self._half_bytes // 1024, 1)}")
             self.evict_rows()
 
     def evict_rows(self) -> None:
-        """Write the buffered rows and forget them."""
+        """Write the buffered rows, and drop them from memory."""
         for engine in self._buffered:
             engine.flush()
             engine.rows.clear()
         self.free_bytes = self._half_bytes
 
     def flush(self) -> None:
-        """Write the buffered rows. Raises StorageError, also one that a processor has caught before."""
+        """Write the buffered rows. Raises StorageError, including an earlier one that a processor caught."""
         if self._failure is not None:
             raise self._failure
         for engine in self._buffered:
             engine.flush()
 
     def positions(self) -> dict[str, int]:
-        """Topic -> the offset behind the last record that is in the store."""
+        """Changelog topic -> the offset after the last record that the store reflects."""
         return dict(self.execute("SELECT topic, position FROM changelogs"))
 
     def metadata(self) -> dict[str, Any]:
-        """What `note` was given."""
+        """The entries that `put_metadata` stored."""
         return dict(self.execute("SELECT name, value FROM facts"))
 
     def put_metadata(self, entries: Mapping[str, str | int]) -> None:
-        """Keep facts about the stores, from the next commit on."""
+        """Store metadata about the stores. It becomes durable with the next commit."""
         self.execute("INSERT OR REPLACE INTO facts VALUES (?, ?)", entries.items(), many=True)
 
     def commit(self, positions: Mapping[str, int]) -> None:
-        """Have all that was written since the last commit count. Raises StorageError."""
+        """Commit all writes together with the changelog positions. Raises StorageError."""
         self.flush()
         execute = self.execute
         execute("INSERT OR REPLACE INTO changelogs VALUES (?, ?)", positions.items(), many=True)
@@ -127,7 +129,7 @@ class TaskDatabase:
         execute("BEGIN")
 
     def close(self) -> None:
-        """What was written since the last commit is forgotten. A damaged file is deleted."""
+        """Roll back uncommitted writes and close the file. A corrupt file is deleted."""
         with suppress(sqlite3.Error):
             self._connection.rollback()
         self._connection.close()
@@ -140,7 +142,7 @@ class TaskDatabase:
             path.unlink(missing_ok=True)
 
     def wipe(self) -> None:
-        """Forget everything."""
+        """Replace the file with an empty one."""
         self.close()
         self._delete()
         self._open()
@@ -194,7 +196,7 @@ def _index(table: str) -> str:
 
 
 class DiskKeyValues:
-    """Buffers rows in a dictionary and writes them together: a call of SQLite costs more than the rest of a record."""
+    """Buffers rows in a dictionary and writes them in bulk, because SQLite calls dominate the cost per record."""
 
     __slots__ = ("_database", "_delete", "_dirty", "_execute", "_get", "_put", "_table", "rows")
 
@@ -242,7 +244,7 @@ class DiskKeyValues:
         return next((key for key, _ in self._rows([], False, 1)), None)
 
     def range(self, first: bytes | None, last: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Reads the first rows at once, and all others when they are asked for."""
+        """Reads the first rows immediately, and the rest on demand."""
         bounds = [("key >= ?", first), ("key <= ?", last)]
         rows = self._rows(bounds, reverse, _ROWS_FIRST)
         if len(rows) < _ROWS_FIRST:
@@ -268,7 +270,7 @@ def _later(read: Any) -> Iterator[tuple[bytes, bytes]]:
 
 
 class _Timed:
-    """What goes by the latest time that it has seen, and forgets what is `retention_ms` older."""
+    """The base of engines that expire rows `retention_ms` before the highest timestamp seen."""
 
     __slots__ = ("_delete_old", "_delete_then", "_execute", "_retention_ms", "_table", "clock")
 
@@ -283,18 +285,18 @@ class _Timed:
     def _advance(self, time: int) -> None:
         self.clock = time
         if time >= self._delete_then:
-            # Rows that are too old are not given out: they may go some at a time.
+            # Reads filter out expired rows, so they can be deleted in batches.
             self._delete_then = time + max(self._retention_ms // 8, 1_000)
             self._execute(self._delete_old, (self._expired,))
 
     @property
     def _expired(self) -> int:
-        """What is of this time or before is not there any more."""
+        """Rows at or before this time have expired."""
         return self.clock - self._retention_ms
 
 
 class DiskWindows(_Timed):
-    """Source: MemoryWindows has the same semantics."""
+    """The on-disk equivalent of `MemoryWindows`."""
 
     __slots__ = ("_counts_deletes", "_duplicates", "_fetch", "_get", "_put")
 
@@ -348,7 +350,7 @@ class DiskWindows(_Timed):
 
 
 class DiskSessions(_Timed):
-    """Source: MemorySessions has the same semantics."""
+    """The on-disk equivalent of `MemorySessions`."""
 
     __slots__ = ("_find", "_put")
 
@@ -390,7 +392,7 @@ class DiskSessions(_Timed):
 
 
 class DiskVersions(_Timed):
-    """Source: MemoryVersions has the same semantics."""
+    """The on-disk equivalent of `MemoryVersions`."""
 
     __slots__ = ("_around", "_put")
 
@@ -404,7 +406,7 @@ class DiskVersions(_Timed):
         self._around = f"SELECT time, value FROM {table} WHERE key = ? AND time "
 
     def _before(self, key: bytes, timestamp: int) -> tuple[int, bytes | None] | None:
-        """The version that was valid then."""
+        """The version that was valid at that time."""
         query = self._around + "<= ? ORDER BY time DESC LIMIT 1"
         return self._execute(query, (key, timestamp), one=True)  # type: ignore[no-any-return]
 
@@ -431,7 +433,7 @@ class DiskVersions(_Timed):
         self.clock = max(self.clock, timestamp)
         self._execute(self._put, (key, timestamp, value))
         valid_to = self._after(key, timestamp)
-        if (oldest := self._before(key, self._expired)) is not None:  # still valid when the history begins
+        if (oldest := self._before(key, self._expired)) is not None:  # valid at the start of the history
             self._execute(f"DELETE FROM {self._table} WHERE key = ? AND time < ?", (key, oldest[0]))
         return LATEST if valid_to is None else valid_to
 

@@ -1,4 +1,4 @@
-"""What the threads of an application share."""
+"""The state that the threads of one instance share."""
 
 from __future__ import annotations
 
@@ -34,24 +34,28 @@ logger = logging.getLogger("ottla.streams")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Restoration:
-    """How far a task has its state back."""
+    """The restore progress of a task, as passed to `restore_listener` and `standby_listener`.
+
+    It carries the information of Kafka's `StateRestoreListener`.
+    """
 
     task: str
+    """The task id, as "<sub-topology>_<partition>"."""
     restored_records: int
     remaining_records: int
-    """As offsets say: compaction may have left fewer. 0: it begins to run."""
+    """An upper bound from offsets, since compaction may have removed records. 0 when the restore is complete."""
     elapsed_ms: int
 
     @property
     def remaining_ms(self) -> int | None:
-        """As fast as it went so far; None until there is an estimate."""
+        """The estimated time left in milliseconds, at the rate so far. `None` until a record has been restored."""
         if not self.restored_records:
             return None if self.remaining_records else 0
         return self.elapsed_ms * self.remaining_records // self.restored_records
 
 
 class Environment:
-    """See the module."""
+    """The topology, settings, state directory and task layout of one instance."""
 
     layout: Layout
 
@@ -66,7 +70,7 @@ class Environment:
         standby_listener: Callable[[StandbyEvent, Restoration], object] | None = None,
         is_paused: Callable[[], bool] = bool,
     ) -> None:
-        """Raises OSError (state.dir)."""
+        """Raises OSError for `state.dir`, and ValueError for `state.snapshot.dir`."""
         self.on_restored, self.on_remote_shutdown = on_restored, on_remote_shutdown
         self.topology, self.config, self.settings = topology, config, settings
         self.snapshots = Snapshots(
@@ -75,10 +79,10 @@ class Environment:
         self.state = StateDirectory(settings.state_dir, settings.application_id)
         self.global_stores: dict[str, Any] = {}
         self.has_global_stores = threading.Event()
-        """Whether they have been read as far as their topics went when the instance started."""
+        """Set once the global stores have reached the end offsets that their topics had at startup."""
         self.is_paused = is_paused
         self.assigned: Assigned | None = None
-        """Who has what, as of the last rebalance."""
+        """The tasks of all members, as of the last rebalance."""
         self.thread_count = settings.threads
         self._prototypes: dict[str, Any] = {}
         self._preparing = threading.Lock()
@@ -87,7 +91,7 @@ class Environment:
         _memory_limits[self] = settings.state_memory_bytes
 
     def on_standby(self, event: StandbyEvent, progress: Restoration) -> None:
-        """Tell the standby listener. Never raises."""
+        """Notify the standby listener. Never raises."""
         if self._standby_listener is not None:
             try:
                 self._standby_listener(event, progress)
@@ -95,14 +99,14 @@ class Environment:
                 logger.exception("the standby listener failed")
 
     def prepare(self, call: Callable[..., Any], client: ThreadClient) -> None:
-        """Find the tasks, and make the topics that they need. Raises KafkaError, StreamsError."""
+        """Compute the tasks and create the internal topics, once. Raises KafkaError, StreamsError."""
         with self._preparing:
             if not self._is_prepared:
                 self.refresh(call, client)
                 self._is_prepared = True
 
     def refresh(self, call: Callable[..., Any], client: ThreadClient) -> None:
-        """`prepare` again, as topics may have come."""
+        """Recompute the tasks, since topics or partitions may have been added."""
         counts: dict[str, int] = call(client.partition_counts)
         layout = plan_layout(self.topology, self.config, counts)
         for name, plan in sorted(layout.internal.items()):
@@ -128,12 +132,15 @@ class Environment:
         return [store for store in self.topology.stores if not nodes.isdisjoint(self.topology.users_of(store))]
 
     def changelogs(self, task: TaskId) -> list[TopicPartition]:
-        """What the stores of a task are restored from."""
+        """The partitions from which a task's stores are restored."""
         topics = {self.topology.changelog_topic(store, self.settings.application_id) for store in self.stores(task)}
         return [TopicPartition(topic, task.partition) for topic in sorted(filter(None, topics))]
 
     def store_prototype(self, name: str) -> Any:
-        """A store of this name that knows the serdes: empty, unless it is a global one. Raises StreamsError."""
+        """An empty instance of a store, for its type and serdes, or the real store if it is global.
+
+        Raises StreamsError if there is no such store.
+        """
         if name in self.global_stores:
             return self.global_stores[name]
         if name not in self.topology.stores:
@@ -144,12 +151,12 @@ class Environment:
         return self._prototypes[name]
 
     def store_format(self, name: str) -> str:
-        """The kind of a store, then whatever else decides how its rows look on disk."""
+        """The type of a store, followed by the options that affect its on-disk format."""
         store = self.store_prototype(name)
         return " ".join([type(store).__name__, *(n for n in ("keeps_headers", "expiry") if getattr(store, n, None))])
 
     def offset_reset(self, topic: str) -> str:
-        """Where to begin with a topic of which nothing was committed."""
+        """The reset policy for a topic without committed offsets."""
         application_id = self.settings.application_id
         for spec in self.topology.nodes.values():
             if isinstance(spec, SourceSpec) and spec.offset_reset is not None:
@@ -166,18 +173,18 @@ class Environment:
     # ---- state.memory.max.bytes: half for the threads' record caches, half for the tasks' databases ----
 
     def _memory_bytes(self) -> int:
-        """The instances of a process share the lowest of their limits evenly."""
+        """This instance's budget. The instances in a process share the lowest of their limits evenly."""
         limits = _memory_limits | {self: self.settings.state_memory_bytes}
         return min(limits.values()) // len(limits)
 
     def size_caches(self, budget: CacheBudget) -> None:
-        """Give a thread's record caches their part: a quarter of it for contents, the rest for Python's objects."""
+        """Set a thread's cache budget: at most a quarter for contents, and the rest for Python's overhead."""
         part = self._memory_bytes() // 2 // self.thread_count
         budget.max_bytes = min(self.config.cache_max_bytes // self.thread_count, part // 4)
         budget.max_entries = (part - budget.max_bytes) // ENTRY_MEMORY_BYTES
 
     def database_bytes(self) -> int:
-        """The part of each open task."""
+        """The memory budget of each open task's database."""
         return self._memory_bytes() // 2 // max(1, len(self.state.owned()))
 
 

@@ -1,4 +1,4 @@
-"""Keeps the global stores of an instance: reads their topics whole, and then whatever comes."""
+"""The thread that maintains an instance's global stores. Source: Kafka's GlobalStreamThread."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ BACKOFF_S: Final = 0.1
 
 
 class _SharedKeyValues(MemoryKeyValues):
-    """Written by one thread, read by others."""
+    """Written by the global thread, and read by the stream threads."""
 
     __slots__ = ("_lock",)
 
@@ -49,7 +49,7 @@ class _SharedEngines(MemoryEngines):
 
 class GlobalThread:
     def __init__(self, environment: Environment, on_error: Callable[[BaseException], object]) -> None:
-        """Raises StreamsError if a processor cannot begin."""
+        """Raises StreamsError if a processor fails to initialize."""
         topology = environment.topology
         groups = [number for number, names in enumerate(topology.subtopologies()) if topology.is_global(names)]
         self._task = Task(

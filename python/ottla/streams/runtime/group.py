@@ -1,6 +1,6 @@
-"""A stream thread's place in the application's group, and how the classic protocol gives it one.
+"""A stream thread's membership in the application's group, and its implementation for the classic protocol.
 
-All methods run on the event loop of the clients, so heartbeats go on while the thread computes.
+The methods run on the client thread, so heartbeats continue while the stream thread processes records.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ from ottla.streams.runtime.client import ThreadClient
 from ottla.streams.runtime.environment import Environment
 
 ANNOUNCE_MS: Final = 30_000
-"""The longest that a member which ends the application waits for the others to leave."""
+"""The maximum time that a member which shuts down the application waits for the others to leave."""
 
 
 class Joined(NamedTuple):
     assigned: Assigned
     is_new: bool
-    """The group went on without this member since it last joined: other members may have run its tasks."""
+    """The member missed a generation since it last joined, so other members may have run its tasks."""
 
 
 class Group(Protocol):
-    """The coroutines raise KafkaError."""
+    """A group membership under either protocol. The coroutines raise KafkaError."""
 
     @property
     def must_join(self) -> bool:
@@ -53,18 +53,18 @@ class Group(Protocol):
         """Wait for an assignment."""
 
     async def identity(self, *, refresh: bool = False) -> tuple[int, str, str | None]:
-        """What a commit names: generation or epoch, member id, instance id. `refresh`: the last one was refused."""
+        """The generation or epoch, member id and instance id for a commit. `refresh` after a rejected commit."""
 
     async def departed(self, transactional_ids: Collection[str]) -> list[str]:
-        """Those of these producers whose instances are no longer in the group."""
+        """The transactional ids, among those given, whose instances are no longer in the group."""
 
     async def leave(self, stops_application: bool) -> None: ...
 
     def on_released(self, share: Share) -> None:
-        """The thread has closed all tasks but these."""
+        """The thread has closed all tasks except these."""
 
     def request_assignment(self) -> None:
-        """Topics changed, or a warm-up has caught up."""
+        """Request a rebalance, because topics changed or a warm-up task has caught up."""
 
     def on_request_error(self, code: ErrorCode) -> None:
         """A request of the thread failed with this code."""
@@ -147,10 +147,10 @@ class ClassicGroup:
         await self._member.leave()
 
     async def _announce_stop(self) -> None:
-        """Stay until the other instances have left, so that each assignment tells them to stop.
+        """Stay in the group until the other instances have left, so that every assignment tells them to stop.
 
-        One round is not enough: a rebalance discards the assignment of a member that has not fetched it yet.
-        Static members never leave, so the wait has a limit.
+        One round is not enough, because a rebalance discards the assignment of a member that has not fetched it yet.
+        Static members never leave, so the wait is bounded.
         """
         settings = self._environment.settings
         until_s = anyio.current_time() + min(settings.session_timeout_ms, ANNOUNCE_MS) / 1000
@@ -164,7 +164,7 @@ class ClassicGroup:
                 return
 
     def on_released(self, share: Share) -> None:
-        """Every member has committed before it joined, so no member waits for this."""
+        """Nothing to report: every member commits before it joins."""
 
     def request_assignment(self) -> None:
         self._member.subscribe(self._environment.layout.topics)

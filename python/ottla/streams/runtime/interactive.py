@@ -97,7 +97,7 @@ class Interactive:
             if host != self._environment.settings.application_server:
                 with suppress(OSError, HTTPException):
                     return self._ask_host(host, name, shape, query, task.partition, standby)
-        raise StreamsError(f"store {name} is not available: task {task} is on its way, or its instance has no address")
+        raise StreamsError(f"store {name} is not available: task {task} is migrating, or its instance has no address")
 
     def _ask_host(self, host: str, name: str, shape: Any, query: Query, partition: int, standby: bool) -> list[Row]:
         connection = HTTPConnection(host, timeout=TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""What there is to run and what that needs: tasks, and topics that the application makes for itself. Pure.
+"""Derives the tasks and the internal topics from a topology and its topics' partition counts. Sans-I/O.
 
 Source: Kafka's RepartitionTopics, CopartitionedTopicsEnforcer and ChangelogTopics.
 """
@@ -31,7 +31,7 @@ class TaskId(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InternalTopicPlan:
-    """A topic that the application makes for itself."""
+    """A repartition or changelog topic to create."""
 
     partitions: int
     configs: Mapping[str, str]
@@ -41,33 +41,30 @@ class InternalTopicPlan:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Layout:
     inputs: Mapping[TaskId, tuple[TopicPartition, ...]]
-    """All tasks, with the partitions that they read."""
+    """All tasks, with their input partitions."""
     stateful: frozenset[int]
-    """Subtopologies with stores."""
+    """The sub-topologies that have stores with changelogs."""
     internal: Mapping[str, InternalTopicPlan]
     matched: Mapping[str, tuple[str, ...]]
     """Pattern -> topics."""
     counts: Mapping[str, int]
-    """Partitions of all topics that are read."""
+    """The partition count of each known topic."""
 
     @property
     def topics(self) -> list[str]:
-        """What is read."""
+        """The input topics of all tasks."""
         return sorted({partition.topic for partitions in self.inputs.values() for partition in partitions})
 
 
-def external_topics(topology: Topology) -> list[str]:
-    """Topics that have to be there before the application starts."""
-    internal = topology.repartition_topics()
-    return sorted({topic for topic in topology.source_topics() if topic not in internal})
-
-
 def plan_layout(topology: Topology, config: StreamsConfig, counts: Mapping[str, int]) -> Layout:
-    """Find the tasks.
+    """Compute the tasks and the internal topics.
 
     Args:
-        counts: How many partitions each existing topic has. With patterns, all topics of the cluster.
-    Raises: StreamsError for a topic that is missing; TopologyError for topics that need the same number of partitions.
+        counts: The partition count of each existing topic. With patterns, it must cover the whole cluster.
+
+    Raises:
+        StreamsError: An input topic does not exist.
+        TopologyError: Joined topics have different partition counts.
     """
     known = dict(counts)
     own = {topic.name for topic in topology.internal_topics(config)}
@@ -138,7 +135,7 @@ def _topics(topology: Topology, node: str, matched: Mapping[str, tuple[str, ...]
 
 
 def _united(groups: Collection[set[str]]) -> list[set[str]]:
-    """Groups of joined sources that share a source become one."""
+    """Merge the co-partition groups that share a source."""
     united: list[set[str]] = []
     for group in groups:
         touched = [each for each in united if each & group]
@@ -149,7 +146,7 @@ def _united(groups: Collection[set[str]]) -> list[set[str]]:
 def _repartition_counts(
     topology: Topology, known: Mapping[str, int], groups: Mapping[int, list[str]], topics_of: Callable[..., list[str]]
 ) -> dict[str, int]:
-    """As many partitions as given, as the topics that it is joined with, or as those that its records come from."""
+    """Size each repartition topic: explicitly, or else like its joined topics, or else like its upstream topics."""
     given = {
         topic: count for topic, count in topology.repartition_topics().items() if topic in topology.source_topics()
     }
@@ -181,7 +178,9 @@ def _repartition_counts(
             break
     missing = sorted(set(given) - set(counts))
     if missing:
-        raise TopologyError(f"nothing says how many partitions these topics need: {', '.join(missing)}")
+        raise TopologyError(
+            f"set partitions= in repartition(): no partition count can be derived for {', '.join(missing)}"
+        )
     return counts
 
 

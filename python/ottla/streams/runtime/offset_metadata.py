@@ -1,6 +1,6 @@
-"""What a commit says besides the offset: how far time had come, so that whoever goes on knows what is late. Pure.
+"""Encodes a task's clocks in committed offsets, so that the next owner knows which records are late. Sans-I/O.
 
-The format is that of Kafka's TopicPartitionMetadata: a version, the time of the partition, then names with numbers.
+The format is that of Kafka's TopicPartitionMetadata: a version, the partition time, then named numbers.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ _HEAD: Final = struct.Struct(">bq")
 _SIZE: Final = struct.Struct(">i")
 _TIME: Final = struct.Struct(">q")
 _TEXT_MAX: Final = 4_000
-"""Brokers take 4096 (offset.metadata.max.bytes)."""
+"""Brokers accept 4096 bytes by default (`offset.metadata.max.bytes`)."""
 
 
 def encode_times(topic: str, times: Mapping[str, int]) -> str:
-    """Args: times: As `Task.times` gives them."""
+    """Encode the result of `Task.times` for the offset of one topic."""
     head = _HEAD.pack(_VERSION, times.get(topic, NO_TIMESTAMP))
     nodes = {name: time for name, time in times.items() if "/" in name}
     parts = [_SIZE.pack(len(nodes))] if nodes else []
@@ -34,7 +34,7 @@ def encode_times(topic: str, times: Mapping[str, int]) -> str:
 
 
 def decode_times(topic: str, text: str) -> dict[str, int]:
-    """What `encode_times` was given; nothing for what somebody else wrote."""
+    """The inverse of `encode_times`. Returns an empty result for metadata in any other format."""
     times: dict[str, int] = {}
     try:
         data = base64.b64decode(text, validate=True)
@@ -43,16 +43,16 @@ def decode_times(topic: str, text: str) -> dict[str, int]:
             return {}
         if time != NO_TIMESTAMP:
             times[topic] = time
-        place = _HEAD.size
-        if place < len(data):
-            (count,) = _SIZE.unpack_from(data, place)
-            place += 4
+        position = _HEAD.size
+        if position < len(data):
+            (count,) = _SIZE.unpack_from(data, position)
+            position += 4
             for _ in range(count):
-                (size,) = _SIZE.unpack_from(data, place)
-                name = data[place + 4 : place + 4 + size].decode()
-                place += 4 + size
-                (times[name],) = _TIME.unpack_from(data, place)
-                place += 8
+                (size,) = _SIZE.unpack_from(data, position)
+                name = data[position + 4 : position + 4 + size].decode()
+                position += 4 + size
+                (times[name],) = _TIME.unpack_from(data, position)
+                position += 8
     except (binascii.Error, struct.error, UnicodeDecodeError):
         return {}
     return times

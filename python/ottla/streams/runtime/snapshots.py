@@ -1,6 +1,6 @@
-"""Copies of stores in a directory or an object store that all instances see.
+"""Snapshots of task state, in a directory or an object store that all instances share.
 
-A machine that never had the state of a task begins with the last copy, and reads only what its changelogs got since.
+A host without local state for a task starts from the latest snapshot, and restores only the changelog records after it.
 """
 
 from __future__ import annotations
@@ -24,14 +24,17 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("ottla.streams")
 SUFFIX: Final = ".snapshot"
-"""Of copies in a task's directory that are on their way in or out."""
+"""Marks temporary files in a task's directory while a snapshot is uploaded or downloaded."""
 
 
 class Snapshots:
-    """Copies are made one at a time, by a thread of their own, while the task goes on."""
+    """Takes snapshots one at a time in a background thread, while the tasks continue."""
 
     def __init__(self, location: str, application_id: str, *, interval_ms: int) -> None:
-        """Args: place: A directory, or a URL that `fsspec` knows, as in s3://bucket/folder. "": there are none."""
+        """`location` is a directory, an `obstore` URL such as s3://bucket/folder, or "" to disable snapshots.
+
+        Raises ValueError for an unsupported URL.
+        """
         self._interval_s = interval_ms / 1000
         self._root = f"{location.rstrip('/')}/{application_id}".removeprefix("file://")
         self._store: ObjectStore | None = None
@@ -50,7 +53,7 @@ class Snapshots:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="ottla-streams-snapshots") if location else None
 
     def fetch(self, task: TaskId, directory: Path) -> bool:
-        """Begin a task's state with the last copy. Returns whether there is one."""
+        """Replace a task's state file with the latest snapshot. Returns whether a usable one exists."""
         if self._thread is None:
             return False
         target = directory / FILE_NAME
@@ -67,7 +70,7 @@ class Snapshots:
                     raise sqlite3.DatabaseError(verdict)
         except FileNotFoundError:
             return False
-        except Exception as error:  # drivers of object stores have errors of their own
+        except Exception as error:  # a snapshot is optional: restore from the changelogs instead
             logger.warning("the snapshot of task %s cannot be read: %s", task, error)
             partial.unlink(missing_ok=True)
             return False
@@ -77,7 +80,7 @@ class Snapshots:
         return True
 
     def on_commit(self, task: TaskId, directory: Path) -> None:
-        """Make a copy if the last one is old enough."""
+        """Start a snapshot if the last one is older than the interval."""
         if self._thread is None or time.monotonic() - self._taken_s.get(task, self._started_s) < self._interval_s:
             return
         if (before := self._copying.get(task)) is None or before.done():
@@ -96,7 +99,7 @@ class Snapshots:
             copy.unlink(missing_ok=True)
 
     def _put(self, source: Path, name: str) -> None:
-        """Nobody sees half a copy."""
+        """Publish a snapshot atomically, so that no reader sees a partial file."""
         if self._store is not None:
             self._store.put(name, source)
             return

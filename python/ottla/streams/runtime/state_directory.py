@@ -1,6 +1,6 @@
-"""Where an instance keeps the stores of its tasks: `state.dir`/`application.id`/NUMBER/TASK.
+"""The local directory of an instance's stores: `state.dir`/`application.id`/NUMBER/TASK.
 
-Several instances on one machine have a number each. Who starts again gets a number that is free, with what is there.
+Each instance on a host locks a different number. A restarted instance takes the lowest free one, and reuses its state.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ from ottla.streams.runtime.snapshots import SUFFIX
 
 
 class StateDirectory:
-    """Safe to use from the threads of an instance."""
+    """The directory of one instance. Thread-safe."""
 
     def __init__(self, state_dir: Path, application_id: str) -> None:
         """Raises OSError."""
         for number in count():
             self.path = state_dir / application_id / str(number)
-            self.path.mkdir(mode=0o750, parents=True, exist_ok=True)  # as Kafka: the default is in /tmp
+            self.path.mkdir(mode=0o750, parents=True, exist_ok=True)  # as in Kafka: /tmp is shared
             if (lock := self._try_lock(self.path / ".lock")) is not None:
                 self._lock = lock
                 break
         self.process_id = self._read_process_id()
         self.progress: dict[TaskId, int] = {}
-        """How far the state of each task is: the sum of its positions in changelogs."""
+        """For each task with local state, the sum of its changelog offsets."""
         self._owned: dict[TaskId, str] = {}
         self._changed = threading.Condition()
         self._started_s = time.monotonic()
         self._released_s: dict[TaskId, float] = {}
-        for left_over in self.path.glob(f"*/*{SUFFIX}*"):  # by a process that was killed
+        for left_over in self.path.glob(f"*/*{SUFFIX}*"):  # left by a killed process
             left_over.unlink()
         for directory in self.path.glob("[0-9]*_*[0-9]"):
             with suppress(Exception), closing(TaskDatabase(directory)) as database:
@@ -55,17 +55,17 @@ class StateDirectory:
         return lock
 
     def _read_process_id(self) -> str:
-        """An instance that starts again is known to the group by the same id."""
+        """The id is persisted, so the group recognizes an instance after a restart."""
         path = self.path / "process-id"
         if not path.exists() or not path.read_text():
             path.write_text(str(uuid.uuid4()))
         return path.read_text()
 
     def acquire(self, task: TaskId, owner: str, *, timeout_s: float = 60) -> Path:
-        """Wait until no other thread has the task, and return its directory. Raises TimeoutError."""
+        """Wait until no other thread owns the task, and return its directory. Raises TimeoutError."""
         with self._changed:
             if not self._changed.wait_for(lambda: self._owned.get(task, owner) == owner, timeout_s):
-                raise TimeoutError(f"{self._owned[task]} does not let go of the state of task {task}")
+                raise TimeoutError(f"{self._owned[task]} has not released the state directory of task {task}")
             self._owned[task] = owner
         return self.path / str(task)
 
@@ -76,7 +76,7 @@ class StateDirectory:
             self._changed.notify_all()
 
     def delete_old(self, older_than_ms: int) -> None:
-        """Delete the state of tasks that were not here for so long."""
+        """Delete the state of tasks that this instance has not owned for this long."""
         with self._changed:
             for directory in self.path.glob("[0-9]*_*[0-9]"):
                 task = TaskId.parse(directory.name)

@@ -13,7 +13,7 @@ from ottla.streams.topology import Topology
 
 
 def status(environment: Environment, state: str, threads: Sequence[StreamThread]) -> dict[str, Any]:
-    """Reads counters only, so it answers from any thread while the stream threads are busy."""
+    """Reads only counters, so any thread can call it while the stream threads are busy."""
     topology, settings = environment.topology, environment.settings
     members = () if environment.assigned is None else environment.assigned.members.values()
     return {

@@ -1,4 +1,4 @@
-"""A task with what it has outside: its database, its place in changelogs and in the input."""
+"""A task together with its I/O state: its database, its changelog positions and its committed offsets."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ from ottla.streams.runtime.offset_metadata import decode_times, encode_times
 from ottla.streams.stores.cache import CacheBudget
 
 IDLE_CHECKPOINT_MS: Final = 30_000
-"""A task without work notes this often that its stores are still current."""
+"""How often an idle task records that its stores are still current."""
 _CURRENT: Final = "current at"
 _FAMILIES: Final = {"TimestampedKeyValueStore": "KeyValueStore", "LruStore": "KeyValueStore"}
-"""Kinds of store that can restore from the changelog of another kind."""
+"""Store types that can restore from the changelog of another type."""
 
 logger = logging.getLogger("ottla.streams")
 
@@ -37,7 +37,7 @@ def wall_ms() -> int:
 
 
 class StreamTask:
-    """Begins as a standby, which follows its changelogs. After `activate` it restores to their ends, and can `run`."""
+    """Starts as a standby that follows its changelogs. After `activate` it restores to their ends, and can `run`."""
 
     def __init__(
         self,
@@ -48,22 +48,19 @@ class StreamTask:
         budget: CacheBudget,
         partition_count: Callable[[str], int],
     ) -> None:
-        """Args: owner: The thread, for the lock on the directory.
-
-        Raises: StreamsError.
-        """
+        """`owner` names the thread that locks the task's directory. Raises StreamsError."""
         self.task_id = task_id
         self.is_standby, self.is_running = True, False
         layout = environment.layout
         self.inputs = layout.inputs[task_id]
         self.committed: dict[TopicPartition, int] = {}
         self.sent: list[Deliveries] = []
-        """What the task wrote since its last checkpoint."""
+        """The deliveries of the records that the task has sent since its last checkpoint."""
         self.slice_records = 1
-        """How many records it processes in one turn."""
+        """The number of records to process in one time slice."""
         self.checkpoint_ms = self._began_ms = wall_ms()
         self._current_ms = self._began_ms
-        """The stores have all deletes that were written before this time."""
+        """The stores reflect all deletes that were written before this time."""
         self._times: dict[str, int] = {}
         self._restored_records = 0
         self._environment = environment
@@ -99,12 +96,12 @@ class StreamTask:
             p: kept.get(p.topic, found.first) if self._is_on_disk(p.topic) else found.first
             for p, found in changelogs.items()
         }
-        """How far the stores have each changelog."""
+        """For each changelog, the offset after the last record that the stores reflect."""
         self.ends = {p: self.positions[p] if p in self.inputs else found.end for p, found in changelogs.items()}
-        """How far to restore. For an input that is a changelog too: the committed offset, once it is known."""
+        """The offsets to restore to. For an input that is also a changelog, the committed offset once it is known."""
 
     def _open_database(self, directory: Path, changelogs: Mapping[TopicPartition, Changelog], node: str | None) -> None:
-        """Begin with this machine's file, or else with a snapshot, or else empty."""
+        """Open the local file if it is usable, or else a snapshot, or else an empty database."""
         environment = self._environment
         facts = {f"id of {p.topic}": found.topic_id for p, found in changelogs.items()}
         facts |= {f"format of {store}": environment.store_format(store) for store in environment.stores(self.task_id)}
@@ -132,7 +129,7 @@ class StreamTask:
             if (position := positions.get(partition.topic)) is None:
                 continue
             if not found.first <= position <= max(found.end, found.first):
-                reasons.append(f"{partition} does not go on from offset {position}")
+                reasons.append(f"{partition} no longer contains offset {position}")
             elif position < found.end and wall_ms() - known.get(_CURRENT, 0) > found.delete_retention_ms:
                 reasons.append(f"compaction of {partition} may have dropped deletes since (delete.retention.ms)")
         if reasons:
@@ -156,7 +153,7 @@ class StreamTask:
     def activate(
         self, changelogs: Mapping[TopicPartition, Changelog], committed: Mapping[TopicPartition, OffsetAndMetadata]
     ) -> None:
-        """Become the task that runs, from the committed offsets on."""
+        """Become the active task, which will start from the committed offsets."""
         self.is_standby = False
         self.ends = {partition: found.end for partition, found in changelogs.items()}
         self._began_ms, self._restored_records = wall_ms(), 0
@@ -167,7 +164,7 @@ class StreamTask:
                     self._times[name] = max(known_ms, self._times.get(name, known_ms))
 
     def to_read(self) -> dict[TopicPartition, int]:
-        """The changelogs that the task needs more of, and from which offsets."""
+        """The changelogs that the task still needs, with the offsets to read from."""
         return {
             partition: position
             for partition, position in self.positions.items()
@@ -175,11 +172,11 @@ class StreamTask:
         }
 
     def restore(self, polled: Polled) -> bool:
-        """Take in what came of the task's changelogs. Returns whether anything did. Raises StreamsError."""
+        """Apply the polled changelog records. Returns whether a position advanced. Raises StreamsError."""
         before = dict(self.positions)
         for partition in self.to_read().keys() & polled.restored.keys():
             records, position = polled.changes.get(partition, []), polled.restored[partition]
-            if partition in self.inputs:  # the records behind the committed offset are still to be processed
+            if partition in self.inputs:  # records from the committed offset on are processed, not restored
                 position = min(position, self.ends[partition])
                 records = [record for record in records if record.offset < position]
             elif self.is_standby and partition in polled.missing:
@@ -201,7 +198,7 @@ class StreamTask:
         )
 
     def run(self) -> None:
-        """Let the processors begin. Raises StreamsError."""
+        """Initialize the processors and start processing. Raises StreamsError."""
         self.checkpoint()
         self.task.context.now_ms = wall_ms()
         self.task.open()
@@ -209,13 +206,13 @@ class StreamTask:
         self.is_running = True
 
     def query(self, store: str, query: Query) -> list[Row]:
-        """Raises StreamsError, also if the task has not committed the records of the query's position bound."""
+        """Raises StreamsError, for example if the task has not committed up to the query's position bound."""
         for (topic, partition), offset in query.position_bound.items():
             if partition != self.task_id.partition:
                 continue
             if (source := TopicPartition(topic, partition)) not in self.inputs:
                 raise StreamsError(f"position_bound: the task of store {store} does not read {source}")
-            # Before a commit, a cache or `map_async` in front of the store may still hold the record.
+            # Before a commit, an upstream cache or `map_async` may still hold the record.
             if self.committed.get(source, 0) <= offset:
                 self.task.context.commit_requested |= self.task.needs_commit
                 raise StreamsError(f"store {store} is not up to the bound: it lacks offset {offset} of {source}")
@@ -224,16 +221,16 @@ class StreamTask:
     # ---- committing ----
 
     def prepare_commit(self) -> None:
-        """Write what caches and buffers hold. Raises StreamsError, so that no result of a failed store is committed."""
+        """Flush caches and buffers. Raises StreamsError, so that no result of a failed store is committed."""
         self.task.commit()
         if self._database is not None:
             self._database.flush()
 
     def next_offsets(self, positions: Mapping[TopicPartition, int]) -> dict[TopicPartition, OffsetAndMetadata]:
-        """What to commit. `positions` are the consumer's.
+        """The offsets to commit, given the consumer's positions.
 
-        Offsets that have not moved are part of it: the group's coordinator must get the chance to refuse a member that
-        has lost the task, also if only a punctuation wrote something.
+        Unchanged offsets are included, so that the group coordinator can reject a member that has lost the task even if
+        only a punctuation produced output.
         """
         queues, times = self.task.inputs.queues, self.task.times()
         offsets: dict[TopicPartition, OffsetAndMetadata] = {}
@@ -245,7 +242,7 @@ class StreamTask:
         return offsets
 
     def checkpoint(self) -> None:
-        """Have the stores count as they are, after what they were written from was committed. Raises StreamsError."""
+        """Commit the local stores. Call this only after the Kafka commit that covers them. Raises StreamsError."""
         environment = self._environment
         if self.is_running:
             for deliveries in self.sent:
@@ -267,7 +264,7 @@ class StreamTask:
             environment.state.progress[self.task_id] = sum(self.positions.values())
 
     def close(self) -> None:
-        """End the processors. The stores stay as of the last `checkpoint`. Raises StreamsError."""
+        """Close the processors, and roll the stores back to the last `checkpoint`. Raises StreamsError."""
         try:
             if self.is_running:
                 self.task.close()

@@ -1,7 +1,7 @@
-"""`group.protocol=streams` (KIP-1071): the broker assigns the tasks, and only the threads whose tasks move notice it.
+"""`group.protocol=streams` (KIP-1071): the broker assigns tasks, and a rebalance affects only threads whose tasks move.
 
-The broker gives a task to its next member after the last one has reported that it closed the task.
-Source: Kafka's StreamsGroupHeartbeatRequestManager and StreamsMembershipManager.
+The broker gives a task to its next owner after the previous owner has reported that it closed the task. Source: Kafka's
+StreamsGroupHeartbeatRequestManager and StreamsMembershipManager.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _BACKOFF_S: Final = 0.1
 
 
 class StreamsGroup:
-    """See `Group`."""
+    """Implements `Group` for the streams protocol."""
 
     def __init__(self, environment: Environment, client: ThreadClient) -> None:
         self._environment, self._settings, self._client = environment, environment.settings, client
@@ -45,7 +45,7 @@ class StreamsGroup:
         self._interval_ms = self._settings.heartbeat_interval_ms
         self._target = self._owned = Share()
         self._delivered: Share | None = None
-        """The target that `join` returned last; None since the member lost its place."""
+        """The target that `join` last returned. None after the member was fenced or left."""
         self._statuses: set[int] = set()
         self._missed_response = False
         self._heartbeat_lock, self._due = anyio.Lock(), anyio.Event()
@@ -83,7 +83,7 @@ class StreamsGroup:
         if refresh:
             await self._heartbeat()
         if self._delivered is None:
-            raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID, "the group went on without this member")
+            raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID, "this member is no longer in the group")
         return self._epoch, self._member_id, None
 
     async def departed(self, transactional_ids: Collection[str]) -> list[str]:
@@ -103,7 +103,7 @@ class StreamsGroup:
             self._due.set()
 
     def request_assignment(self) -> None:
-        """The broker sees new partitions by itself."""
+        """Nothing to do: the broker detects new partitions."""
 
     def on_request_error(self, code: ErrorCode) -> None:
         self._due.set()
@@ -132,7 +132,7 @@ class StreamsGroup:
                     raise KafkaError(ErrorCode.STREAMS_INVALID_TOPOLOGY, status.status_detail)
             if response.active_tasks is not None:
                 self._target = _share(response)
-            elif missed:  # a broker sends an assignment once, and the answer that was lost may have had it
+            elif missed:  # the broker sends an assignment only once, and the lost response may have held it
                 for member in await self._members():
                     if member.member_id == self._member_id:
                         self._target = _share(member.assignment)
@@ -219,7 +219,7 @@ def _task_ids(tasks: list[TaskId]) -> tuple[wire.StreamsGroupHeartbeatRequestTas
 
 
 def _topology(environment: Environment) -> wire.Topology:
-    """The instance has checked co-partitioning and made its topics, so repartition topics come with their sizes."""
+    """The instance has already checked co-partitioning and created its topics, so their sizes are explicit."""
     topology, layout, settings = environment.topology, environment.layout, environment.settings
 
     def internal(names: Iterable[str]) -> tuple[wire.TopicInfo, ...]:

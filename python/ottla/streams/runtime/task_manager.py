@@ -1,4 +1,4 @@
-"""The tasks of one stream thread: opens, restores, promotes and closes them, and says what the consumers read.
+"""Opens, restores, promotes and closes the tasks of one stream thread, and assigns partitions to its consumers.
 
 Source: Kafka's TaskManager and StoreChangelogReader.
 """
@@ -20,19 +20,19 @@ from ottla.streams.runtime.stream_task import StreamTask, wall_ms
 from ottla.streams.stores.cache import CacheBudget
 
 LIMITS_MS: Final = 2_000
-"""How often standbys ask how far they may read source topics that are changelogs too."""
+"""How often standbys refresh the committed offsets that limit their reading of source-topic changelogs."""
 
 
 class TaskManager:
     """The methods raise KafkaError and StreamsError."""
 
     def __init__(self, environment: Environment, owner: str, client: ThreadClient, call: Callable[..., Any]) -> None:
-        """Args: call: Runs a function on the event loop of the clients."""
+        """`call` runs a function on the client thread."""
         self.tasks: dict[TaskId, StreamTask] = {}
         self.budget = CacheBudget(0)
         self._environment, self._owner, self._client, self._call = environment, owner, client, call
         self._warming: set[TaskId] = set()
-        """Standbys that shall run when they have the state."""
+        """Warm-up tasks that have not caught up yet."""
         self._limits_at_ms = 0
         self._newer_topics: dict[str, int] = {}
 
@@ -45,7 +45,7 @@ class TaskManager:
         return any(not task.is_running and not task.is_standby for task in self.tasks.values())
 
     def release(self, share: Share) -> None:
-        """Close the tasks that go elsewhere, and those that have other topics to read now. All work is committed."""
+        """Close the tasks that were revoked or whose inputs changed. The caller has committed their work."""
         for task_id, task in list(self.tasks.items()):
             stays = task_id in share.active or (task.is_standby and task_id in (*share.standby, *share.warmup))
             if not stays or task.inputs != self._environment.layout.inputs.get(task_id):
@@ -56,7 +56,7 @@ class TaskManager:
         return [task_id for task_id in share.active if task_id not in self.tasks or self.tasks[task_id].is_standby]
 
     def take(self, share: Share) -> None:
-        """Open the new tasks. A standby that becomes active keeps its stores, also those in memory."""
+        """Open the newly assigned tasks. A promoted standby keeps its stores, including those in memory."""
         environment, known = self._environment, self._environment.layout.inputs
         starting = [task_id for task_id in self.starting(share) if task_id in known]
         following = [t for t in (*share.standby, *share.warmup) if t in known and t not in self.tasks]
@@ -68,7 +68,7 @@ class TaskManager:
             changelogs = {partition: found[partition] for partition in own}
             if task_id in starting:
                 for partition in changelogs.keys() & known[task_id]:
-                    # An input that is a changelog too counts as far as it was processed.
+                    # An input that is also a changelog is restored only up to its committed offset.
                     end = committed[partition].offset if partition in committed else found[partition].first
                     changelogs[partition] = found[partition]._replace(end=min(end, found[partition].end))
             task = self.tasks.get(task_id)
@@ -87,14 +87,14 @@ class TaskManager:
         self._run_restored()
 
     def _partition_count(self, topic: str) -> int:
-        """For partitioners. A topic may be newer than the layout, or be created by the first record for it."""
+        """For partitioners. A topic may be newer than the layout, or be auto-created on first use."""
         count = self._environment.layout.counts.get(topic) or self._newer_topics.get(topic)
         if count is None:
             count = self._newer_topics[topic] = self._call(self._client.find_topic, topic)
         return count
 
     def abandon(self, *, keep_standbys: bool = False) -> None:
-        """Close the tasks, and forget what they have not committed. Never raises."""
+        """Close the tasks, and discard their uncommitted work. Never raises."""
         for task in list(self.tasks.values()):
             if not (keep_standbys and task.is_standby):
                 with suppress(StreamsError):
@@ -103,7 +103,7 @@ class TaskManager:
             self._call(self._client.assign, {}, {})
 
     def full(self) -> set[TopicPartition]:
-        """Input partitions of which enough records wait."""
+        """The input partitions to pause, because enough of their records are buffered."""
         if self._environment.is_paused():
             return {partition for task in self.running for partition in task.inputs}
         return {
@@ -114,7 +114,7 @@ class TaskManager:
         }
 
     def on_polled(self, polled: Polled) -> bool:
-        """Hand the records to their tasks. Returns whether a warm-up has caught up."""
+        """Pass the records to their tasks. Returns whether a warm-up task has caught up."""
         waits = self._environment.config.max_task_idle_ms >= 0
         must_assign = False
         for task in self.tasks.values():
@@ -152,7 +152,7 @@ class TaskManager:
         return bool(readers)
 
     def _run_restored(self) -> None:
-        """Start the tasks that have their state, and tell the consumers what to read."""
+        """Start the tasks that are fully restored, and update the consumers' assignments."""
         inputs: dict[TopicPartition, int | None] = {p: None for task in self.running for p in task.inputs}
         ready = [task for task in self.tasks.values() if not (task.is_standby or task.is_running or task.to_read())]
         unknown = [p for task in ready for p in task.inputs if p not in task.committed]

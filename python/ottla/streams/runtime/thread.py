@@ -1,9 +1,8 @@
-"""One thread of an application: joins the group, runs tasks, and commits what they did.
+"""A stream thread: joins the group, runs its tasks, and commits their work. Source: Kafka's StreamThread.
 
-A thread has one producer, whose transactions hold everything between two commits: what was written, changelogs
-included, and how far the input was read (exactly once, KIP-447). After any error of a broker the thread lets go of all
-its tasks and begins anew from what was committed. That is also how an instance ends that the group went on without:
-the group's coordinator refuses its offsets, and the transaction with them.
+With exactly-once processing (KIP-447), one transaction holds the output, the changelog records and the input offsets
+between two commits. After a recoverable broker error, the thread closes its active tasks and restarts from the last
+commit. This also stops zombies: the group coordinator rejects their offsets, which fails their transactions.
 """
 
 from __future__ import annotations
@@ -35,10 +34,10 @@ from ottla.streams.runtime.task_manager import TaskManager
 State: TypeAlias = Literal["created", "rebalancing", "restoring", "running", "stopped", "failed"]
 
 SLICE_MS: Final = 20
-"""A task processes records for about so long, and then the next task has its turn."""
+"""The target length of a task's time slice."""
 SLICE_RECORDS_MAX: Final = 16_384
 WORK_MS: Final = 100
-"""So long records are processed until new ones are asked for."""
+"""The maximum time spent processing between two polls."""
 BACKOFF_S: Final = 0.1
 LEAVE_S: Final = 10.0
 
@@ -59,7 +58,7 @@ _RECOVERABLE: Final = frozenset(
         ErrorCode.REBALANCE_IN_PROGRESS,
     }
 )
-"""Errors after which the thread goes on from what was committed. So it does after all that a client may try again."""
+"""Errors after which the thread restarts from its last commit, as it does after any retriable error."""
 
 logger = logging.getLogger("ottla.streams")
 
@@ -77,15 +76,13 @@ class StreamThread:
         on_state: Callable[[StreamThread, State], None],
         on_error: Callable[[StreamThread, BaseException], bool],
     ) -> None:
-        """Args:
-        on_error: Told of an error that ends the thread. Returns whether it shall begin anew instead.
-        """
+        """`on_error` receives an error that would end the thread, and returns whether to restart instead."""
         settings = environment.settings
         self.name = f"{settings.client_id or settings.application_id}-{environment.state.process_id[:8]}-{number}"
         self.state: State = "created"
         self.is_stopping = False
         self.stops_application = False
-        """Set when an error here shall end all instances."""
+        """Set if an error in this thread is to shut down all instances."""
         self._environment, self._settings = environment, settings
         self._on_state, self._on_error = on_state, on_error
         self._number = number
@@ -101,7 +98,7 @@ class StreamThread:
         """The tasks and their partitions, as this thread last saw them."""
         self._share = Share()
         self._has_tasks = False
-        """Whether the tasks are those of the share."""
+        """Whether the open tasks match the assignment."""
         self._is_interruptible = False
         self._is_reported = False
         self._commit_at_ms = self._purge_at_ms = 0
@@ -115,7 +112,7 @@ class StreamThread:
         self._thread.start()
 
     def stop(self) -> None:
-        """Ask it to commit, leave the group and end."""
+        """Request that the thread commit, leave the group and end."""
         self.is_stopping = True
         self.bridge.post(None)
         self.wake()
@@ -126,7 +123,7 @@ class StreamThread:
         return threading.current_thread() is self._thread
 
     def join(self, timeout_s: float | None = None) -> bool:
-        """Returns whether it has ended."""
+        """Returns whether the thread has ended."""
         self._thread.join(timeout_s)
         return not self._thread.is_alive()
 
@@ -136,7 +133,7 @@ class StreamThread:
                 self._client.wake()
 
     def query(self, store: str, query: Query, partition: int | None, standby: bool) -> Future[list[list[Row]]]:
-        """Ask this thread's tasks. The thread answers between two records, and whenever it waits."""
+        """Query this thread's tasks. The thread runs the query between time slices, or while it waits."""
         future: Future[list[list[Row]]] = Future()
 
         def execute() -> None:
@@ -267,7 +264,7 @@ class StreamThread:
         )
 
     def _rebalance(self) -> None:
-        """Commit, so that other members can go on; then get an assignment, and close and open tasks for it."""
+        """Commit, so that other members can continue. Then get an assignment, and close and open tasks to match."""
         self._set_state("rebalancing")
         self._try_commit()
         self._has_tasks, self._is_interruptible = False, True
@@ -312,7 +309,7 @@ class StreamThread:
         self._manager.take(share)
 
     def _abandon(self, *, keep_standbys: bool = False) -> None:
-        """Forget what was not committed, and let go of the tasks."""
+        """Discard uncommitted work, and close the tasks."""
         self._producer.abort()
         self._has_tasks = False
         self._manager.abandon(keep_standbys=keep_standbys)
@@ -347,7 +344,7 @@ class StreamThread:
                 logger.warning("%s keeps its current partitions: %s", self.name, error)
 
     def _process(self, running: list[StreamTask]) -> None:
-        """Process what is there, the tasks in turn, for a while."""
+        """Process buffered records for up to WORK_MS, giving each task a time slice in rotation."""
         until_ms = min(wall_ms() + WORK_MS, self._commit_at_ms)
         while True:
             for each in running:
@@ -391,7 +388,7 @@ class StreamThread:
             self._abandon(keep_standbys=True)
 
     def _commit(self) -> None:
-        """Write what caches hold, and commit output and offsets. Raises KafkaError, StreamsError."""
+        """Flush the caches, and commit output and offsets. Raises KafkaError, StreamsError."""
         idle_ms = wall_ms() - IDLE_CHECKPOINT_MS
         due = [task for task in self._manager.running if task.task.needs_commit or task.checkpoint_ms < idle_ms]
         for task in due:
@@ -404,7 +401,7 @@ class StreamThread:
             try:
                 self._producer.commit(self._client, offsets, identity)
             except KafkaError as error:
-                # In a streams group the member's epoch moves on beside the thread, while its tasks stay.
+                # In a streams group, a heartbeat may advance the member epoch while the tasks stay the same.
                 is_stale = error.code in (ErrorCode.ILLEGAL_GENERATION, ErrorCode.STALE_MEMBER_EPOCH)
                 if not is_stale or (newer := self._call(partial(self._group.identity, refresh=True))) == identity:
                     raise
@@ -416,7 +413,7 @@ class StreamThread:
         self._commit_at_ms = wall_ms() + self._settings.commit_interval_ms
 
     def _purge(self) -> None:
-        """Have brokers delete what was read of the application's own topics, which they keep forever."""
+        """Delete the committed records of repartition topics, whose retention is unlimited."""
         internal = self._environment.layout.internal
         done = {p: offset for p, offset in self._purgeable.items() if p.topic in internal}
         self._purgeable.clear()

@@ -1,8 +1,9 @@
-"""State: what tables, windows and joins remember.
+"""State stores for custom processors. Kafka's `Stores`.
 
-Three layers. `engine` says what keeps bytes (in `memory` here, on disk elsewhere); `cache` holds back updates until
-the next commit; `typed` is what processors see: keys and values, through serdes, with a changelog record for each
-write.
+Each function returns a `StoreBuilder` for `Topology.add_state_store` or `StreamsBuilder.add_state_store`.
+
+A store has three layers. `typed` and `windowed` apply serdes and write the changelog. `cache` buffers updates until the
+next commit. An `engine` holds the bytes, in `memory` or in `runtime.disk`.
 """
 
 from ottla.streams.stores.builders import (

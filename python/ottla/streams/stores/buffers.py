@@ -1,4 +1,4 @@
-"""Stores that hold records back until a partner comes, results are final, or late changes of a table are in."""
+"""Stores that delay records: for outer joins, for `suppress`, and for the grace period of stream-table joins."""
 
 from __future__ import annotations
 
@@ -34,25 +34,25 @@ _SIZE: Final = Struct(">i")
 _TIME_AND_OFFSET: Final = Struct(">qq")
 _SAME_AS_PRIOR: Final = -2
 _FORMAT: Final[Headers] = (("v", b"\x03"),)
-"""Of the changelog of `suppress`, as Kafka marks it."""
+"""The header with which Kafka marks the changelog format of `suppress`."""
 _RECORD_BYTES: Final = 28
-"""What Kafka counts for a record's time, offset and place besides its contents."""
+"""The size that Kafka counts for a record's timestamp, offset and partition."""
 
 
 class JoinClock:
-    """The time of a join, which both of its sides see."""
+    """The clock that both sides of a join share."""
 
     __slots__ = ("earliest", "next_ms", "stream_time")
 
     def __init__(self) -> None:
         self.stream_time = NO_TIMESTAMP
         self.earliest = MAX_TIME
-        """Of the records that wait for a partner."""
+        """The lowest timestamp among the unmatched records."""
         self.next_ms = 0
 
 
 class UnmatchedRecords:
-    """Records of both sides of a join that have no partner yet, by time. Source: Kafka's ListValueStore."""
+    """The unmatched records of both sides of a join, ordered by time. Source: Kafka's ListValueStore."""
 
     __slots__ = ("_engine", "_key_serde", "_log", "_value_serdes", "clock", "name")
 
@@ -69,7 +69,7 @@ class UnmatchedRecords:
         self._engine = engine
         self._key_serde = key_serde
         self._value_serdes = value_serdes
-        """Of the right side and of the left."""
+        """Right, then left, so that `is_left` is the index."""
         self._log = log
 
     def flush(self) -> None:
@@ -84,7 +84,7 @@ class UnmatchedRecords:
         self._engine.put(key, b"".join(entries) or None)
 
     def refresh_earliest(self) -> None:
-        """Tell the clock the time of the earliest record that waits."""
+        """Set `clock.earliest` from the store's contents."""
         first = self._engine.first_key()
         self.clock.earliest = MAX_TIME if first is None else _TIME.unpack_from(first)[0]
 
@@ -100,7 +100,7 @@ class UnmatchedRecords:
             self._write(data, None, timestamp)
 
     def all(self, before: int | None = None) -> Iterator[tuple[int, bool, Any, ValueAndTimestamp[Any]]]:
-        """By time: (timestamp, is left, key, record). Those of the right side come first within a time."""
+        """Yield (timestamp, is_left, key, record) by time. At equal times, the right side comes first."""
         for data, values in self._engine.range(None, None if before is None else _TIME.pack(before)):
             timestamp, is_left = _TIME_AND_SIDE.unpack_from(data)
             key = self._key_serde.deserialize(data[9:])
@@ -108,7 +108,7 @@ class UnmatchedRecords:
                 yield timestamp, is_left, key, decode_timestamped(self._value_serdes[is_left], entry, True)
 
     def _write(self, key: bytes, value: bytes | None, timestamp: int) -> None:
-        """The changelog has Kafka's list of values. That has no room for headers: they go into the record's."""
+        """The changelog uses Kafka's list format, which has no headers, so they become the record's headers."""
         self._engine.put(key, value)
         if self._log is not None:
             entries = [split_timestamped(entry, True) for entry in _blocks(value or b"")]
@@ -118,27 +118,27 @@ class UnmatchedRecords:
 
 
 def _blocks(data: bytes) -> Iterator[bytes]:
-    """The opposite of `_block`, for several in a row."""
+    """Split concatenated results of `_block`."""
     end = 0
     while end < len(data):
         start, end = end + 4, end + 4 + max(0, _SIZE.unpack_from(data, end)[0])
         yield data[start:end]
 
 
-class Held(NamedTuple):
-    """A change that `suppress` holds back."""
+class BufferValue(NamedTuple):
+    """A change that `suppress` has buffered."""
 
     new: bytes | None
     old: bytes | None
     prior: bytes | None
-    """What the key had before the first change that was held back: what those behind still see."""
+    """The key's value before its first buffered change, which is what downstream nodes still see."""
     timestamp: int
     headers: Headers
     source: Any
 
 
 class SuppressBuffer:
-    """The last change of each key, by the time of its first.
+    """The latest change of each key, ordered by the time of the key's first buffered change.
 
     Source: Kafka's InMemoryTimeOrderedKeyValueChangeBuffer.
     """
@@ -146,7 +146,7 @@ class SuppressBuffer:
     __slots__ = (
         "_changed",
         "_context",
-        "_held",
+        "_entries",
         "_key_serde",
         "_log",
         "_order",
@@ -165,35 +165,37 @@ class SuppressBuffer:
         self._value_serde = value_serde
         self._context = context
         self._log = log
-        self._held: dict[bytes, Held] = {}
+        self._entries: dict[bytes, BufferValue] = {}
         self._times: dict[bytes, int] = {}
         self._order: list[tuple[int, bytes]] = []
         self._changed: dict[bytes, None] = {}
 
     def __len__(self) -> int:
-        return len(self._held)
+        return len(self._entries)
 
     def flush(self) -> None:
         """Write the changelog, one record for each key that changed."""
         if self._log is not None:
             for key in self._changed:
-                held = self._held.get(key)
-                if held is None:
+                buffered = self._entries.get(key)
+                if buffered is None:
                     self._log(key, None, self._context.timestamp, NO_HEADERS)
                 else:
-                    self._log(key, _encode_held(held) + _TIME.pack(self._times[key]), held.timestamp, _FORMAT)
+                    self._log(
+                        key, _encode_buffered(buffered) + _TIME.pack(self._times[key]), buffered.timestamp, _FORMAT
+                    )
         self._changed.clear()
 
     def restore(self, key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
-        if (before := self._held.pop(key, None)) is not None:
-            self.size_bytes -= _held_bytes(key, before)
+        if (before := self._entries.pop(key, None)) is not None:
+            self.size_bytes -= _buffered_bytes(key, before)
             del self._order[bisect_left(self._order, (self._times.pop(key), key))]
         if value is not None:
-            held = self._held[key] = _decode_held(value)
+            buffered = self._entries[key] = _decode_buffered(value)
             (time,) = _TIME.unpack(value[-8:])
             self._times[key] = time
             insort(self._order, (time, key))
-            self.size_bytes += _held_bytes(key, held)
+            self.size_bytes += _buffered_bytes(key, buffered)
 
     @property
     def earliest(self) -> int:
@@ -203,47 +205,50 @@ class SuppressBuffer:
         data = self._key_serde.serialize(key)
         new = None if change.new is None else self._value_serde.serialize(change.new)
         old = None if change.old is None else self._value_serde.serialize(change.old)
-        before = self._held.get(data)
+        before = self._entries.get(data)
         if before is None:
             self._times[data] = time
             insort(self._order, (time, data))
         else:
-            self.size_bytes -= _held_bytes(data, before)
-        held = Held(new, old, old if before is None else before.prior, timestamp, headers, self._context.source)
-        self._held[data] = held
-        self.size_bytes += _held_bytes(data, held)
+            self.size_bytes -= _buffered_bytes(data, before)
+        buffered = BufferValue(
+            new, old, old if before is None else before.prior, timestamp, headers, self._context.source
+        )
+        self._entries[data] = buffered
+        self.size_bytes += _buffered_bytes(data, buffered)
         self._changed[data] = None
 
     def evict_while(self, wanted: Callable[[], bool], emit: Callable[[Any, Change, int, Headers], None]) -> None:
-        """Emit the earliest as long as `wanted` says so. Each stays in the buffer until it has been emitted."""
+        """Emit the oldest entry while `wanted()` is true. An entry is removed only after it has been emitted."""
         context, decode = self._context, self._value_serde.deserialize
         while self._order and wanted():
             _, data = self._order[0]
-            held = self._held[data]
+            buffered = self._entries[data]
             change = Change(
-                None if held.new is None else decode(held.new), None if held.old is None else decode(held.old)
+                None if buffered.new is None else decode(buffered.new),
+                None if buffered.old is None else decode(buffered.old),
             )
-            source, context.source = context.source, held.source
+            source, context.source = context.source, buffered.source
             try:
-                emit(self._key_serde.deserialize(data), change, held.timestamp, held.headers)
+                emit(self._key_serde.deserialize(data), change, buffered.timestamp, buffered.headers)
             finally:
                 context.source = source
             self._order.pop(0)
-            del self._held[data], self._times[data]
-            self.size_bytes -= _held_bytes(data, held)
+            del self._entries[data], self._times[data]
+            self.size_bytes -= _buffered_bytes(data, buffered)
             self._changed[data] = None
 
     def prior(self, key: Any) -> tuple[Any] | None:
-        """What those behind know of a key that is held back: None if it is not."""
-        held = self._held.get(self._key_serde.serialize(key))
-        if held is None:
+        """The value that downstream nodes last saw, in a 1-tuple. None if the key is not buffered."""
+        buffered = self._entries.get(self._key_serde.serialize(key))
+        if buffered is None:
             return None
-        return (None if held.prior is None else self._value_serde.deserialize(held.prior),)
+        return (None if buffered.prior is None else self._value_serde.deserialize(buffered.prior),)
 
 
-def _held_bytes(key: bytes, held: Held) -> int:
-    parts = (held.new, held.old, None if held.prior == held.old else held.prior)
-    headers = sum(len(name) + len(content or b"") for name, content in held.headers)
+def _buffered_bytes(key: bytes, buffered: BufferValue) -> int:
+    parts = (buffered.new, buffered.old, None if buffered.prior == buffered.old else buffered.prior)
+    headers = sum(len(name) + len(content or b"") for name, content in buffered.headers)
     return 8 + len(key) + sum(len(part) for part in parts if part is not None) + headers + _RECORD_BYTES
 
 
@@ -251,34 +256,38 @@ def _block(data: bytes | None) -> bytes:
     return _SIZE.pack(-1) if data is None else _SIZE.pack(len(data)) + data
 
 
-def _encode_held(held: Held) -> bytes:
-    """Kafka's BufferValue: where the record came from, then the three values."""
-    source = held.source
+def _encode_buffered(buffered: BufferValue) -> bytes:
+    """Kafka's BufferValue format: the record's context, then the prior, old and new values."""
+    source = buffered.source
     parts = [
-        _TIME_AND_OFFSET.pack(held.timestamp, source.offset),
+        _TIME_AND_OFFSET.pack(buffered.timestamp, source.offset),
         _block((source.topic or "").encode()),
         _SIZE.pack(source.partition),
-        _SIZE.pack(len(held.headers)),
+        _SIZE.pack(len(buffered.headers)),
     ]
-    for name, content in held.headers:
+    for name, content in buffered.headers:
         parts += [_block(name.encode()), _block(content)]
-    old = _SIZE.pack(_SAME_AS_PRIOR) if held.old is not None and held.old == held.prior else _block(held.old)
-    return b"".join([*parts, _block(held.prior), old, _block(held.new)])
+    old = (
+        _SIZE.pack(_SAME_AS_PRIOR)
+        if buffered.old is not None and buffered.old == buffered.prior
+        else _block(buffered.old)
+    )
+    return b"".join([*parts, _block(buffered.prior), old, _block(buffered.new)])
 
 
-def _decode_held(data: bytes) -> Held:
+def _decode_buffered(data: bytes) -> BufferValue:
     timestamp, offset = _TIME_AND_OFFSET.unpack_from(data)
-    place = _TIME_AND_OFFSET.size
+    position = _TIME_AND_OFFSET.size
 
     def number() -> int:
-        nonlocal place
-        place += 4
-        return int(_SIZE.unpack_from(data, place - 4)[0])
+        nonlocal position
+        position += 4
+        return int(_SIZE.unpack_from(data, position - 4)[0])
 
     def block(size: int) -> bytes | None:
-        nonlocal place
-        place += max(size, 0)
-        return None if size < 0 else data[place - size : place]
+        nonlocal position
+        position += max(size, 0)
+        return None if size < 0 else data[position - size : position]
 
     topic = (block(number()) or b"").decode()
     partition = number()
@@ -287,11 +296,11 @@ def _decode_held(data: bytes) -> Held:
     size = number()
     old = prior if size == _SAME_AS_PRIOR else block(size)
     source = SourceRecord(topic or None, partition, InputRecord(offset, timestamp, None, None, headers))
-    return Held(block(number()), old, prior, timestamp, headers, source)
+    return BufferValue(block(number()), old, prior, timestamp, headers, source)
 
 
 class DelayBuffer:
-    """Records of a stream that wait for late changes of a versioned table.
+    """Delays stream records, so that out-of-order updates of a versioned table can arrive first (KIP-923).
 
     Source: Kafka's RocksDBTimeOrderedKeyValueBuffer.
     """
@@ -326,15 +335,17 @@ class DelayBuffer:
         self._number = max(self._number, number)
         if value is not None:
             self._latest = max(self._latest, time)
-            held = _decode_held(value)
-            insort(self._order, (time, data, number, held.new or b"", held.headers, held.source), key=_by_time)
+            buffered = _decode_buffered(value)
+            insort(
+                self._order, (time, data, number, buffered.new or b"", buffered.headers, buffered.source), key=_by_time
+            )
             return
-        place = bisect_left(self._order, (time, data, number), key=_by_time)
-        if place < len(self._order) and _by_time(self._order[place]) == (time, data, number):
-            del self._order[place]
+        position = bisect_left(self._order, (time, data, number), key=_by_time)
+        if position < len(self._order) and _by_time(self._order[position]) == (time, data, number):
+            del self._order[position]
 
     def put(self, key: Any, value: Any, timestamp: int, headers: Headers) -> bool:
-        """False: the record is too late to wait."""
+        """Buffer a record. Returns False if its grace period has already passed."""
         data, content = self._key_serde.serialize(key), self._value_serde.serialize(value)
         if timestamp < self._latest - self._grace_ms:
             return False
@@ -342,12 +353,14 @@ class DelayBuffer:
         self._number = (self._number + 1) & 0x7FFFFFFF
         insort(self._order, (timestamp, data, self._number, content, headers, self._context.source), key=_by_time)
         if self._log is not None:
-            logged = _encode_held(Held(content, None, None, timestamp, headers, self._context.source)) + bytes(8)
+            logged = _encode_buffered(
+                BufferValue(content, None, None, timestamp, headers, self._context.source)
+            ) + bytes(8)
             self._log(_time_first(timestamp, data, self._number), logged, timestamp, NO_HEADERS)
         return True
 
     def evict(self, emit: Callable[[Any, Any, int, Headers], None]) -> None:
-        """Emit what has waited long enough, by time, then by key."""
+        """Emit the records whose grace period has passed, ordered by time and then by key."""
         due = bisect_left(self._order, (self._latest - self._grace_ms + 1, b"", 0), key=_by_time)
         context = self._context
         for timestamp, data, number, content, headers, origin in self._order[:due]:

@@ -1,4 +1,4 @@
-"""How the stores of a topology will be made, once for each task."""
+"""Store builders. Each task creates a separate store instance from a builder."""
 
 from __future__ import annotations
 
@@ -31,51 +31,60 @@ Kind: TypeAlias = Literal["key-value", "windowed", "versioned"]
 
 @dataclass(frozen=True, slots=True)
 class StoreSetup:
-    """What a task gives to a store that it makes."""
+    """What a task provides to a store that it creates."""
 
     config: StreamsConfig
     context: StoreContext
     log: ChangeLog | None
-    """None: the store has no changelog."""
+    """None if the store has no changelog."""
     budget: CacheBudget | None
-    """None: the store has no cache."""
+    """None if the store has no cache."""
     engines: Engines
 
     def key_serde(self, serde: Serde[Any] | None) -> Serde[Any]:
+        """The given serde, or else `default.key.serde`."""
         return serde or self.config.default_key_serde
 
     def value_serde(self, serde: Serde[Any] | None) -> Serde[Any]:
+        """The given serde, or else `default.value.serde`."""
         return serde or self.config.default_value_serde
 
     def expiry(self, store: str, ttl_ms: int | None) -> ExpiryIndex | None:
+        """The expiry index of a store, or None if it has no time to live."""
         return None if ttl_ms is None else ExpiryIndex(self.engines.key_values(f"{store}/expiry"), ttl_ms)
 
 
 @dataclass(slots=True, kw_only=True)
 class StoreBuilder:
-    """A store that is still to be made. The functions of this module make builders."""
+    """The description of a store, as the functions in `ottla.streams.stores` return it. Kafka's `StoreBuilder`."""
 
     name: str
     build: Callable[[StoreSetup], StateStore]
     kind: Kind = "key-value"
-    """Decides on the settings of the changelog topic."""
+    """Determines the default settings of the changelog topic."""
     retention_ms: int = 0
-    """Of windows and sessions, and of the history of a versioned store."""
+    """How long windows, sessions or old versions are kept."""
     ttl_ms: int | None = None
     in_memory: bool = False
-    """Keep this store in memory, whatever `dsl.store.suppliers.class` says."""
+    """Keep this store in memory, regardless of `dsl.store.suppliers.class`."""
     caching: bool = False
     logging: bool = True
     log_config: dict[str, str] = field(default_factory=dict)
-    origin: object = None
-    """Builders with the same origin describe the same store, which several nodes then share."""
+    """Topic settings for the changelog."""
 
     def __post_init__(self) -> None:
         if self.ttl_ms is not None and self.ttl_ms < 1:
             raise ValueError(f"store {self.name}: ttl_ms must be at least 1, got {self.ttl_ms}")
 
     def changelog_config(self, additional_ms: int = _DAY_MS) -> dict[str, str]:
-        """The settings of the changelog topic, which keeps windows longer than the store does."""
+        """Compute the settings of the changelog topic.
+
+        Args:
+            additional_ms: How much longer than the store the topic keeps windows and sessions, in milliseconds.
+
+        Returns:
+            Topic settings by name. `log_config` overrides the defaults.
+        """
         config = {"cleanup.policy": "compact,delete" if self.kind == "windowed" else "compact"} | self.log_config
         if self.kind == "windowed":
             config.setdefault("retention.ms", str(min(self.retention_ms + additional_ms, _MAX)))
@@ -94,9 +103,22 @@ def key_value_store(
     logging: bool = True,
     in_memory: bool = False,
 ) -> StoreBuilder:
-    """A `KeyValueStore`. Serdes that are not given are the application's defaults, here and below.
+    """Describe a key-value store. Kafka's `Stores.keyValueStoreBuilder`.
 
-    With `ttl_ms`, the store deletes a key when stream time is that far ahead of the key's last write.
+    Args:
+        name: The name of the store. It is also part of the name of the changelog topic.
+        key_serde: The serde for keys. Defaults to `default.key.serde`.
+        value_serde: The serde for values. Defaults to `default.value.serde`.
+        ttl_ms: Time to live. A key is deleted when stream time is this many milliseconds past its last write.
+        caching: Buffer writes in the record cache until the next commit.
+        logging: Write a changelog topic, from which the store can be restored.
+        in_memory: Keep the store in memory instead of on disk.
+
+    Returns:
+        A builder of `KeyValueStore`s.
+
+    Raises:
+        ValueError: `ttl_ms` is less than 1.
     """
 
     def build(setup: StoreSetup) -> StateStore:
@@ -122,7 +144,21 @@ def lru_store(
     *,
     logging: bool = True,
 ) -> StoreBuilder:
-    """A `KeyValueStore` in memory that keeps the `max_entries` most recently used keys. Kafka's `Stores.lruMap`."""
+    """Describe an in-memory key-value store that evicts its least recently used key. Kafka's `Stores.lruMap`.
+
+    Args:
+        name: The name of the store. It is also part of the name of the changelog topic.
+        max_entries: The maximum number of keys in each task's store.
+        key_serde: The serde for keys. Defaults to `default.key.serde`.
+        value_serde: The serde for values. Defaults to `default.value.serde`.
+        logging: Write a changelog topic, from which the store can be restored.
+
+    Returns:
+        A builder of `KeyValueStore`s.
+
+    Raises:
+        ValueError: `max_entries` is less than 1.
+    """
     if max_entries < 1:
         raise ValueError(f"store {name}: max_entries must be at least 1, got {max_entries}")
 
@@ -151,7 +187,24 @@ def timestamped_key_value_store(
     logging: bool = True,
     in_memory: bool = False,
 ) -> StoreBuilder:
-    """A `TimestampedKeyValueStore`. `headers` has it keep those of its values too; None: as `dsl.store.format` says."""
+    """Describe a store of timestamped values. Kafka's `Stores.timestampedKeyValueStoreBuilder` (KIP-258).
+
+    Args:
+        name: The name of the store. It is also part of the name of the changelog topic.
+        key_serde: The serde for keys. Defaults to `default.key.serde`.
+        value_serde: The serde for values. Defaults to `default.value.serde`.
+        headers: Store the headers of each value too. `None` follows `dsl.store.format`.
+        ttl_ms: Time to live. A key is deleted when stream time is this many milliseconds past its value's timestamp.
+        caching: Buffer writes in the record cache until the next commit.
+        logging: Write a changelog topic, from which the store can be restored.
+        in_memory: Keep the store in memory instead of on disk.
+
+    Returns:
+        A builder of `TimestampedKeyValueStore`s.
+
+    Raises:
+        ValueError: `ttl_ms` is less than 1.
+    """
 
     def build(setup: StoreSetup) -> StateStore:
         return TimestampedKeyValueStore(
@@ -178,7 +231,22 @@ def versioned_key_value_store(
     logging: bool = True,
     in_memory: bool = False,
 ) -> StoreBuilder:
-    """A `VersionedKeyValueStore`, which also takes records that are up to `history_retention_ms` late."""
+    """Describe a store that keeps past versions. Kafka's `Stores.versionedKeyValueStoreBuilder` (KIP-889).
+
+    Args:
+        name: The name of the store. It is also part of the name of the changelog topic.
+        history_retention_ms: How long replaced versions are kept, and how late a write may be, in milliseconds.
+        key_serde: The serde for keys. Defaults to `default.key.serde`.
+        value_serde: The serde for values. Defaults to `default.value.serde`.
+        logging: Write a changelog topic, from which the store can be restored.
+        in_memory: Keep the store in memory instead of on disk.
+
+    Returns:
+        A builder of `VersionedKeyValueStore`s.
+
+    Raises:
+        ValueError: `history_retention_ms` is negative.
+    """
     if history_retention_ms < 0:
         raise ValueError(f"store {name}: history_retention_ms must not be negative, got {history_retention_ms}")
 
@@ -217,10 +285,28 @@ def window_store(
     logging: bool = True,
     in_memory: bool = False,
 ) -> StoreBuilder:
-    """A `WindowStore`. `duplicates` has it keep all values of a key and time instead of the last.
+    """Describe a store of values by key and window. Kafka's `Stores.timestampedWindowStoreBuilder`.
 
-    `by_time` is for windows that are read in the order of time: on disk, Kafka keeps those for a millisecond longer.
-    What has duplicates is kept a millisecond longer than in Kafka, as joins read it up to the end of their windows.
+    Args:
+        name: The name of the store. It is also part of the name of the changelog topic.
+        retention_ms: A window expires when its start is this many milliseconds before the latest start.
+        size_ms: The length of a window, in milliseconds.
+        key_serde: The serde for keys. Defaults to `default.key.serde`.
+        value_serde: The serde for values. Defaults to `default.value.serde`.
+        duplicates: Keep every value of a key and window, as joins need, instead of only the last. This disables
+            caching. Unless `kafka_exact` is set, it adds 1 ms of retention, because joins read to the very end of their
+            windows.
+        by_time: For windows that are emitted on close. Adds 1 ms of retention on disk, as in Kafka.
+        headers: Store the headers of each value too. `None` follows `dsl.store.format`.
+        caching: Buffer writes in the record cache until the next commit.
+        logging: Write a changelog topic, from which the store can be restored.
+        in_memory: Keep the store in memory instead of on disk.
+
+    Returns:
+        A builder of `WindowStore`s.
+
+    Raises:
+        ValueError: `retention_ms` is less than `size_ms`.
     """
     if retention_ms < size_ms:
         raise ValueError(f"store {name}: retention_ms ({retention_ms}) must not be below the windows' size ({size_ms})")
@@ -268,11 +354,22 @@ def session_store(
     logging: bool = True,
     in_memory: bool = False,
 ) -> StoreBuilder:
-    """A `SessionStore`.
+    """Describe a store of values by key and session. Kafka's `Stores.sessionStoreBuilder`.
 
     Args:
-        slack_ms: How much longer it keeps sessions unless `kafka_exact` is set.
-        by_time: For sessions that are read in the order of time: on disk, Kafka does not hide those that have expired.
+        name: The name of the store. It is also part of the name of the changelog topic.
+        retention_ms: A session expires when its end is this many milliseconds before the latest end.
+        key_serde: The serde for keys. Defaults to `default.key.serde`.
+        value_serde: The serde for values. Defaults to `default.value.serde`.
+        slack_ms: Additional retention in milliseconds. Ignored with `kafka_exact`.
+        by_time: For sessions that are emitted on close. With `kafka_exact`, `find_ended` may then return expired
+            sessions, as Kafka's on-disk store does.
+        caching: Buffer writes in the record cache until the next commit.
+        logging: Write a changelog topic, from which the store can be restored.
+        in_memory: Keep the store in memory instead of on disk.
+
+    Returns:
+        A builder of `SessionStore`s.
     """
 
     def build(setup: StoreSetup) -> StateStore:

@@ -1,8 +1,7 @@
-"""Record caches: updates wait here for the next commit, so that of many for one key only the last is written and
-forwarded.
+"""Record caches. Updates are buffered until the next commit, so only the last one per key is written and forwarded.
 
-Source: Kafka's ThreadCache and NamedCache. All caches of a thread share one budget; which one is full gives up its
-    oldest entry, and then writes all that waits in it.
+All caches of a thread share one budget. The cache that exceeds it evicts its least recently used entry, and flushes if
+that entry is dirty. Source: Kafka's ThreadCache and NamedCache.
 """
 
 from __future__ import annotations
@@ -15,30 +14,30 @@ from typing import Any, Final, TypeAlias
 
 from ottla.streams.records import NO_HEADERS, NO_TIMESTAMP, Headers
 
-Place: TypeAlias = Any
-"""A key, or a key with its window: whatever the store looks entries up by."""
+CacheKey: TypeAlias = Any
+"""A serialized key, with its window if the store has windows."""
 
 _ENTRY_BYTES: Final = 45
-"""What Kafka reckons for an entry besides key, value, topic and headers."""
+"""The size that Kafka counts for an entry, excluding key, value, topic and headers."""
 _SOURCE_BYTES: Final = 256
-"""An update keeps the record that caused it. A larger record counts for the entry's size."""
+"""An entry references the input record that caused it. Records above this size count towards the entry's size."""
 ENTRY_MEMORY_BYTES: Final = 512 + _SOURCE_BYTES
-"""What Python needs for an entry besides its counted size."""
+"""Python's memory overhead for an entry, in addition to its counted size."""
 
 
 @dataclass(slots=True)
 class Entry:
     value: bytes | None
-    """None is a delete that still has to be written."""
+    """None is a pending delete."""
     timestamp: int
     headers: Headers
     source: Any
-    """Which record was being processed."""
+    """The input record that caused the update."""
     size: int
 
 
 class CacheBudget:
-    """What the caches of one thread hold together."""
+    """The combined size and limits of one thread's caches."""
 
     __slots__ = ("entries", "flushes", "is_frozen", "max_bytes", "max_entries", "used_bytes")
 
@@ -47,7 +46,7 @@ class CacheBudget:
         self.max_entries = sys.maxsize
         self.used_bytes = self.entries = 0
         self.flushes = 0
-        """How often a cache has written its updates."""
+        """The number of cache flushes so far."""
         self.is_frozen = False
         """Set during a query: its reads must not evict, since an eviction forwards records."""
 
@@ -56,33 +55,36 @@ class Cache:
     """The cache of one store.
 
     Args:
-        write: Writes an entry to the store and forwards it. Called in the order of the updates.
-        forget: Told which entries are gone, for a store that keeps an index of them.
+        write: Writes an entry to the store and forwards it. Called in update order.
+        on_remove: Called with the key of each removed entry, for stores that index the cache.
     """
 
-    __slots__ = ("_budget", "_bytes", "_dirty", "_forget", "_write", "entries")
+    __slots__ = ("_budget", "_bytes", "_dirty", "_on_remove", "_write", "entries")
 
     def __init__(
-        self, budget: CacheBudget, write: Callable[[Place, Entry], None], forget: Callable[[Place], None] | None = None
+        self,
+        budget: CacheBudget,
+        write: Callable[[CacheKey, Entry], None],
+        on_remove: Callable[[CacheKey], None] | None = None,
     ) -> None:
         self._budget = budget
         self._write = write
-        self._forget = forget
+        self._on_remove = on_remove
         self._bytes = 0
-        self._dirty: dict[Place, None] = {}
-        self.entries: OrderedDict[Place, Entry] = OrderedDict()
-        """The one that was used last is the last."""
+        self._dirty: dict[CacheKey, None] = {}
+        self.entries: OrderedDict[CacheKey, Entry] = OrderedDict()
+        """Ordered from least to most recently used."""
 
-    def get(self, place: Place) -> Entry | None:
-        entry = self.entries.get(place)
+    def get(self, cache_key: CacheKey) -> Entry | None:
+        entry = self.entries.get(cache_key)
         if entry is not None:
-            self.entries.move_to_end(place)
+            self.entries.move_to_end(cache_key)
         return entry
 
     def put(
-        self, place: Place, key_bytes: int, value: bytes | None, timestamp: int, headers: Headers, source: Any
+        self, cache_key: CacheKey, key_bytes: int, value: bytes | None, timestamp: int, headers: Headers, source: Any
     ) -> None:
-        """Keep an update until the next flush."""
+        """Buffer an update until the next flush."""
         size = _ENTRY_BYTES + key_bytes + len(source.topic or "")
         if value is not None:
             size += len(value)
@@ -92,40 +94,40 @@ class Cache:
             for name, content in headers:
                 size += len(name) + len(content or b"")
         dirty = self._dirty
-        dirty.pop(place, None)
-        dirty[place] = None  # last, as the youngest
-        entry = self.entries.get(place)
+        dirty.pop(cache_key, None)
+        dirty[cache_key] = None  # move it to the end
+        entry = self.entries.get(cache_key)
         if entry is None or entry.size != size:
-            self._keep(place, Entry(value, timestamp, headers, source, size))
+            self._keep(cache_key, Entry(value, timestamp, headers, source, size))
             return
         entry.value, entry.timestamp = value, timestamp
         entry.headers, entry.source = headers, source
-        self.entries.move_to_end(place)
+        self.entries.move_to_end(cache_key)
 
-    def remember(self, place: Place, key_bytes: int, value: bytes) -> None:
-        """Keep what was read from the store."""
+    def put_clean(self, cache_key: CacheKey, key_bytes: int, value: bytes) -> None:
+        """Cache a value that was read from the store."""
         if not self._budget.is_frozen:
-            self._keep(place, Entry(value, NO_TIMESTAMP, NO_HEADERS, None, _ENTRY_BYTES + key_bytes + len(value)))
+            self._keep(cache_key, Entry(value, NO_TIMESTAMP, NO_HEADERS, None, _ENTRY_BYTES + key_bytes + len(value)))
 
     def flush(self) -> None:
         if self._dirty:
             self._write_all()
 
     def clear(self) -> None:
-        """Forget all, also what was not written: the store ends."""
+        """Discard all entries, including dirty ones, when the store closes."""
         self._budget.used_bytes -= self._bytes
         self._budget.entries -= len(self.entries)
         self._bytes = 0
         self._dirty.clear()
         self.entries.clear()
 
-    def _keep(self, place: Place, entry: Entry) -> None:
+    def _keep(self, cache_key: CacheKey, entry: Entry) -> None:
         entries, budget = self.entries, self._budget
-        old = entries.get(place)
-        entries[place] = entry
+        old = entries.get(cache_key)
+        entries[cache_key] = entry
         grown = entry.size
         if old is not None:
-            entries.move_to_end(place)
+            entries.move_to_end(cache_key)
             grown -= old.size
         else:
             budget.entries += 1
@@ -135,28 +137,32 @@ class Cache:
             self._evict()
 
     def _evict(self) -> None:
-        place = next(iter(self.entries))
-        entry = self._remove(place)
-        if place in self._dirty:
-            del self._dirty[place]
-            self._write_all((place, entry))
+        cache_key = next(iter(self.entries))
+        entry = self._remove(cache_key)
+        if cache_key in self._dirty:
+            del self._dirty[cache_key]
+            self._write_all((cache_key, entry))
 
-    def _write_all(self, *evicted: tuple[Place, Entry]) -> None:
-        """Write what waits, behind what had to go."""
+    def _write_all(self, *evicted: tuple[CacheKey, Entry]) -> None:
+        """Write the evicted entries, then all dirty ones."""
         self._budget.flushes += 1
-        waiting, self._dirty = self._dirty, {}
-        entries = [*evicted, *((place, self.entries[place]) for place in waiting)]
-        for place, entry in entries:
-            self._write(place, entry)
-        for place in waiting:
-            if place not in self._dirty and (kept := self.entries.get(place)) is not None and kept.value is None:
-                self._remove(place)
+        dirty, self._dirty = self._dirty, {}
+        entries = [*evicted, *((cache_key, self.entries[cache_key]) for cache_key in dirty)]
+        for cache_key, entry in entries:
+            self._write(cache_key, entry)
+        for cache_key in dirty:
+            if (
+                cache_key not in self._dirty
+                and (kept := self.entries.get(cache_key)) is not None
+                and kept.value is None
+            ):
+                self._remove(cache_key)
 
-    def _remove(self, place: Place) -> Entry:
-        entry = self.entries.pop(place)
+    def _remove(self, cache_key: CacheKey) -> Entry:
+        entry = self.entries.pop(cache_key)
         self._bytes -= entry.size
         self._budget.used_bytes -= entry.size
         self._budget.entries -= 1
-        if self._forget is not None:
-            self._forget(place)
+        if self._on_remove is not None:
+            self._on_remove(cache_key)
         return entry

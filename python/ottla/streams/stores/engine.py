@@ -1,6 +1,6 @@
-"""What a store needs from whatever keeps its bytes. One engine serves one store of one task, from one thread.
+"""The interfaces of storage engines, which hold the bytes of stores.
 
-Iterators give a snapshot: writes that happen meanwhile change nothing in them.
+An engine serves one store of one task, from one thread. Iterators are snapshots that later writes do not affect.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ class KeyValueEngine(Protocol):
     def get(self, key: bytes) -> bytes | None: ...
 
     def put(self, key: bytes, value: bytes | None) -> None:
-        """None deletes."""
+        """A value of None deletes the key."""
 
     def range(self, first: bytes | None, last: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """From `first` to `last`, both included, in the order of the keys' bytes."""
+        """The entries from `first` to `last` inclusive, in byte order."""
 
     def first_key(self) -> bytes | None:
         """The lowest key."""
@@ -25,22 +25,22 @@ class KeyValueEngine(Protocol):
 
 
 class WindowEngine(Protocol):
-    """Values under (key, start of a window). Forgets what began `retention_ms` before the latest start or earlier."""
+    """Values by (key, window start). A window expires once it starts `retention_ms` before the latest start."""
 
     def get(self, key: bytes, start: int) -> bytes | None: ...
 
     def put(self, key: bytes, start: int, value: bytes | None) -> None:
-        """None deletes. An engine that keeps duplicates adds the value to those that are there."""
+        """A value of None deletes the window. An engine that keeps duplicates appends the value."""
 
     def fetch(self, key: bytes, first: int, last: int, *, reverse: bool = False) -> Iterator[tuple[int, bytes]]:
-        """One key's windows that start from `first` to `last`, both included, in the order of time."""
+        """(start, value) for one key's windows that start from `first` to `last` inclusive, by start."""
 
     def fetch_all(self, first: int, last: int) -> Iterator[tuple[int, bytes, bytes]]:
-        """All keys' windows that start from `first` to `last`: (start, key, value), by start, then by key."""
+        """(start, key, value) for all windows that start from `first` to `last` inclusive, by start and key."""
 
 
 class SessionEngine(Protocol):
-    """Values under (key, start, end). Forgets what ended `retention_ms` before the latest end or earlier."""
+    """Values by (key, start, end). A session expires once it ends `retention_ms` before the latest end."""
 
     def get(self, key: bytes, start: int, end: int) -> bytes | None: ...
 
@@ -50,30 +50,30 @@ class SessionEngine(Protocol):
         """One key's sessions as (start, end, value), by end, then by start."""
 
     def find_ended(self, first: int, last: int) -> Iterator[tuple[bytes, int, int, bytes]]:
-        """All sessions that ended from `first` to `last`, both included: (key, start, end, value), by end."""
+        """(key, start, end, value) for all sessions that end from `first` to `last` inclusive, by end."""
 
 
 class VersionedEngine(Protocol):
-    """The history of each key. Forgets versions that were replaced `retention_ms` before the latest timestamp."""
+    """The history of each key. A version expires once it was replaced `retention_ms` before the latest timestamp."""
 
     def get(self, key: bytes) -> tuple[int, bytes] | None:
         """The latest version: (timestamp, value)."""
 
     def get_as_of(self, key: bytes, timestamp: int) -> tuple[int, bytes, int | None] | None:
-        """What was valid then: (timestamp, value, timestamp of the next version)."""
+        """The version that was valid at that time: (timestamp, value, timestamp of the next version)."""
 
     def put(self, key: bytes, value: bytes | None, timestamp: int) -> int | None:
-        """Returns when the next version begins, LATEST if there is none, or None: too old to be kept."""
+        """Returns the timestamp of the next version, LATEST if there is none, or None if the write is too old."""
 
     def history(self, key: bytes) -> list[tuple[int, bytes | None]]:
-        """All kept versions of a key, deletes included, the latest first: (timestamp, value)."""
+        """(timestamp, value) for all retained versions of a key, including deletes, newest first."""
 
     def latest(self) -> Iterator[tuple[bytes, int, bytes]]:
         """The latest versions, by key: (key, timestamp, value)."""
 
 
 class Engines(Protocol):
-    """Makes the engines of a task's stores. The arguments are those of the engines in memory."""
+    """Creates the engines of a task's stores. `memory` documents the arguments."""
 
     def key_values(self, name: str) -> KeyValueEngine: ...
 

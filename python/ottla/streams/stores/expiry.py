@@ -1,6 +1,6 @@
-"""Time to live: an index that says which keys of a store have not been written for too long, in stream time.
+"""Time to live: an index of a store's keys by the stream time at which they expire.
 
-The index lives in an engine of its own beside the store, and a restore builds it again from the changelog's timestamps.
+The index has a separate engine, and a restore rebuilds it from the changelog's timestamps.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from ottla.streams.windows import MAX_TIME
 
 _TIME: Final = Struct(">q")
 _BY_TIME: Final = b"\0"
-"""Time and key -> nothing. These entries sort first."""
+"""The prefix of (time, key) -> empty. These entries sort first."""
 _BY_KEY: Final = b"\1"
-"""Key -> time."""
+"""The prefix of key -> time."""
 
 
 class ExpiryIndex:
@@ -30,7 +30,7 @@ class ExpiryIndex:
         """No key expires before this stream time."""
 
     def touch(self, key: bytes, timestamp: int | None) -> None:
-        """The key has a value with this timestamp now. None: the key was deleted."""
+        """Record the timestamp of a key's new value. None means that the key was deleted."""
         engine = self._engine
         before = engine.get(_BY_KEY + key)
         now = None if timestamp is None else _TIME.pack(max(timestamp, 0))

@@ -1,4 +1,4 @@
-"""A key-value store with a limit on its keys. Source: Kafka's MemoryLRUCache."""
+"""A key-value store with a limited number of keys. Source: Kafka's MemoryLRUCache."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ottla.streams.stores.typed import K, KeyValueStore, V
 
 
 class LruStore(KeyValueStore[K, V]):
-    """Deletes the least recently used key to make room, also from the changelog."""
+    """When full, deletes its least recently used key, and writes a tombstone to the changelog."""
 
     __slots__ = ("_max_entries", "_used")
 
@@ -27,7 +27,7 @@ class LruStore(KeyValueStore[K, V]):
         return self._engine.get(data)
 
     def _write(self, key: bytes, value: bytes | None, timestamp: int) -> None:
-        # The tombstone comes first: a restore does not know of reads, and would evict another key.
+        # Write the tombstone first: a restore does not see reads, and would evict a different key.
         if (evicted := self._use(key, value)) is not None:
             super()._write(evicted, None, timestamp)
         super()._write(key, value, timestamp)
@@ -38,7 +38,7 @@ class LruStore(KeyValueStore[K, V]):
         self._engine.put(key, value)
 
     def _use(self, key: bytes, value: bytes | None) -> bytes | None:
-        """Note a write. Returns the key that has to go for it."""
+        """Record a write. Returns the key to evict, if any."""
         self._used.pop(key, None)
         if value is not None:
             self._used[key] = None

@@ -1,4 +1,4 @@
-"""Engines in memory, for tests and for `dsl.store.suppliers.class=in-memory`."""
+"""In-memory engines, for tests, global stores and stores that are configured to be in memory."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _BEFORE_TIME: Final = -1
 
 
 class MemoryKeyValues:
-    """A dictionary, whose keys are put in order when somebody first asks for a range."""
+    """A dictionary. Its keys are kept sorted only after the first range scan."""
 
     __slots__ = ("_ordered", "_values", "get")
 
@@ -53,11 +53,11 @@ class MemoryKeyValues:
 
 
 class MemoryWindows:
-    """Windows by their start, with the starts of each key beside them.
+    """Windows by start, with an index of each key's window starts.
 
     Args:
-        duplicates: Keep all values of a (key, start) in the order they came, as joins need it.
-        counts_deletes: A delete moves the time of the store too. In Kafka that depends on the kind of store.
+        duplicates: Keep all values of a (key, start) in arrival order, as joins need.
+        counts_deletes: Whether a delete advances the store's clock. In Kafka this depends on the kind of store.
     """
 
     __slots__ = ("_by_start", "_counts_deletes", "_duplicates", "_latest", "_retention_ms", "_starts", "_starts_of")
@@ -76,7 +76,7 @@ class MemoryWindows:
             return
         if start > self._latest:
             self._latest = start
-            self._forget()
+            self._remove_expired()
         if start <= self._latest - self._retention_ms:
             return
         windows = self._by_start.get(start)
@@ -125,7 +125,7 @@ class MemoryWindows:
             ]
         )
 
-    def _forget(self) -> None:
+    def _remove_expired(self) -> None:
         keep = bisect_right(self._starts, self._latest - self._retention_ms)
         if keep:
             for start in self._starts[:keep]:
@@ -141,12 +141,12 @@ class MemoryWindows:
 
 
 class MemorySessions:
-    """Sessions by their end, with the (end, start) of each key beside them.
+    """Sessions by end, with an index of each key's (end, start) pairs.
 
     Args:
-        ended_by_key: Give sessions that ended together by key instead of by start. In Kafka that depends on the kind
-            of store.
-        segment_ms: Forget this much time at once. Until then `find_ended` gives what `find` no longer does.
+        ended_by_key: Order sessions with equal ends by key instead of by start. In Kafka this depends on the kind of
+            store.
+        segment_ms: Remove expired sessions in segments of this length. Until then, `find_ended` still returns them.
     """
 
     __slots__ = ("_by_end", "_ended_by_key", "_ends", "_latest", "_of_key", "_retention_ms", "_segment_ms")
@@ -163,7 +163,7 @@ class MemorySessions:
     def put(self, key: bytes, start: int, end: int, value: bytes | None) -> None:
         if end > self._latest:
             self._latest = end
-            self._forget()
+            self._remove_expired()
         if end < self._first_kept():
             return
         sessions = self._by_end.get(end)
@@ -205,7 +205,7 @@ class MemorySessions:
         expired = self._latest - self._retention_ms
         return max(0, expired) // self._segment_ms * self._segment_ms if self._segment_ms else expired + 1
 
-    def _forget(self) -> None:
+    def _remove_expired(self) -> None:
         keep = bisect_left(self._ends, self._first_kept())
         if keep:
             for end in self._ends[:keep]:
@@ -221,10 +221,10 @@ class MemorySessions:
 
 
 class MemoryVersions:
-    """For each key its versions by time, deletes included: what a late record replaces depends on them.
+    """The versions of each key by time. Deletes are kept, because they affect out-of-order writes.
 
     Args:
-        loses_deletes: As in Kafka, a delete with the time of a key's only value leaves no trace.
+        loses_deletes: As in Kafka, a delete with the timestamp of a key's only value leaves no tombstone.
     """
 
     __slots__ = ("_latest", "_loses_deletes", "_retention_ms", "_versions")
@@ -256,18 +256,20 @@ class MemoryVersions:
             return None
         self._latest = max(self._latest, timestamp)
         times, values = self._versions.setdefault(key, ([], []))
-        place = bisect_left(times, timestamp)
-        if place < len(times) and times[place] == timestamp:
-            is_only = place == len(times) - 1 and values[place] is not None and (not place or values[-2] is None)
+        position = bisect_left(times, timestamp)
+        if position < len(times) and times[position] == timestamp:
+            is_only = (
+                position == len(times) - 1 and values[position] is not None and (not position or values[-2] is None)
+            )
             if self._loses_deletes and value is None and is_only:
-                del times[place], values[place]
+                del times[position], values[position]
                 return LATEST
-            values[place] = value
+            values[position] = value
         else:
-            times.insert(place, timestamp)
-            values.insert(place, value)
-        valid_to = times[place + 1] if place + 1 < len(times) else LATEST
-        oldest = bisect_right(times, self._latest - self._retention_ms) - 1  # still valid when the history begins
+            times.insert(position, timestamp)
+            values.insert(position, value)
+        valid_to = times[position + 1] if position + 1 < len(times) else LATEST
+        oldest = bisect_right(times, self._latest - self._retention_ms) - 1  # valid at the start of the history
         if oldest > 0:
             del times[:oldest], values[:oldest]
         return valid_to
@@ -287,7 +289,7 @@ class MemoryVersions:
 
 
 class MemoryEngines:
-    """Makes the engines of this module."""
+    """Creates in-memory engines."""
 
     def key_values(self, name: str) -> MemoryKeyValues:
         return MemoryKeyValues()

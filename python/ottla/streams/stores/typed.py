@@ -1,4 +1,4 @@
-"""Key-value stores as processors see them, and what all stores have in common."""
+"""Key-value stores as processors use them, and the interfaces that all stores share."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _pack_time, _unpack_time = _TIME.pack, _TIME.unpack_from
 
 
 class StoreContext(Protocol):
-    """What a store knows of its task: the record that is being processed."""
+    """The record that the store's task is currently processing."""
 
     timestamp: int
     headers: Headers
@@ -30,22 +30,23 @@ class StoreContext(Protocol):
 
 
 ChangeLog: TypeAlias = Callable[[bytes, bytes | None, int, Headers], None]
-"""Takes a changelog record: key, value, timestamp, headers."""
+"""Writes a changelog record: key, value, timestamp, headers."""
 FlushListener: TypeAlias = Callable[[Any, Any, Any, int, Headers], None]
-"""Takes what a flushed entry changed: key, new value, old value, timestamp, headers."""
+"""Receives a flushed cache entry: key, new value, old value, timestamp, headers."""
 
 
 class StateStore(Protocol):
-    """What a task does with any store."""
+    """The operations that a task needs from every store."""
 
     @property
-    def name(self) -> str: ...
+    def name(self) -> str:
+        """The name of the store."""
 
     def flush(self) -> None:
-        """Write what waits in caches and buffers. Records may come out of it."""
+        """Write cached updates. This may forward records downstream."""
 
     def restore(self, key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
-        """Take a record of the changelog in. Only before the first use."""
+        """Apply a changelog record. The task calls this before it processes records."""
 
 
 def _serialize(serde: Serde[Any], value: Any) -> bytes | None:
@@ -53,7 +54,7 @@ def _serialize(serde: Serde[Any], value: Any) -> bytes | None:
 
 
 class _KeyValues(Generic[K, V]):
-    """A key-value store without a say on what its values look like as bytes."""
+    """The part of a key-value store that does not depend on how values are encoded."""
 
     __slots__ = (
         "_cache",
@@ -82,7 +83,7 @@ class _KeyValues(Generic[K, V]):
         self.name = name
         self.expiry = expiry
         self.on_expired: Callable[[K, int], None] | None = None
-        """Deletes a key that has expired, in place of the store: a table forwards the delete."""
+        """If set, called instead of deleting an expired key, so that a table can forward the tombstone."""
         self._engine = engine
         self.key_serde = key_serde
         self._context = context
@@ -92,29 +93,33 @@ class _KeyValues(Generic[K, V]):
         self._send_old = False
 
     def on_flush(self, listener: FlushListener, *, send_old: bool) -> bool:
-        """Have updates forwarded when the cache is flushed. False: there is no cache, forward them yourself."""
+        """Register a listener for cache flushes. Returns False if there is no cache, so the caller must forward."""
         self._listener = listener
         self._send_old = send_old
         return self._cache is not None
 
     def flush(self) -> None:
+        """Write cached updates. This may forward records downstream."""
         if self._cache is not None:
             self._cache.flush()
 
     def close(self) -> None:
+        """Discard the cache. The task calls this when it closes."""
         if self._cache is not None:
             self._cache.clear()
 
     def approximate_num_entries(self) -> int:
+        """Return the number of keys, ignoring updates that are still in the cache."""
         return len(self._engine)
 
     def restore(self, key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
+        """Apply a changelog record. The task calls this before it processes records."""
         self._engine.put(key, None if value is None else self._restored(value, timestamp, headers))
         if self.expiry is not None:
             self.expiry.touch(key, None if value is None else timestamp)
 
     def expire(self, stream_time: int) -> None:
-        """Delete the keys whose time to live has ended, the oldest first."""
+        """Delete the keys whose time to live has ended, oldest first. The task calls this before each record."""
         expiry = self.expiry
         while expiry is not None and expiry.next_ms <= stream_time and (due := expiry.pop(stream_time)):
             key = self.key_serde.deserialize(due[0])
@@ -124,7 +129,7 @@ class _KeyValues(Generic[K, V]):
                 self.on_expired(key, due[1])
 
     def _restored(self, value: bytes, timestamp: int, headers: Headers) -> bytes:
-        """The opposite of `_logged`."""
+        """The inverse of `_logged`."""
         return value
 
     def _decode(self, data: bytes) -> Any:
@@ -144,7 +149,7 @@ class _KeyValues(Generic[K, V]):
             return entry.value
         value = self._engine.get(data)
         if value is not None:
-            cache.remember(data, len(data), value)
+            cache.put_clean(data, len(data), value)
         return value
 
     def _put(self, key: K, value: bytes | None, timestamp: int, headers: Headers) -> None:
@@ -204,7 +209,11 @@ class _KeyValues(Generic[K, V]):
 
 
 class KeyValueStore(_KeyValues[K, V]):
-    """A plain key-value store, for processors."""
+    """A key-value store. Kafka's `KeyValueStore`.
+
+    Describe one with `stores.key_value_store`, and get it with `ProcessorContext.get_state_store`. Keys are ordered by
+    their serialized bytes. If the store is on disk, any method may raise `StorageError`.
+    """
 
     __slots__ = ("value_serde",)
 
@@ -221,46 +230,71 @@ class KeyValueStore(_KeyValues[K, V]):
         return data, timestamp, NO_HEADERS
 
     def get(self, key: K) -> V | None:
+        """Return the value of a key, or `None` if the key is absent."""
         data = self._read(key)
         return None if data is None else self.value_serde.deserialize(data)
 
     def put(self, key: K, value: V | None) -> None:
-        """None deletes."""
+        """Set the value of a key. A value of `None` deletes the key."""
         self._put(key, _serialize(self.value_serde, value), self._context.timestamp, self._context.headers)
 
     def put_if_absent(self, key: K, value: V | None) -> V | None:
-        """Returns what was there, which then stays."""
+        """Set the value of a key only if the key is absent.
+
+        Returns:
+            The existing value, or `None` if the key was absent.
+        """
         old = self.get(key)
         if old is None:
             self.put(key, value)
         return old
 
     def put_all(self, entries: Iterable[tuple[K, V | None]]) -> None:
+        """Call `put` for each `(key, value)` pair."""
         for key, value in entries:
             self.put(key, value)
 
     def delete(self, key: K) -> V | None:
-        """Returns what was there."""
+        """Delete a key.
+
+        Returns:
+            The previous value, or `None` if the key was absent.
+        """
         old = self.get(key)
         self.put(key, None)
         return old
 
     def range(self, first: K | None, last: K | None) -> Iterator[tuple[K, V]]:
-        """From `first` to `last`, both included, in the order of the keys' bytes. None: no bound."""
+        """Iterate over a range of keys in ascending order.
+
+        Args:
+            first: The inclusive lower bound, or `None` for no bound.
+            last: The inclusive upper bound, or `None` for no bound.
+
+        Returns:
+            An iterator of `(key, value)` pairs. It need not be closed.
+        """
         return self._range(first, last)
 
     def reverse_range(self, first: K | None, last: K | None) -> Iterator[tuple[K, V]]:
+        """Like `range`, in descending order. `first` is still the lower bound. See KIP-617."""
         return self._range(first, last, reverse=True)
 
     def all(self) -> Iterator[tuple[K, V]]:
+        """Iterate over all `(key, value)` pairs in ascending key order."""
         return self._range(None, None)
 
     def reverse_all(self) -> Iterator[tuple[K, V]]:
+        """Iterate over all `(key, value)` pairs in descending key order."""
         return self._range(None, None, reverse=True)
 
 
 class TimestampedKeyValueStore(_KeyValues[K, V]):
-    """The store of a table: each value with its timestamp, and with headers if `keeps_headers`."""
+    """A key-value store of `ValueAndTimestamp`s, as tables use. Kafka's `TimestampedKeyValueStore` (KIP-258).
+
+    It keeps headers too if `keeps_headers` is true. Keys are ordered by their serialized bytes. If the store is on
+    disk, any method may raise `StorageError`.
+    """
 
     __slots__ = ("keeps_headers", "value_serde")
 
@@ -290,6 +324,7 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
         return join_timestamped(value, timestamp, headers if self.keeps_headers else None)
 
     def get(self, key: K) -> ValueAndTimestamp[V] | None:
+        """Return the value of a key with its timestamp, or `None` if the key is absent."""
         data = self._read(key)
         if data is None or self.keeps_headers:
             return None if data is None else self._decode(data)
@@ -298,16 +333,18 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
         return found
 
     def get_value(self, key: K) -> V | None:
-        """`get` without the timestamp."""
+        """Return the value of a key without its timestamp, or `None` if the key is absent."""
         data = self._read(key)
         if data is None or self.keeps_headers:
             return None if data is None else self._decode(data).value
         return self.value_serde.deserialize(data[8:])
 
     def cached_aggregator(self, aggregator: Callable[[K, Any, V], V]) -> Callable[[K, Any, int, Headers], bool] | None:
-        """A function that does `get`, `aggregator` and `update` for a record in one step.
+        """Create a fast path that combines `get`, `aggregator` and `update` for one record. For internal use.
 
-        It returns False, having done nothing, unless the cache has the key. None: this store has no such short way.
+        Returns:
+            A function that returns False, and does nothing, unless the key is cached. `None` if this store has no fast
+            path.
         """
         if self._cache is None or self.keeps_headers or self.expiry is not None:
             return None
@@ -319,7 +356,7 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
             if entry is None or (old := entry.value) is None:
                 return False
             new = aggregator(key, value, read(old[8:]))
-            time = _pack_time(timestamp)  # as bytes, times sort as they do as numbers
+            time = _pack_time(timestamp)  # big-endian bytes sort like the numbers
             stored = None if new is None else (time if time > old else old[:8]) + write(new)
             put(data, len(data), stored, timestamp, headers, context.source)
             return True
@@ -327,7 +364,7 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
         return aggregate
 
     def put(self, key: K, value: ValueAndTimestamp[V] | None) -> None:
-        """None deletes."""
+        """Set the value of a key. A value of `None` deletes the key."""
         context = self._context
         if value is None:
             self._put(key, None, context.timestamp, context.headers)
@@ -337,13 +374,17 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
     def update(
         self, key: K, value: V | None, value_timestamp: int, value_headers: Headers, timestamp: int, headers: Headers
     ) -> int | None:
-        """Put for the operators of the DSL, who know the record. Returns LATEST, as a versioned store may."""
+        """Like `put`, with the current record's timestamp and headers given. For internal use.
+
+        Returns:
+            Always `LATEST`, to match `VersionedKeyValueStore.update`.
+        """
         if value is None:
             self._put(key, None, timestamp, headers)
         elif self.keeps_headers or self.expiry is not None:
             kept = value_headers if self.keeps_headers else None
             self._put(key, encode_timestamped(self.value_serde, value, value_timestamp, kept), timestamp, headers)
-        else:  # the same with fewer calls: most records of most applications come here
+        else:  # the common case, inlined for speed
             content, data = self.value_serde.serialize(value), self.key_serde.serialize(key)
             stored = _pack_time(value_timestamp) + content
             if self._cache is not None:
@@ -355,38 +396,61 @@ class TimestampedKeyValueStore(_KeyValues[K, V]):
         return LATEST
 
     def put_if_absent(self, key: K, value: ValueAndTimestamp[V] | None) -> ValueAndTimestamp[V] | None:
-        """Returns what was there, which then stays."""
+        """Set the value of a key only if the key is absent.
+
+        Returns:
+            The existing value, or `None` if the key was absent.
+        """
         old = self.get(key)
         if old is None:
             self.put(key, value)
         return old
 
     def put_all(self, entries: Iterable[tuple[K, ValueAndTimestamp[V] | None]]) -> None:
+        """Call `put` for each `(key, value)` pair."""
         for key, value in entries:
             self.put(key, value)
 
     def delete(self, key: K) -> ValueAndTimestamp[V] | None:
-        """Returns what was there."""
+        """Delete a key.
+
+        Returns:
+            The previous value, or `None` if the key was absent.
+        """
         old = self.get(key)
         self.put(key, None)
         return old
 
     def range(self, first: K | None, last: K | None) -> Iterator[tuple[K, ValueAndTimestamp[V]]]:
-        """From `first` to `last`, both included, in the order of the keys' bytes. None: no bound."""
+        """Iterate over a range of keys in ascending order.
+
+        Args:
+            first: The inclusive lower bound, or `None` for no bound.
+            last: The inclusive upper bound, or `None` for no bound.
+
+        Returns:
+            An iterator of `(key, value)` pairs. It need not be closed.
+        """
         return self._range(first, last)
 
     def reverse_range(self, first: K | None, last: K | None) -> Iterator[tuple[K, ValueAndTimestamp[V]]]:
+        """Like `range`, in descending order. `first` is still the lower bound. See KIP-617."""
         return self._range(first, last, reverse=True)
 
     def all(self) -> Iterator[tuple[K, ValueAndTimestamp[V]]]:
+        """Iterate over all `(key, value)` pairs in ascending key order."""
         return self._range(None, None)
 
     def reverse_all(self) -> Iterator[tuple[K, ValueAndTimestamp[V]]]:
+        """Iterate over all `(key, value)` pairs in descending key order."""
         return self._range(None, None, reverse=True)
 
 
 class VersionedKeyValueStore(Generic[K, V]):
-    """What was valid when: the store of a versioned table."""
+    """A key-value store that keeps the history of each key. Kafka's `VersionedKeyValueStore` (KIP-889).
+
+    Timestamps are in milliseconds since the Unix epoch. If the store is on disk, any method may raise `StorageError`.
+    """
 
     __slots__ = ("_context", "_engine", "_hides_valid_to", "_log", "key_serde", "name", "value_serde")
 
@@ -413,19 +477,27 @@ class VersionedKeyValueStore(Generic[K, V]):
         self._log = log
 
     def on_flush(self, listener: FlushListener, *, send_old: bool) -> bool:
+        """Return False, because a versioned store has no cache. For internal use."""
         return False
 
     def flush(self) -> None:
-        """There is no cache."""
+        """Do nothing, because a versioned store has no cache."""
 
     def restore(self, key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
+        """Apply a changelog record. The task calls this before it processes records."""
         self._engine.put(key, value, timestamp)
 
     def put(self, key: K, value: V | None, timestamp: int) -> int | None:
-        """Add a version; None deletes from then on.
+        """Add a version of a key.
 
-        Returns: Until when it is valid; LATEST (-1) if it is the latest; None if it is older than the history that is
-            kept.
+        Args:
+            key: The key.
+            value: The value, or `None` to delete the key as of `timestamp`.
+            timestamp: When the version becomes valid.
+
+        Returns:
+            The timestamp of the next version, -1 if this is the latest version, or `None` if the write was rejected
+            because it is older than the history retention.
         """
         data, new = self.key_serde.serialize(key), _serialize(self.value_serde, value)
         valid_to = self._engine.put(data, new, timestamp)
@@ -436,21 +508,26 @@ class VersionedKeyValueStore(Generic[K, V]):
     def update(
         self, key: K, value: V | None, value_timestamp: int, value_headers: Headers, timestamp: int, headers: Headers
     ) -> int | None:
+        """Like `put`, with the signature of `TimestampedKeyValueStore.update`. For internal use."""
         return self.put(key, value, value_timestamp)
 
     def delete(self, key: K, timestamp: int) -> VersionedRecord[V] | None:
-        """Returns what was valid then."""
+        """Delete a key as of a timestamp.
+
+        Returns:
+            The version that was valid at that time, or `None` if there was none.
+        """
         old = self.get_as_of(key, timestamp)
         self.put(key, None, timestamp)
         return old
 
     def get(self, key: K) -> ValueAndTimestamp[V] | None:
-        """The latest version."""
+        """Return the latest version of a key, or `None` if the key is absent or deleted."""
         found = self._engine.get(self.key_serde.serialize(key))
         return None if found is None else ValueAndTimestamp(self.value_serde.deserialize(found[1]), found[0])
 
     def get_as_of(self, key: K, timestamp: int) -> VersionedRecord[V] | None:
-        """What was valid at `timestamp`."""
+        """Return the version that was valid at a timestamp, or `None` if there was none or it has expired."""
         found = self._engine.get_as_of(self.key_serde.serialize(key), timestamp)
         if found is None:
             return None
@@ -458,7 +535,16 @@ class VersionedKeyValueStore(Generic[K, V]):
         return VersionedRecord(self.value_serde.deserialize(found[1]), found[0], valid_to)
 
     def versions(self, key: K, first_ms: int, last_ms: int) -> Iterator[VersionedRecord[V]]:
-        """The versions that were valid at some time from `first_ms` to `last_ms`, the latest first."""
+        """Iterate over the history of a key, newest first.
+
+        Args:
+            key: The key.
+            first_ms: The inclusive start of the time range.
+            last_ms: The inclusive end of the time range.
+
+        Yields:
+            Each version that was valid at some time in the range. Deletions are omitted.
+        """
         valid_to = None
         for timestamp, value in self._engine.history(self.key_serde.serialize(key)):
             if value is not None and timestamp <= last_ms and (valid_to is None or valid_to > first_ms):
@@ -466,20 +552,20 @@ class VersionedKeyValueStore(Generic[K, V]):
             valid_to = timestamp
 
     def all(self) -> Iterator[tuple[K, ValueAndTimestamp[V]]]:
-        """The latest versions, by key."""
+        """Iterate over `(key, latest version)` pairs in ascending key order."""
         for key, timestamp, value in self._engine.latest():
             yield self.key_serde.deserialize(key), ValueAndTimestamp(self.value_serde.deserialize(value), timestamp)
 
 
 def encode_timestamped(serde: Serde[Any], value: Any, timestamp: int, headers: Headers | None) -> bytes:
-    """The timestamp, then the value. Headers, where they are kept, come between them behind their size."""
+    """Encode the timestamp, then the size-prefixed headers unless they are None, then the value."""
     if headers is None:
         return _TIME.pack(timestamp) + serde.serialize(value)
     return join_timestamped(serde.serialize(value), timestamp, headers)
 
 
 def join_timestamped(value: bytes, timestamp: int, headers: Headers | None) -> bytes:
-    """`encode_timestamped` for a value that is bytes already."""
+    """Like `encode_timestamped`, for a value that is already serialized."""
     if headers is None:
         return _TIME.pack(timestamp) + value
     parts = []
@@ -491,23 +577,24 @@ def join_timestamped(value: bytes, timestamp: int, headers: Headers | None) -> b
 
 
 def split_timestamped(data: bytes, keeps_headers: bool) -> tuple[bytes, int, Headers]:
-    """Returns: The value's bytes, the timestamp, the headers."""
+    """The inverse of `join_timestamped`: returns the serialized value, the timestamp and the headers."""
     if not keeps_headers:
         return data[8:], _TIME.unpack_from(data)[0], NO_HEADERS
     timestamp, size = _TIME_AND_SIZE.unpack_from(data)
-    place, end = 12, 12 + size
+    position, end = 12, 12 + size
     headers = []
-    while place < end:
-        (length,) = _SIZE.unpack_from(data, place)
-        name = data[place + 4 : place + 4 + length].decode()
-        place += 4 + length
-        (length,) = _SIZE.unpack_from(data, place)
-        headers.append((name, None if length < 0 else data[place + 4 : place + 4 + length]))
-        place += 4 + max(length, 0)
+    while position < end:
+        (length,) = _SIZE.unpack_from(data, position)
+        name = data[position + 4 : position + 4 + length].decode()
+        position += 4 + length
+        (length,) = _SIZE.unpack_from(data, position)
+        headers.append((name, None if length < 0 else data[position + 4 : position + 4 + length]))
+        position += 4 + max(length, 0)
     return data[end:], timestamp, tuple(headers)
 
 
 def decode_timestamped(serde: Serde[V], data: bytes, keeps_headers: bool) -> ValueAndTimestamp[V]:
+    """The inverse of `encode_timestamped`."""
     if not keeps_headers:
         return ValueAndTimestamp(serde.deserialize(data[8:]), _TIME.unpack_from(data)[0], NO_HEADERS)
     value, timestamp, headers = split_timestamped(data, keeps_headers)

@@ -1,4 +1,4 @@
-"""Stores of windows and of sessions."""
+"""Window stores and session stores."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _END_AND_START: Final = Struct(">qq")
 
 
 class _Windows(Generic[K, V]):
-    """What stores of windows and of sessions share. A place in the cache begins with the key's bytes."""
+    """What window and session stores share. A cache key is (serialized key, window)."""
 
     __slots__ = (
         "_cache",
@@ -45,7 +45,7 @@ class _Windows(Generic[K, V]):
     )
 
     _window_bytes = 20
-    """What a window adds to the key: its segment, its start, and a number."""
+    """The bytes that Kafka adds to a cache key: segment, window start and sequence number."""
 
     def __init__(
         self,
@@ -62,40 +62,42 @@ class _Windows(Generic[K, V]):
         self.value_serde = value_serde
         self._context = context
         self._log = log
-        self._cache = Cache(budget, self._flush_entry, self._forget) if budget is not None else None
+        self._cache = Cache(budget, self._flush_entry, self._on_remove) if budget is not None else None
         self._cached: dict[bytes, list[Any]] = {}
-        """The windows of each key that are in the cache."""
+        """The sorted windows of each key that are in the cache."""
         self._listener: FlushListener | None = None
         self._send_old = False
 
     def on_flush(self, listener: FlushListener, *, send_old: bool) -> bool:
-        """Have updates forwarded when the cache is flushed. False: there is no cache, forward them yourself."""
+        """Register a listener for cache flushes. Returns False if there is no cache, so the caller must forward."""
         self._listener = listener
         self._send_old = send_old
         return self._cache is not None
 
     def flush(self) -> None:
+        """Write cached updates. This may forward records downstream."""
         if self._cache is not None:
             self._cache.flush()
 
     def close(self) -> None:
+        """Discard the cache. The task calls this when it closes."""
         if self._cache is not None:
             self._cache.clear()
 
     def _cache_put(self, key: bytes, window: Any, value: bytes | None, timestamp: int, headers: Headers) -> None:
         assert self._cache is not None
-        place = (key, window)
-        if place not in self._cache.entries:
+        cache_key = (key, window)
+        if cache_key not in self._cache.entries:
             insort(self._cached.setdefault(key, []), window)
-        self._cache.put(place, len(key) + self._window_bytes, value, timestamp, headers, self._context.source)
+        self._cache.put(cache_key, len(key) + self._window_bytes, value, timestamp, headers, self._context.source)
 
-    def _forget(self, place: tuple[bytes, Any]) -> None:
-        windows = self._cached[place[0]]
-        del windows[bisect_left(windows, place[1])]
+    def _on_remove(self, cache_key: tuple[bytes, Any]) -> None:
+        windows = self._cached[cache_key[0]]
+        del windows[bisect_left(windows, cache_key[1])]
         if not windows:
-            del self._cached[place[0]]
+            del self._cached[cache_key[0]]
 
-    def _flush_entry(self, place: Any, entry: Entry) -> None:
+    def _flush_entry(self, cache_key: Any, entry: Entry) -> None:
         raise NotImplementedError
 
     def _forward(self, key: Windowed[K], new: Any, old: Any, entry: Entry) -> None:
@@ -109,7 +111,10 @@ class _Windows(Generic[K, V]):
 
 
 class WindowStore(_Windows[K, V]):
-    """Values with their timestamps, under a key and the start of a window."""
+    """A store of `ValueAndTimestamp`s by key and window start. Kafka's `TimestampedWindowStore`.
+
+    Times are in milliseconds since the Unix epoch. If the store is on disk, any method may raise `StorageError`.
+    """
 
     __slots__ = ("_engine", "_number", "keeps_headers", "size_ms")
 
@@ -128,12 +133,18 @@ class WindowStore(_Windows[K, V]):
         super().__init__(name, key_serde, value_serde, **options)
         self._engine = engine
         self._number = 0 if duplicates else None
-        """Tells records of a key and time apart in the changelog."""
+        """A sequence number that distinguishes duplicates in the changelog."""
         self.size_ms = size_ms
         self.keeps_headers = keeps_headers
 
     def put(self, key: K, value: ValueAndTimestamp[V] | None, start: int) -> None:
-        """None deletes."""
+        """Set the value of a key in a window.
+
+        Args:
+            key: The key.
+            value: The value, or `None` to delete it.
+            start: The start of the window.
+        """
         context = self._context
         if value is None:
             self.update(key, start, None, 0, NO_HEADERS, context.timestamp, context.headers)
@@ -150,7 +161,7 @@ class WindowStore(_Windows[K, V]):
         timestamp: int,
         headers: Headers,
     ) -> None:
-        """Put for the operators of the DSL, who know the record."""
+        """Like `put`, with the current record's timestamp and headers given. For internal use."""
         data = self.key_serde.serialize(key)
         new = (
             None
@@ -165,7 +176,7 @@ class WindowStore(_Windows[K, V]):
             self._cache_put(data, start, new, timestamp, headers)
 
     def fetch_one(self, key: K, start: int) -> ValueAndTimestamp[V] | None:
-        """The value of one window."""
+        """Return the value of a key in the window that starts at `start`, or `None` if there is none."""
         data = self.key_serde.serialize(key)
         if self._cache is not None and (entry := self._cache.get((data, start))) is not None:
             value = entry.value
@@ -176,7 +187,17 @@ class WindowStore(_Windows[K, V]):
     def fetch(
         self, key: K, first: int, last: int, *, reverse: bool = False
     ) -> Iterator[tuple[int, ValueAndTimestamp[V]]]:
-        """A key's windows that start from `first` to `last`, both included: (start, value)."""
+        """Iterate over the windows of one key, ordered by start.
+
+        Args:
+            key: The key.
+            first: The earliest window start, inclusive.
+            last: The latest window start, inclusive.
+            reverse: Iterate from the latest window to the earliest.
+
+        Returns:
+            An iterator of `(window start, value)` pairs.
+        """
         data = self.key_serde.serialize(key)
         found: Iterable[tuple[int, bytes | None]] = self._engine.fetch(data, first, last, reverse=reverse)
         if self._cache is not None and (starts := self._cached.get(data)) is not None:
@@ -188,7 +209,15 @@ class WindowStore(_Windows[K, V]):
         return ((start, decode_timestamped(serde, value, keeps_headers)) for start, value in found if value is not None)
 
     def fetch_all(self, first: int = 0, last: int = MAX_TIME) -> Iterator[tuple[Windowed[K], ValueAndTimestamp[V]]]:
-        """All keys' windows that start from `first` to `last`, by start, then by key."""
+        """Iterate over the windows of all keys, ordered by start and then by key.
+
+        Args:
+            first: The earliest window start, inclusive.
+            last: The latest window start, inclusive.
+
+        Yields:
+            `(windowed key, value)` pairs.
+        """
         found: Iterable[tuple[int, bytes, bytes | None]] = self._engine.fetch_all(first, last)
         if self._cache is not None and self._cache.entries:
             merged: dict[tuple[int, bytes], bytes | None] = {(start, key): value for start, key, value in found}
@@ -217,12 +246,13 @@ class WindowStore(_Windows[K, V]):
                 self._log(logged, *split_timestamped(value, self.keeps_headers))
 
     def restore(self, key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
+        """Apply a changelog record. The task calls this before it processes records."""
         start, _ = _START_AND_NUMBER.unpack(key[-12:])
         kept = headers if self.keeps_headers else None
         self._engine.put(key[:-12], start, None if value is None else join_timestamped(value, timestamp, kept))
 
-    def _flush_entry(self, place: tuple[bytes, int], entry: Entry) -> None:
-        key, start = place
+    def _flush_entry(self, cache_key: tuple[bytes, int], entry: Entry) -> None:
+        key, start = cache_key
         if self._listener is None:
             self._write(key, start, entry.value, entry.timestamp)
             return
@@ -239,7 +269,10 @@ class WindowStore(_Windows[K, V]):
 
 
 class SessionStore(_Windows[K, V]):
-    """Values under a key and a session. A session's time is its end."""
+    """A store of values by key and session. Kafka's `SessionStore` (KIP-94).
+
+    Times are in milliseconds since the Unix epoch. If the store is on disk, any method may raise `StorageError`.
+    """
 
     __slots__ = ("_engine", "retention_ms")
 
@@ -260,14 +293,15 @@ class SessionStore(_Windows[K, V]):
         self._engine = engine
 
     def put(self, key: Windowed[K], value: V | None) -> None:
-        """None removes the session."""
+        """Set the value of a session. A value of `None` removes the session."""
         self.update(key.key, key.window, value, self._context.timestamp, self._context.headers)
 
     def remove(self, key: Windowed[K]) -> None:
+        """Remove a session."""
         self.put(key, None)
 
     def update(self, key: K, window: Window, value: V | None, timestamp: int, headers: Headers) -> None:
-        """Put for the operators of the DSL, who know the record."""
+        """Like `put`, with the current record's timestamp and headers given. For internal use."""
         data = self.key_serde.serialize(key)
         new = None if value is None else self.value_serde.serialize(value)
         if self._cache is None:
@@ -276,13 +310,23 @@ class SessionStore(_Windows[K, V]):
             self._cache_put(data, (window.end, window.start), new, timestamp, headers)
 
     def fetch_session(self, key: K, start: int, end: int) -> V | None:
+        """Return the value of the session with exactly these bounds, or `None` if there is none."""
         data = self.key_serde.serialize(key)
         if self._cache is not None and (entry := self._cache.get((data, (end, start)))) is not None:
             return self._decode(entry.value)
         return self._decode(self._engine.get(data, start, end))
 
     def find_sessions(self, key: K, earliest_end: int, latest_start: int) -> Iterator[tuple[Windowed[K], V]]:
-        """A key's sessions that end at `earliest_end` or later and start at `latest_start` or earlier, by end."""
+        """Iterate over the sessions of one key that overlap a time range, ordered by end.
+
+        Args:
+            key: The key.
+            earliest_end: Omit sessions that end before this time.
+            latest_start: Omit sessions that start after this time.
+
+        Yields:
+            `(windowed key, value)` pairs.
+        """
         data = self.key_serde.serialize(key)
         found: Iterable[tuple[int, int, bytes | None]] = self._engine.find(data, earliest_end, latest_start)
         if self._cache is not None and (windows := self._cached.get(data)) is not None:
@@ -296,11 +340,19 @@ class SessionStore(_Windows[K, V]):
                 yield Windowed(key, Window(start, end)), self.value_serde.deserialize(value)
 
     def fetch(self, key: K) -> Iterator[tuple[Windowed[K], V]]:
-        """All sessions of a key."""
+        """Iterate over all sessions of a key as `(windowed key, value)` pairs, ordered by end."""
         return self.find_sessions(key, 0, MAX_TIME)
 
     def find_ended(self, first: int, last: int) -> Iterator[tuple[Windowed[K], V]]:
-        """All keys' sessions that ended from `first` to `last`, both included, by end."""
+        """Iterate over the sessions of all keys that end in a time range, ordered by end.
+
+        Args:
+            first: The earliest session end, inclusive.
+            last: The latest session end, inclusive.
+
+        Yields:
+            `(windowed key, value)` pairs.
+        """
         found: Iterable[tuple[bytes, int, int, bytes | None]] = self._engine.find_ended(first, last)
         if self._cache is not None and self._cache.entries:
             merged = {(end, start, key): value for key, start, end, value in found}
@@ -318,11 +370,12 @@ class SessionStore(_Windows[K, V]):
             self._log(key + _END_AND_START.pack(end, start), value, timestamp, NO_HEADERS)
 
     def restore(self, key: bytes, value: bytes | None, timestamp: int, headers: Headers) -> None:
+        """Apply a changelog record. The task calls this before it processes records."""
         end, start = _END_AND_START.unpack(key[-16:])
         self._engine.put(key[:-16], start, end, value)
 
-    def _flush_entry(self, place: tuple[bytes, tuple[int, int]], entry: Entry) -> None:
-        key, (end, start) = place
+    def _flush_entry(self, cache_key: tuple[bytes, tuple[int, int]], entry: Entry) -> None:
+        key, (end, start) = cache_key
         if self._listener is None:
             self._write(key, start, end, entry.value, entry.timestamp)
             return
