@@ -80,10 +80,12 @@ def test_a_long_range_comes_whole_and_in_order(tmp_path: Path) -> None:
 
 def test_a_snapshot_goes_through_an_object_store(tmp_path: Path) -> None:
     snapshots = Snapshots("memory:///", "app", interval_ms=0)
+    assert snapshots._store is not None
     database = TaskDatabase(tmp_path / "one")
     database.key_values("s").put(b"a", b"1")
     database.commit({"s-changelog": 7})
     assert not snapshots.fetch(TaskId(0, 0), tmp_path / "two")
+    assert not list((tmp_path / "two").iterdir())
     snapshots.on_commit(TaskId(0, 0), database.directory)
     snapshots._copying[TaskId(0, 0)].result()
     snapshots.close()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
+import threading
 import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +16,7 @@ import anyio
 import pytest
 
 import ottla
+from ottla._native import source_records
 from ottla.client._consumer.core.membership import Membership, Outcome
 from ottla.client._producer.partitioner import partition_for
 from ottla.client.sync import Admin, Producer
@@ -46,6 +48,20 @@ def test_an_application_runs_beside_an_event_loop(lab: Lab, backend: str) -> Non
         assert streams.state == "NOT_RUNNING"
 
     anyio.run(main, backend=backend)
+
+
+def test_records_are_built_on_the_stream_thread(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    lines, counts, threads = lab.topic("lines"), lab.topic("counts"), set()
+
+    def build(records: list[Any]) -> Any:
+        threads.add(threading.current_thread().name)
+        return source_records(records)
+
+    monkeypatch.setattr("ottla.streams.runtime.client.source_records", build)
+    lab.write(lines, "a b a")
+    with Streams(word_count(lines, counts), lab.config()) as streams:
+        lab.totals(counts, {"a": 2, "b": 1})
+        assert threads == {thread["name"] for thread in streams.status()["threads"]}
 
 
 @pytest.mark.parametrize("guarantee", ["exactly_once_v2", "at_least_once"])

@@ -36,14 +36,15 @@ class Snapshots:
         Raises ValueError for an unsupported URL.
         """
         self._interval_s = interval_ms / 1000
-        self._root = f"{location.rstrip('/')}/{application_id}".removeprefix("file://")
+        self._root = f"{location.removesuffix('/')}/{application_id}".removeprefix("file://")
         self._store: ObjectStore | None = None
         if "://" in self._root:
             with needs_extra("snapshots", "a URL in state.snapshot.dir"):
                 from obstore.exceptions import BaseError
                 from obstore.store import from_url
             try:
-                self._store = from_url(self._root)
+                # The timeout covers a whole download. HTTP is used only for an endpoint that names it.
+                self._store = from_url(self._root, client_options={"timeout": "10m", "allow_http": True})
             except BaseError as error:
                 reason = str(error).partition("\n")[0]
                 raise ValueError(f"state.snapshot.dir must be a directory or an object store URL: {reason}") from error
@@ -63,8 +64,9 @@ class Snapshots:
             if self._store is None:
                 shutil.copyfile(f"{self._root}/{task}.db", partial)
             else:
+                chunks = self._store.get(f"{task}.db")
                 with partial.open("wb") as file:
-                    file.writelines(self._store.get(f"{task}.db"))
+                    file.writelines(chunks)
             with closing(sqlite3.connect(partial)) as copy:
                 if (verdict := copy.execute("PRAGMA quick_check(1)").fetchone()[0]) != "ok":
                     raise sqlite3.DatabaseError(verdict)
