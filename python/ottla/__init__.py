@@ -1,4 +1,8 @@
-"""Ottla: the Kafka that you pip install. `ottla.embedded()` is a broker in your program, `ottla.client` the client."""
+"""Ottla: the Kafka that you pip install.
+
+`ottla.embedded()` runs a broker inside your program, `ottla.client` has the clients, and `ottla.scan()` reads a topic
+from a log directory without a broker.
+"""
 
 from typing import TYPE_CHECKING
 

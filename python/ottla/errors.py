@@ -1,6 +1,6 @@
 """Kafka's error codes and the exceptions of this package.
 
-Source of codes and retriable flags: Kafka's `Errors`.
+The codes and their retriable flags follow Kafka's `Errors`.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from enum import IntEnum
 
 
 class ErrorCode(IntEnum):
-    """An error code as on the wire."""
+    """An error code of the Kafka protocol, with Kafka's name and numeric value."""
 
     UNKNOWN_SERVER_ERROR = -1
     NONE = 0
@@ -150,12 +150,12 @@ class ErrorCode(IntEnum):
     STREAMS_TOPOLOGY_DESCRIPTION_UPDATE_FAILED = 135
     CONTROLLER_ID_NOT_REGISTERED = 136
 
-    # As for any number: Enum's own is a function in Python.
+    # Enum's hash is implemented in Python and is slower than int's.
     __hash__ = int.__hash__
 
     @property
     def retriable(self) -> bool:
-        """Whether a client may send the same request again (Kafka: `RetriableException`)."""
+        """Whether a client may retry the same request (Kafka's `RetriableException`)."""
         return self in _RETRIABLE
 
 
@@ -202,12 +202,23 @@ class InvalidClientConfig(ValueError):
 
 
 class KafkaError(Exception):
-    """An error with Kafka's own code, as a broker answers it and a client raises it.
+    """An error with a Kafka error code, as returned by a broker or raised by a client.
 
-    `KafkaError(code)` makes the class below that says what kind of error the code is, if there is one.
+    `KafkaError(code)` creates an instance of the subclass for that code, if there is one, so that callers can catch a
+    whole category such as `AuthorizationError`.
+
+    Args:
+        code: The error code.
+        message: The error message. Without one, `str(error)` is the name of the code.
+
+    Attributes:
+        code: The error code.
+        message: The error message, or None.
+        errors: For an admin call on several resources, the error of each one that failed. The others succeeded.
     """
 
     def __new__(cls, code: object = None, *_: object) -> KafkaError:
+        """Create an instance of the subclass for `code`."""
         kind = _KINDS.get(code, cls) if cls is KafkaError else cls
         return super().__new__(kind)
 
@@ -219,19 +230,19 @@ class KafkaError(Exception):
         self.code: ErrorCode = code
         self.message: str | None = message
         self.errors: dict[object, KafkaError] = {}
-        """Of an admin call for several resources: the error of each one that failed. The others succeeded."""
 
     @property
     def retriable(self) -> bool:
+        """Whether a client may retry the same request (see `ErrorCode.retriable`)."""
         return self.code.retriable
 
 
 class AuthenticationError(KafkaError):
-    """The broker does not know who this is, or the client does not trust the broker."""
+    """The broker could not authenticate the client, or the client could not authenticate the broker."""
 
 
 class AuthorizationError(KafkaError):
-    """The broker knows who this is, and an ACL is missing."""
+    """The client is authenticated, but the ACLs do not allow the operation."""
 
     def __init__(self, code: ErrorCode, message: str | None = None) -> None:
         super().__init__(code, message)
@@ -239,24 +250,24 @@ class AuthorizationError(KafkaError):
 
 
 class FencedError(KafkaError):
-    """Another producer or member has taken this one's place: it has to end, or begin anew."""
+    """A newer producer or group member has fenced this one, which must close or start again."""
 
 
 class NotFoundError(KafkaError):
-    """There is no such topic, partition, group or transaction."""
+    """The topic, partition, group, transactional id or other resource does not exist."""
 
     def __init__(self, code: ErrorCode, message: str | None = None) -> None:
         super().__init__(code, message)
         if code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
-            self.add_note("`ottla topic list` shows the topics and their partitions; `ottla topic create` makes one.")
+            self.add_note("`ottla topic list` shows the topics and their partitions; `ottla topic create` creates one.")
 
 
 class InvalidRecordError(KafkaError):
-    """The broker does not take this record, however often it is sent."""
+    """The broker rejects this record as too large or invalid. Retrying does not help."""
 
 
 class UnsupportedVersionError(KafkaError):
-    """One side is too old for what the other one wants."""
+    """The broker or the client is too old for the requested API version or feature."""
 
 
 _KINDS: dict[object, type[KafkaError]] = {
@@ -286,5 +297,9 @@ _KINDS: dict[object, type[KafkaError]] = {
 
 
 def code_of(error: KafkaError | OSError) -> ErrorCode:
-    """The code that tells a client of a failed operation on a log."""
+    """Return the error code to send to a client for a failed log operation.
+
+    Returns:
+        The code of a `KafkaError`, or KAFKA_STORAGE_ERROR for an `OSError`.
+    """
     return error.code if isinstance(error, KafkaError) else ErrorCode.KAFKA_STORAGE_ERROR

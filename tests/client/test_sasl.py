@@ -41,8 +41,8 @@ def test_names_may_have_commas() -> None:
         ([f"r={NONCE}x,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=2000000000".encode()], "wants 2000000000 iterations"),
         ([b"\xff"], "cannot be read"),
         ([SERVER_FIRST, b"e=unknown-user"], "unknown-user"),
-        ([SERVER_FIRST, b"v=AAAA"], "does not know the password either"),
-        ([SERVER_FIRST, b"v=?"], "does not know the password either"),
+        ([SERVER_FIRST, b"v=AAAA"], "does not know the password"),
+        ([SERVER_FIRST, b"v=?"], "does not know the password"),
     ],
 )
 def test_a_broker_that_does_not_keep_to_scram_is_refused(answers: list[bytes], message: str) -> None:

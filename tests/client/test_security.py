@@ -91,8 +91,8 @@ def test_tokens_are_fetched_once_for_their_lifetime() -> None:
         url = f"http://127.0.0.1:{server.server_port}/token"
         get_token = ClientCredentials(url, "ann", "secret", scope="kafka")
         assert [get_token(), get_token()] == ["token-1", "token-1"]
-        with pytest.raises(KafkaError, match=r"gives no token: 401 Unauthorized .*invalid_client"):
+        with pytest.raises(KafkaError, match=r"returned no token: 401 Unauthorized .*invalid_client"):
             ClientCredentials(url, "ben", "secret", scope="kafka")()
         server.shutdown()
-    with pytest.raises(KafkaError, match=r"cannot be asked for a token: .*refused"):
+    with pytest.raises(KafkaError, match=r"Cannot request a token from .*refused"):
         ClientCredentials(url, "ann", "secret")()

@@ -131,7 +131,7 @@ async def test_a_wrong_password(kafka: SecureKafka, mechanism: str) -> None:
     servers = kafka.servers["SASL_PLAINTEXT"]
     error = await failure(servers, security_protocol="SASL_PLAINTEXT", sasl_mechanism=mechanism, **login)
     assert error.code is ErrorCode.SASL_AUTHENTICATION_FAILED
-    assert f"{servers} refuses this client" in str(error)
+    assert f"{servers} rejected this client" in str(error)
 
 
 async def test_a_token_that_is_over(kafka: SecureKafka) -> None:

@@ -91,10 +91,10 @@ def test_an_offset_that_is_out_of_line_is_named_where_it_stands(partition: Path)
     batches = [batch(0), batch(2), batch(4)]
     second, third = len(batches[0]), len(batches[0]) + len(batches[1])
     for position, odd, text in (
-        (second, 77, "batch at offset 77, behind which offset 4 follows"),
+        (second, 77, "batch at offset 77 is followed by offset 4"),
         (third, 0, "batch at offset 0 where 4 or more is expected"),
         (third, 2, "batch at offset 2 where 4 or more is expected"),
-        (0, 77, "batch at offset 77, behind which offset 2 follows"),
+        (0, 77, "batch at offset 77 is followed by offset 2"),
     ):
         data = bytearray(b"".join(batches))
         data[position : position + 8] = odd.to_bytes(8, "big")
@@ -120,16 +120,16 @@ def test_a_cut_tail_of_an_inactive_segment_is_damage(partition: Path) -> None:
     ("suffix", "content", "word"),
     [
         (".index", struct.pack(">ii", 3, 7), "where no batch starts"),
-        (".index", b"\x00" * 9, "no multiple of 8"),
+        (".index", b"\x00" * 9, "not a multiple of 8"),
         (".index", struct.pack(">iiii", 5, len(batch(0)) * 2, 3, len(batch(0))), "not above the one before"),
-        (".timeindex", struct.pack(">qi", 1_000, 5), "stands at or before"),
-        (".timeindex", struct.pack(">qi", 1_005, 99), "behind the segment's end"),
-        (".timeindex", b"\x01" * 13, "no multiple of 12"),
+        (".timeindex", struct.pack(">qi", 1_000, 5), "occurs at or before"),
+        (".timeindex", struct.pack(">qi", 1_005, 99), "past the segment's end"),
+        (".timeindex", b"\x01" * 13, "not a multiple of 12"),
         (".txnindex", b"\x01" * 34, "version"),
         (
             ".txnindex",
             b"\x00" * 34,
-            "row 0 (0 to 0) is no transaction that can have ended here: the rows are made anew",
+            "row 0 (0 to 0) cannot be a transaction that ended here: the index is rebuilt",
         ),
         (".txnindex", b"\x00" * 68, "row 0 (0 to 0)"),
         (".txnindex", struct.pack(">hqqqq", 0, 7, 4, 5, 9), "row 0 (4 to 5)"),
@@ -147,7 +147,7 @@ def test_a_snapshot_with_a_wrong_checksum_is_a_warning(partition: Path) -> None:
     (partition / "00000000000000000006.snapshot").write_bytes(struct.pack(">hIi", 1, 0xDEADBEEF, 0))
     (found,) = findings(partition)
     assert found.severity is Severity.WARNING
-    assert "its header says 0xdeadbeef" in found.message
+    assert "its header has 0xdeadbeef" in found.message
 
 
 def test_a_data_directory_is_checked_partition_by_partition(partition: Path) -> None:
@@ -204,7 +204,7 @@ def test_a_transaction_index_is_compared_with_the_markers(aborted: Path) -> None
     index.write_bytes(row(7, 0, 1) + row(9, 2, 4))
     wrong, lacking = findings(aborted)
     assert (wrong.severity, wrong.position) == (Severity.DAMAGE, 34)
-    assert wrong.message == "row 1: no abort marker of producer 9 stands at 4"
+    assert wrong.message == "row 1: there is no abort marker of producer 9 at 4"
     assert lacking.severity is Severity.NOTE
 
 

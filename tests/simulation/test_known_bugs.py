@@ -155,10 +155,10 @@ def forget_joiners(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def forget_partition_epochs(monkeypatch: pytest.MonkeyPatch) -> None:
-    fault = IsrControl._fault
+    fault = IsrControl._validate
     monkeypatch.setattr(
         IsrControl,
-        "_fault",
+        "_validate",
         lambda self, broker, partition, wanted: fault(
             self, broker, partition, replace(wanted, partition_epoch=partition.partition_epoch)
         ),

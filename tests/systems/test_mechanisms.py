@@ -252,7 +252,7 @@ def test_kerberos_refuses_replays_and_tickets_for_other_services(site: Site) -> 
 def test_our_client_uses_the_tickets_of_kinit(site: Site) -> None:
     cached = {"sasl.jaas.config": "com.sun.security.auth.module.Krb5LoginModule required useTicketCache=true;"}
     subprocess.run(["kdestroy"], check=True)
-    with pytest.raises(KafkaError, match="Kerberos gives no ticket"):
+    with pytest.raises(KafkaError, match="Cannot get a Kerberos ticket"):
         by_ottla(site, "GSSAPI", "open-kinit", cached)
     subprocess.run(["kinit", "-kt", site.realm.keytab("alice"), "alice"], check=True)
     assert by_ottla(site, "GSSAPI", "open-kinit", cached) == "hello"
@@ -260,7 +260,7 @@ def test_our_client_uses_the_tickets_of_kinit(site: Site) -> None:
 
 def test_a_broker_without_its_kerberos_key_does_not_start(site: Site, tmp_path: Path) -> None:
     login = site.realm.login("alice").replace("alice@", "kafka/localhost@")
-    with pytest.raises(BrokerFailed, match="has no key of kafka/localhost"):
+    with pytest.raises(BrokerFailed, match="has no key for kafka/localhost"):
         BrokerProcess(
             tmp_path / "data", settings={"listeners": "SASL_PLAINTEXT://127.0.0.1:0", "sasl.jaas.config": login}
         ).start()

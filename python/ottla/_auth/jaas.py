@@ -1,8 +1,8 @@
-"""Login contexts as Java writes them: `sasl.jaas.config`.
+"""Parser for Java's JAAS login configuration, as used in `sasl.jaas.config`.
 
     org.apache.kafka.common.security.plain.PlainLoginModule required username="admin" password="x" user_alice="y";
 
-Users of Kafka have them in their configurations. Here only the options count, and which module they are for.
+Existing Kafka configurations use this syntax. Only the module name and its options matter here.
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ _ESCAPED: Final = re.compile(r"\\(.)")
 
 
 class InvalidLogin(ValueError):
-    """A text that is no login context. It does not repeat the text, which has passwords in it."""
+    """An invalid JAAS configuration. The message does not quote the text, which contains passwords."""
 
 
 @frozen
 class LoginModule:
-    """The module and its options."""
+    """A login module's name and options."""
 
     name: str
     options: Mapping[str, str]
 
 
 def parse_login(text: str) -> LoginModule:
-    """Return the module of a login context, of which there must be one. Raises: InvalidLogin."""
+    """Parse a JAAS configuration that has exactly one login module, or raise `InvalidLogin`."""
     words = _words(text)
     if len(words) < 3 or words[1][0].lower() not in _FLAGS or words[-1] != (";", False):
         raise InvalidLogin("sasl.jaas.config must be: module required name=value ... ;")
@@ -51,7 +51,7 @@ def parse_login(text: str) -> LoginModule:
 
 
 def _words(text: str) -> list[tuple[str, bool]]:
-    """The words and signs, and whether each was quoted."""
+    """Split the text into tokens, each with whether it was quoted."""
     words, at = [], 0
     text = text.rstrip()
     while at < len(text):

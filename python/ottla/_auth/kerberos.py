@@ -1,6 +1,7 @@
-"""Both sides of the SASL mechanism GSSAPI (RFC 4752), on the system's Kerberos library.
+"""Both sides of the SASL mechanism GSSAPI (RFC 4752), using the system's Kerberos library.
 
-The two sides first establish a Kerberos context. Then they agree on no security layer, as Kafka does: TLS encrypts.
+The two sides first establish a Kerberos context. Then they negotiate no security layer, as Kafka does: encryption is
+left to TLS.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _KDC_UNREACHABLE: Final = -1765328228 & 0xFFFFFFFF
 
 
 def _library() -> Any:
-    """Raises: ValueError."""
+    """Import `gssapi`, or raise `ValueError` if it is not installed."""
     try:
         import gssapi
     except ImportError:
@@ -36,7 +37,7 @@ def _name(principal: str | None) -> Any:
 
 
 def _step(context: Any, token: bytes | None) -> bytes:
-    """Raises: GSSError, at once; by default the library raises some errors only on the next call."""
+    """Advance the context. Raise `GSSError` at once, although the library defers some errors by default."""
     context.__DEFER_STEP_ERRORS__ = False
     return context.step(token) or b""
 
@@ -47,7 +48,14 @@ class KerberosLogin:
     def __init__(
         self, *, service: str, principal: str | None = None, keytab: str | None = None, ticket_cache: str | None = None
     ) -> None:
-        """Args: service: The first part of the brokers' principals. Raises: ValueError (the library is missing)."""
+        """Create a login.
+
+        Args:
+            service: The first component of the brokers' principals.
+
+        Raises:
+            ValueError: The `gssapi` library is not installed.
+        """
         self._gssapi = _library()
         self._service, self._principal = service, principal
         self._lock = threading.Lock()
@@ -56,7 +64,7 @@ class KerberosLogin:
             self._store = {"client_keytab": keytab, "ccache": f"MEMORY:{uuid.uuid4().hex}"}
 
     def begin(self, host: str) -> Exchange:
-        """Get a ticket for the broker at `host`. SLOW: may ask the KDC. Raises: KafkaError."""
+        """Get a ticket for the broker at `host`, or raise `KafkaError`. Blocking: may contact the KDC."""
         gssapi = self._gssapi
         kerberos, flags = gssapi.MechType.kerberos, gssapi.RequirementFlag
         try:
@@ -73,46 +81,46 @@ class KerberosLogin:
                 )
                 return self._exchange(context, _step(context, None))
         except gssapi.exceptions.GSSError as error:
-            is_away = error.min_code == _KDC_UNREACHABLE
-            code = ErrorCode.NETWORK_EXCEPTION if is_away else ErrorCode.SASL_AUTHENTICATION_FAILED
-            raise KafkaError(code, f"Kerberos gives no ticket for {self._service}/{host}: {error}") from None
+            is_unreachable = error.min_code == _KDC_UNREACHABLE
+            code = ErrorCode.NETWORK_EXCEPTION if is_unreachable else ErrorCode.SASL_AUTHENTICATION_FAILED
+            raise KafkaError(code, f"Cannot get a Kerberos ticket for {self._service}/{host}: {error}") from None
 
     def _exchange(self, context: Any, first: bytes) -> Exchange:
         try:
-            answer = yield first
+            challenge = yield first
             while not context.complete:
-                answer = yield _step(context, answer)
-            offer = self._gssapi.raw.unwrap(context, answer).message
+                challenge = yield _step(context, challenge)
+            offer = self._gssapi.raw.unwrap(context, challenge).message
             if len(offer) != len(_NO_LAYER) or not offer[0] & _NO_LAYER[0]:
-                raise refused("the broker insists on a GSSAPI security layer")
+                raise refused("the broker requires a GSSAPI security layer")
             yield context.wrap(_NO_LAYER, False).message
         except self._gssapi.exceptions.GSSError as error:
             raise refused(f"the broker did not prove its Kerberos identity: {error}") from None
 
 
 def acceptor_credentials(principal: str | None, keytab: str | None) -> Any:
-    """The broker's keys. SLOW: reads the keytab. Raises: ValueError."""
+    """Load the broker's credentials, or raise `ValueError`. Blocking: reads the keytab."""
     gssapi = _library()
     try:
         store = {"keytab": keytab} if keytab else None
         return gssapi.Credentials(name=_name(principal), usage="accept", mechs=[gssapi.MechType.kerberos], store=store)
     except gssapi.exceptions.GSSError as error:
-        raise ValueError(f"{keytab or 'the default keytab'} has no key of {principal}: {error}") from None
+        raise ValueError(f"{keytab or 'the default keytab'} has no key for {principal}: {error}") from None
 
 
 class KerberosServer:
-    """The server's side of one exchange."""
+    """The server side of one exchange."""
 
     def __init__(self, *, principal: str | None, keytab: str | None, rules: Sequence[KerberosRule]) -> None:
         self._principal, self._keytab, self._rules = principal, keytab, rules
         self._context: Any = None
         self._has_offered = False
         self.name = ""
-        """The client's short name, once `is_complete`."""
+        """The client's short name, once `is_complete` is set."""
         self.is_complete = False
 
     def respond(self, message: bytes) -> bytes:
-        """Take the client's next message. SLOW: uses the keytab and the replay cache. Raises: AuthenticationFailed."""
+        """Process a client message, or raise `AuthenticationFailed`. Blocking: uses the keytab and replay cache."""
         gssapi = _library()
         try:
             if self._context is None:
@@ -124,9 +132,9 @@ class KerberosServer:
             if not self._has_offered:
                 self._has_offered = True
                 return bytes(context.wrap(_NO_LAYER, False).message)
-            # Like Kafka, the broker ignores the authorization id behind the choice: the ticket alone names the client.
+            # Like Kafka, ignore the authorization id after the layer choice: only the ticket identifies the client.
             if gssapi.raw.unwrap(context, message).message[:1] != _NO_LAYER[:1]:
-                raise AuthenticationFailed("the client asks for a GSSAPI security layer")
+                raise AuthenticationFailed("the client requests a GSSAPI security layer")
             client = str(context.initiator_name)
             if "\\" in client or client.startswith("WELLKNOWN/"):
                 raise AuthenticationFailed(f"{client!r} is anonymous, or has escaped characters")

@@ -1,7 +1,7 @@
-"""Keys and certificates as Kafka's users have them: PEM, PKCS#12 and Java's JKS, with passwords. Bytes in, DER out.
+"""Readers for the key store formats of Kafka deployments: PEM, PKCS#12 and JKS. They take bytes and return DER.
 
-`cryptography` reads the first two. JKS, Java's format of 1996, is read here: a list of entries, each key hidden by a
-chain of SHA-1 digests, the whole signed by one.
+`cryptography` reads the first two. JKS, Java's legacy format, is parsed here: it is a list of entries in which each key
+is encrypted with a chain of SHA-1 digests, followed by a SHA-1 digest of the whole store.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ _DIGEST_BYTES: Final = 20
 
 
 class InvalidKeyStore(ValueError):
-    """Bytes that hold no keys and certificates, or a wrong password. The text has no secrets."""
+    """An invalid key store or a wrong password. The message contains no secrets."""
 
 
 @frozen
 class KeyStore:
-    """A key with its chain, its own certificate first, and certificates that are trusted; all DER, the key PKCS#8."""
+    """A private key (PKCS#8), its certificate chain (leaf first) and trusted certificates, all in DER."""
 
     key: bytes = b""
     chain: tuple[bytes, ...] = ()
@@ -46,10 +46,13 @@ class KeyStore:
 
 
 def read_store(data: bytes, *, password: str | None = None, key_password: str | None = None) -> KeyStore:
-    """Read a key store or a trust store of any of the formats, whatever `ssl.keystore.type` says.
+    """Read a key store or trust store. The format is detected, regardless of `ssl.keystore.type`.
 
     Args:
-        key_password: Of the key alone; None: that of the store. Raises: InvalidKeyStore.
+        key_password: The password of the private key. Defaults to the store's password.
+
+    Raises:
+        InvalidKeyStore: The data is invalid or a password is wrong.
     """
     try:
         if data[:4] == struct.pack(">I", _JKS_MAGIC):
@@ -64,7 +67,7 @@ def read_store(data: bytes, *, password: str | None = None, key_password: str | 
 
 
 def read_pem(data: bytes, *, key_password: str | None = None) -> KeyStore:
-    """Read a key, if there is one, and certificates. Raises: InvalidKeyStore."""
+    """Read PEM certificates and an optional private key, or raise `InvalidKeyStore`."""
     key = b""
     if b"PRIVATE KEY-----" in data:
         try:
@@ -87,7 +90,7 @@ def read_pem(data: bytes, *, key_password: str | None = None) -> KeyStore:
 
 
 def _key_block(data: bytes) -> bytes:
-    """What is between the lines that begin and end the private key: certificates may stand before it."""
+    """Return the PEM block of the private key, which may follow certificates."""
     begin = data.index(b"-----BEGIN ", data.rindex(b"-----BEGIN ", 0, data.index(b"PRIVATE KEY-----")))
     end = data.index(b"-----END ", begin)
     return data[begin : data.index(b"-----", end + 9) + 5]
@@ -108,7 +111,7 @@ def _read_pkcs12(data: bytes, password: str | None) -> KeyStore:
 
 
 class _Reader:
-    """Fields of Java's `DataOutputStream`."""
+    """A reader for fields written by Java's `DataOutputStream`."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -116,7 +119,7 @@ class _Reader:
 
     def take(self, size: int) -> bytes:
         if size < 0 or self.at + size > len(self._data):
-            raise InvalidKeyStore("the key store ends in the middle")
+            raise InvalidKeyStore("the key store is truncated")
         self.at += size
         return self._data[self.at - size : self.at]
 
@@ -132,13 +135,13 @@ def _read_jks(data: bytes, password: str | None, key_password: str | None) -> Ke
     if password is not None:
         signature = hashlib.sha1(password.encode("utf-16-be") + _SIGNED + data[:-_DIGEST_BYTES]).digest()
         if not hmac.compare_digest(signature, data[-_DIGEST_BYTES:]):
-            raise InvalidKeyStore("the key store is damaged, or its password is wrong")
+            raise InvalidKeyStore("the key store is corrupt, or its password is wrong")
     reader.take(4)
     version, count = reader.number(), reader.number()
 
     def certificate() -> bytes:
         if version == 2:
-            reader.text()  # its type
+            reader.text()  # certificate type
         return reader.take(reader.number())
 
     key = b""
@@ -146,13 +149,13 @@ def _read_jks(data: bytes, password: str | None, key_password: str | None) -> Ke
     trusted: list[bytes] = []
     for _ in range(count):
         kind = reader.number()
-        reader.text()  # its alias
-        reader.take(8)  # when it was made
+        reader.text()  # alias
+        reader.take(8)  # creation time
         if kind == 1:
-            hidden = reader.take(reader.number())
+            encrypted = reader.take(reader.number())
             certificates = tuple(certificate() for _ in range(reader.number()))
             if not key:
-                key, chain = _reveal(hidden, key_password or ""), certificates
+                key, chain = _decrypt_key(encrypted, key_password or ""), certificates
         elif kind == 2:
             trusted.append(certificate())
         else:
@@ -160,10 +163,10 @@ def _read_jks(data: bytes, password: str | None, key_password: str | None) -> Ke
     return KeyStore(key=key, chain=chain, trusted=tuple(trusted))
 
 
-def _reveal(hidden: bytes, password: str) -> bytes:
-    """The key in an EncryptedPrivateKeyInfo of Java's own: salt, key xor digests, digest of the key."""
-    # The octets at the end of the structure are salt, key and digest; before them stand lengths and the algorithm.
-    content = _last_octets(hidden)
+def _decrypt_key(encrypted: bytes, password: str) -> bytes:
+    """Decrypt the key in a JKS EncryptedPrivateKeyInfo."""
+    # The final octet string holds the salt, the key XORed with a digest chain, and the key's digest.
+    content = _last_octets(encrypted)
     salt, covered, digest = content[:_DIGEST_BYTES], content[_DIGEST_BYTES:-_DIGEST_BYTES], content[-_DIGEST_BYTES:]
     secret = password.encode("utf-16-be")
     stream, block = b"", salt
@@ -178,7 +181,7 @@ def _reveal(hidden: bytes, password: str) -> bytes:
 
 
 def _content(der: bytes, at: int) -> tuple[int, int]:
-    """Where the content of the DER element at `at` begins, and its length."""
+    """Return the start and length of the content of the DER element at `at`."""
     length = der[at + 1]
     if length < 0x80:
         return at + 2, length
@@ -187,7 +190,7 @@ def _content(der: bytes, at: int) -> tuple[int, int]:
 
 
 def _last_octets(der: bytes) -> bytes:
-    """The OCTET STRING behind the algorithm in SEQUENCE { SEQUENCE algorithm, OCTET STRING }."""
+    """Return the OCTET STRING of SEQUENCE { SEQUENCE algorithm, OCTET STRING }."""
     begin, _ = _content(der, 0)
     algorithm, length = _content(der, begin)
     octets, length = _content(der, algorithm + length)
@@ -195,13 +198,13 @@ def _last_octets(der: bytes) -> bytes:
 
 
 def subject_of(certificate: bytes) -> str:
-    """The distinguished name of a certificate, as Java writes it (RFC 2253): `CN=alice,OU=ops,C=DE`."""
+    """Return a certificate's distinguished name as Java formats it (RFC 2253): `CN=alice,OU=ops,C=DE`."""
     parts = reversed(x509.load_der_x509_certificate(certificate).subject.rdns)
     return ",".join("+".join(map(_as_java, part)) for part in parts)
 
 
 def _as_java(attribute: x509.NameAttribute[Any]) -> str:
-    """Java escapes more characters, and writes attributes without a keyword, such as an e-mail address, in hex."""
+    """Format an attribute like Java: escape more characters, and use hex for one without a keyword (e-mail)."""
     keyword, _, text = attribute.rfc4514_string().partition("=")
     if keyword[0].isalpha():
         return keyword + "=" + re.sub(r"(\\.)|[=#]", lambda found: found[1] or "\\" + found[0], text)
@@ -212,7 +215,7 @@ def _as_java(attribute: x509.NameAttribute[Any]) -> str:
 
 
 def as_pem(store: KeyStore) -> str:
-    """The key, without a password, and all certificates."""
+    """Return the unencrypted key and all certificates as PEM."""
     blocks = [("PRIVATE KEY", store.key), *(("CERTIFICATE", der) for der in (*store.chain, *store.trusted))]
     return "".join(
         f"-----BEGIN {kind}-----\n{base64.encodebytes(der).decode()}-----END {kind}-----\n"
@@ -222,5 +225,5 @@ def as_pem(store: KeyStore) -> str:
 
 
 def expiry_of(certificate: bytes) -> int:
-    """When a certificate expires, in Unix ms."""
+    """Return a certificate's expiry time in Unix ms."""
     return int(x509.load_der_x509_certificate(certificate).not_valid_after_utc.timestamp() * 1000)

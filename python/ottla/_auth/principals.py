@@ -1,11 +1,11 @@
-"""Principals: who somebody is to the ACLs, as `User:name`; and how names of certificates and Kerberos become such.
+"""Principals (`User:name`), which identify clients in ACLs, and their mapping from certificate and Kerberos names.
 
-Rules are written as Kafka's, one after the other, and the first that matches counts:
+The rules use Kafka's syntax, and the first one that matches applies:
 
     ssl.principal.mapping.rules              RULE:^CN=(.*?),OU=Users.*$/$1/L,DEFAULT
     sasl.kerberos.principal.to.local.rules   RULE:[1:$1@$0](.*@EXAMPLE.COM)s/@.*//,DEFAULT
 
-Source: Kafka's `SslPrincipalMapper`, `KerberosRule` and `KerberosShortNamer`.
+See Kafka's `SslPrincipalMapper`, `KerberosRule` and `KerberosShortNamer`.
 """
 
 from __future__ import annotations
@@ -21,22 +21,22 @@ ANONYMOUS: Final = "User:ANONYMOUS"
 
 
 class InvalidRules(ValueError):
-    """A text that holds no rules."""
+    """Mapping rules that cannot be parsed, or that do not map a name."""
 
 
 def user(name: str) -> str:
-    """The principal of a user's name."""
+    """Return the principal for a user name."""
     return f"{USER}:{name}"
 
 
 def split_principal(principal: str) -> tuple[str, str]:
-    """Type and name."""
+    """Split a principal into its type and name."""
     kind, _, name = principal.partition(":")
     return kind, name
 
 
 def _replacement(text: str) -> str:
-    """Java's `$1` as Python's group."""
+    """Convert Java's group references (`$1`) to Python's."""
     return re.sub(r"\$(\d)", r"\\g<\1>", text.replace("\\", r"\\"))
 
 
@@ -49,7 +49,7 @@ def _in_case(name: str, case: str | None) -> str:
 
 @frozen
 class CertificateRule:
-    """`RULE:pattern/replacement/[LU]`, or DEFAULT: the name as it is."""
+    """`RULE:pattern/replacement/[LU]`, or DEFAULT, which keeps the name unchanged."""
 
     pattern: re.Pattern[str] | None = None
     replacement: str = ""
@@ -60,7 +60,7 @@ _CERTIFICATE_RULE: Final = re.compile(r"\s*(?:(DEFAULT)|RULE:((?:\\.|[^\\/])*)/(
 
 
 def parse_certificate_rules(text: str) -> tuple[CertificateRule, ...]:
-    """Raises: InvalidRules."""
+    """Parse ssl.principal.mapping.rules, or raise `InvalidRules`."""
     rules, at = [], 0
     text = text.strip() or "DEFAULT"
     while at < len(text):
@@ -82,13 +82,13 @@ def parse_certificate_rules(text: str) -> tuple[CertificateRule, ...]:
 
 
 def name_of_certificate(distinguished_name: str, rules: Sequence[CertificateRule]) -> str:
-    """The user's name. Raises: InvalidRules if no rule is for it, as in Kafka."""
+    """Map a distinguished name to a user name. As in Kafka, raise `InvalidRules` if no rule matches."""
     for rule in rules:
         if rule.pattern is None:
             return distinguished_name
         if rule.pattern.fullmatch(distinguished_name):
             return _in_case(rule.pattern.sub(rule.replacement, distinguished_name, count=1), rule.case)
-    raise InvalidRules(f"no rule of ssl.principal.mapping.rules is for {distinguished_name}")
+    raise InvalidRules(f"no rule of ssl.principal.mapping.rules matches {distinguished_name}")
 
 
 # Kerberos
@@ -96,7 +96,7 @@ def name_of_certificate(distinguished_name: str, rules: Sequence[CertificateRule
 
 @frozen
 class KerberosRule:
-    """`RULE:[n:format](match)s/pattern/replacement/g/LU`, or DEFAULT: the first part, of the broker's own realm."""
+    """`RULE:[n:format](match)s/pattern/replacement/g/LU`, or DEFAULT: the first component, in the broker's realm."""
 
     components: int = 0
     form: str = ""
@@ -113,7 +113,7 @@ _KERBEROS_RULE: Final = re.compile(
 
 
 def parse_kerberos_rules(texts: Sequence[str]) -> tuple[KerberosRule, ...]:
-    """Raises: InvalidRules."""
+    """Parse sasl.kerberos.principal.to.local.rules, or raise `InvalidRules`."""
     rules = []
     for text in texts or ("DEFAULT",):
         found = _KERBEROS_RULE.fullmatch(text.strip())
@@ -144,7 +144,7 @@ def _compiled(pattern: str) -> re.Pattern[str]:
 
 
 def name_of_kerberos(principal: str, rules: Sequence[KerberosRule], *, realm: str) -> str:
-    """The short name of `service/host@REALM`. Raises: InvalidRules if no rule is for it."""
+    """Map `service/host@REALM` to a short name. Raise `InvalidRules` if no rule matches."""
     full, _, its_realm = principal.partition("@")
     parts = full.split("/")
     if not its_realm:
@@ -165,6 +165,6 @@ def name_of_kerberos(principal: str, rules: Sequence[KerberosRule], *, realm: st
         if rule.pattern is not None:
             base = rule.pattern.sub(rule.replacement, base, count=0 if rule.repeats else 1)
         if "/" in base or "@" in base:
-            raise InvalidRules(f"sasl.kerberos.principal.to.local.rules makes {base} of {principal}: no short name")
+            raise InvalidRules(f"sasl.kerberos.principal.to.local.rules maps {principal} to {base}, not a short name")
         return _in_case(base, rule.case)
-    raise InvalidRules(f"no rule of sasl.kerberos.principal.to.local.rules is for {principal}")
+    raise InvalidRules(f"no rule of sasl.kerberos.principal.to.local.rules matches {principal}")

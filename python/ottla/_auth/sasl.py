@@ -1,6 +1,7 @@
-"""The client's side of each SASL mechanism, as a generator: it yields what to send and is sent what the broker answers.
+"""The client side of each SASL mechanism, as a generator that yields messages and is sent the broker's responses.
 
-Our own, as Kafka's SCRAM leaves names and passwords as they are where the standard (and its libraries) normalise them.
+These are not taken from a library, because Kafka's SCRAM does not normalize names and passwords as the standard and its
+libraries do.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ Exchange = Generator[bytes, bytes, None]
 
 SCRAM_HASHES: Final = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
 SCRAM_ITERATIONS_MIN: Final = 4096
-"""With fewer, a false broker could guess the password from the proof more cheaply."""
+"""With fewer iterations, a fake broker could brute-force the password from the proof more cheaply."""
 SCRAM_ITERATIONS_MAX: Final = 1_000_000
-"""More would keep the client busy for seconds, whoever asks for it."""
+"""More iterations would let a broker keep the client busy for seconds."""
 
 
 def refused(text: str) -> KafkaError:
@@ -31,15 +32,17 @@ def refused(text: str) -> KafkaError:
 
 
 async def log_in(name: str, mechanism: str, exchange: Exchange, ask: Callable[[ApiKey, Any], Awaitable[Any]]) -> int:
-    """Run an exchange with the broker `name`, and return the session's lifetime in ms (0: no end).
+    """Run an exchange with the broker `name`, and return the session lifetime in ms (0: unlimited).
 
     Args:
-        ask: Sends the broker a request and returns its response.
-    Raises: KafkaError (SASL_AUTHENTICATION_FAILED, UNSUPPORTED_SASL_MECHANISM).
+        ask: Sends a request to the broker and returns its response.
+
+    Raises:
+        KafkaError: SASL_AUTHENTICATION_FAILED or UNSUPPORTED_SASL_MECHANISM.
     """
     offered: SaslHandshakeResponse = await ask(ApiKey.SASL_HANDSHAKE, SaslHandshakeRequest(mechanism=mechanism))
     if offered.error_code is not ErrorCode.NONE:
-        text = f"{name} does not take {mechanism}, but {', '.join(offered.mechanisms) or 'nothing'}"
+        text = f"{name} does not support {mechanism}; it offers {', '.join(offered.mechanisms) or 'no mechanism'}"
         raise KafkaError(offered.error_code, text)
     message = next(exchange)
     while True:
@@ -48,7 +51,7 @@ async def log_in(name: str, mechanism: str, exchange: Exchange, ask: Callable[[A
         )
         if response.error_code is not ErrorCode.NONE:
             text = response.error_message or response.error_code.name
-            raise KafkaError(response.error_code, f"{name} refuses this client: {text}")
+            raise KafkaError(response.error_code, f"{name} rejected this client: {text}")
         try:
             message = exchange.send(response.auth_bytes)
         except StopIteration:
@@ -56,30 +59,32 @@ async def log_in(name: str, mechanism: str, exchange: Exchange, ask: Callable[[A
 
 
 def plain(username: str, password: str) -> Exchange:
-    """RFC 4616. The password is sent as it is: use it with TLS."""
+    """Authenticate with PLAIN (RFC 4616). The password is sent in clear text, so use TLS."""
     yield b"\x00" + username.encode() + b"\x00" + password.encode()
 
 
 def scram(mechanism: str, username: str, password: str, *, nonce: str, is_token: bool = False) -> Exchange:
-    """RFC 5802: both sides prove that they know the password, and neither sends it.
+    """Authenticate with SCRAM (RFC 5802): both sides prove that they know the password, and neither sends it.
 
     Args:
         nonce: Random text without commas, new for each exchange.
-        is_token: The name and the password are those of a delegation token (KIP-48).
-    Raises: KafkaError, if the broker does not know the password, or says what no broker says.
+        is_token: Whether the name and password are those of a delegation token (KIP-48).
+
+    Raises:
+        KafkaError: The broker's proof is wrong, or its response is invalid.
     """
     name = username.replace("=", "=3D").replace(",", "=2C")
     client_first = f"n={name},r={nonce}" + (",tokenauth=true" if is_token else "")
     server_first = yield b"n,," + client_first.encode()
-    said = _attributes(server_first)
+    fields = _attributes(server_first)
     try:
-        server_nonce, salt, iterations = said["r"], base64.b64decode(said["s"], validate=True), int(said["i"])
+        server_nonce, salt, iterations = fields["r"], base64.b64decode(fields["s"], validate=True), int(fields["i"])
     except (KeyError, ValueError) as error:
-        raise refused(f"the broker's answer to {mechanism} cannot be read") from error
+        raise refused(f"the broker's response to {mechanism} cannot be read") from error
     if not server_nonce.startswith(nonce) or len(server_nonce) == len(nonce):
-        raise refused(f"the broker's answer to {mechanism} belongs to another exchange")
+        raise refused(f"the broker's response to {mechanism} belongs to another exchange")
     if not SCRAM_ITERATIONS_MIN <= iterations <= SCRAM_ITERATIONS_MAX:
-        raise refused(f"the broker wants {iterations} iterations of {mechanism}")
+        raise refused(f"the broker requests {iterations} iterations of {mechanism}")
     digest = SCRAM_HASHES[mechanism]
     salted = hashlib.pbkdf2_hmac(digest, password.encode(), salt, iterations)
     client_key = hmac.digest(salted, b"Client Key", digest)
@@ -96,7 +101,7 @@ def scram(mechanism: str, username: str, password: str, *, nonce: str, is_token:
     except binascii.Error:
         found = b""
     if not hmac.compare_digest(found, expected):
-        raise refused("the broker does not know the password either: it may not be the one that you mean")
+        raise refused("the broker does not know the password: it may not be the intended broker")
 
 
 def _attributes(message: bytes) -> dict[str, str]:
@@ -108,10 +113,10 @@ def _attributes(message: bytes) -> dict[str, str]:
 
 
 def oauthbearer(token: str, extensions: Mapping[str, str]) -> Exchange:
-    """RFC 7628, with extensions as Kafka has them (KIP-342)."""
+    """Authenticate with OAUTHBEARER (RFC 7628), with Kafka's SASL extensions (KIP-342)."""
     more = "".join(f"{name}={value}\x01" for name, value in extensions.items())
-    answer = yield f"n,,\x01auth=Bearer {token}\x01{more}\x01".encode()
-    if answer:
-        # The broker says what is wrong, and refuses when that is acknowledged.
+    challenge = yield f"n,,\x01auth=Bearer {token}\x01{more}\x01".encode()
+    if challenge:
+        # The broker sent an error, and fails the exchange once the client acknowledges it.
         yield b"\x01"
-        raise refused(f"the broker refuses the token: {answer.decode(errors='replace')}")
+        raise refused(f"the broker rejected the token: {challenge.decode(errors='replace')}")

@@ -1,8 +1,8 @@
-"""SCRAM (RFC 5802, RFC 7677) as Kafka's brokers speak it, with its extension for delegation tokens (`tokenauth=true`).
+"""SCRAM (RFC 5802, RFC 7677) as Kafka brokers implement it, with the delegation token extension (`tokenauth=true`).
 
-The exchange: the client names itself and a nonce; the server answers with its own nonce, the salt and the number of
-iterations; the client proves that it knows the password, and the server that it knows the user. A name that nobody has
-gets an answer, too, always the same one, and fails only with the proof: so nobody learns who exists.
+The client sends its name and a nonce. The server responds with its own nonce, the salt and the iteration count. The
+client then proves that it knows the password, and the server that it has the user's credential. An unknown name also
+gets a response, always the same one, and fails only at the proof, so clients cannot find out which users exist.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from ottla._common.frozen import frozen
 SCRAM_SHA_256: Final = "SCRAM-SHA-256"
 SCRAM_SHA_512: Final = "SCRAM-SHA-512"
 MECHANISMS: Final = {SCRAM_SHA_256: 1, SCRAM_SHA_512: 2}
-"""Numbers as on the wire and in the metadata (KIP-554)."""
+"""The mechanisms' ids in the protocol and in the metadata (KIP-554)."""
 NAMES: Final = {number: name for name, number in MECHANISMS.items()}
 _HASHES: Final = {SCRAM_SHA_256: "sha256", SCRAM_SHA_512: "sha512"}
 
@@ -41,12 +41,12 @@ _CLIENT_FINAL: Final = re.compile(
 
 
 class AuthenticationFailed(Exception):
-    """A peer did not prove who it is. The text is for the log; the peer is not told of it."""
+    """A peer failed to authenticate. The message is for the log and is not sent to the peer."""
 
 
 @frozen
 class ScramCredential:
-    """What a password is checked with; the password does not follow from it."""
+    """The stored form of a password, from which the password cannot be recovered."""
 
     salt: bytes
     stored_key: bytes
@@ -55,12 +55,12 @@ class ScramCredential:
 
 
 def salted_password(mechanism: str, password: str, salt: bytes, iterations: int) -> bytes:
-    """SLOW: a few milliseconds, on purpose."""
+    """Derive the salted password. Blocking: deliberately takes a few milliseconds."""
     return hashlib.pbkdf2_hmac(_HASHES[mechanism], password.encode(), salt, iterations)
 
 
 def credential_of(mechanism: str, salted: bytes, *, salt: bytes, iterations: int) -> ScramCredential:
-    """What is kept of a salted password."""
+    """Derive the credential to store from a salted password."""
     client_key = hmac.digest(salted, b"Client Key", _HASHES[mechanism])
     return ScramCredential(
         salt=salt,
@@ -71,26 +71,27 @@ def credential_of(mechanism: str, salted: bytes, *, salt: bytes, iterations: int
 
 
 def unknown_credential(mechanism: str, name: str, *, like: ScramCredential) -> ScramCredential:
-    """A credential for an unknown name. It looks like a real one, never changes, and matches no password."""
+    """Return a decoy credential for an unknown name. It looks real, never changes, and matches no password."""
     salt = hashlib.shake_256(b"unknown user" + like.server_key + name.encode()).digest(len(like.salt))
-    if like.salt.isalnum():  # Java's tools make salts of digits and small letters
+    if like.salt.isalnum():  # Java's tools generate salts of digits and lowercase letters
         salt = bytes(b"0123456789abcdefghijklmnopqrstuvwxyz"[byte % 36] for byte in salt)
     nothing = bytes(hashlib.new(_HASHES[mechanism]).digest_size)
     return ScramCredential(salt=salt, stored_key=nothing, server_key=nothing, iterations=like.iterations)
 
 
 Lookup = Callable[[str, bool], ScramCredential]
-"""Given a name, and whether it is that of a delegation token."""
+"""Returns the credential for a name, given whether the name is a delegation token id."""
 
 
 class ScramServer:
-    """The server's side of one exchange."""
+    """The server side of one exchange."""
 
     def __init__(self, mechanism: str, lookup: Lookup, *, nonce: str) -> None:
-        """
+        """Create the server side of an exchange.
+
         Args:
-            lookup: Finds the credential of a name, also where there is none (`unknown_credential`).
-            nonce: Random, of printable characters without commas.
+            lookup: Returns the credential for a name, or `unknown_credential` if there is none.
+            nonce: Random printable characters without commas.
         """
         self._mechanism = mechanism
         self._lookup = lookup
@@ -98,18 +99,18 @@ class ScramServer:
         self._credential: ScramCredential | None = None
         self._expected = b""
         self.name = ""
-        """Whom the client is, once `is_complete`; or the id of its delegation token."""
+        """The authenticated user or delegation token id, once `is_complete` is set."""
         self.is_token = False
         self.is_complete = False
 
     def respond(self, message: bytes) -> bytes:
-        """Take the client's next message and return the answer. Raises: AuthenticationFailed."""
+        """Process a client message and return the response, or raise `AuthenticationFailed`."""
         if len(message) > MESSAGE_BYTES_MAX:
             raise AuthenticationFailed(f"a SCRAM message has {len(message)} bytes")
         try:
             text = message.decode()
         except UnicodeDecodeError:
-            raise AuthenticationFailed("a SCRAM message is no text") from None
+            raise AuthenticationFailed("a SCRAM message is not valid UTF-8") from None
         return self._first(text) if self._credential is None else self._final(text, self._credential)
 
     def _first(self, text: str) -> bytes:
@@ -118,17 +119,17 @@ class ScramServer:
             raise AuthenticationFailed("the first SCRAM message is malformed")
         self.name = _plain(found["name"])
         if found["authzid"] is not None and _plain(found["authzid"]) != self.name:
-            raise AuthenticationFailed(f"{self.name!r} asks to act as somebody else")
+            raise AuthenticationFailed(f"{self.name!r} requested a different authorization id")
         extensions = dict(pair.split("=", 1) for pair in found["more"].split(",")[1:])
         self.is_token = extensions.get("tokenauth", "").lower() == "true"
         self._credential = self._lookup(self.name, self.is_token)
         self._nonce = found["nonce"] + self._nonce
         self._nonces = (self._nonce, found["nonce"] + self._nonce)  # librdkafka before 2.6.1 repeats its own part
         salt = base64.b64encode(self._credential.salt).decode()
-        answer = f"r={self._nonce},s={salt},i={self._credential.iterations}"
+        response = f"r={self._nonce},s={salt},i={self._credential.iterations}"
         self._gs2 = found["gs2"]
-        self._expected = f"{found['bare']},{answer},".encode()
-        return answer.encode()
+        self._expected = f"{found['bare']},{response},".encode()
+        return response.encode()
 
     def _final(self, text: str, credential: ScramCredential) -> bytes:
         found = _CLIENT_FINAL.fullmatch(text)
@@ -152,7 +153,7 @@ class ScramServer:
 
 
 class ScramClient:
-    """The client's side of one exchange: `begin`, `prove` what the server answers, `check` what it says then."""
+    """The client side of one exchange: call `begin`, then `prove` and `check` with the server's two responses."""
 
     def __init__(self, mechanism: str, name: str, password: str, *, nonce: str) -> None:
         self._mechanism = mechanism
@@ -164,16 +165,16 @@ class ScramClient:
     def begin(self) -> bytes:
         return f"n,,{self._bare}".encode()
 
-    def prove(self, answer: bytes) -> bytes:
-        """Raises: AuthenticationFailed."""
-        found = re.fullmatch(r"r=([^,]+),s=([A-Za-z0-9+/]+=*),i=(\d{1,9})(?:,.*)?", answer.decode(errors="replace"))
+    def prove(self, response: bytes) -> bytes:
+        """Return the client's proof for the server's first message, or raise `AuthenticationFailed`."""
+        found = re.fullmatch(r"r=([^,]+),s=([A-Za-z0-9+/]+=*),i=(\d{1,9})(?:,.*)?", response.decode(errors="replace"))
         if found is None or not found[1].startswith(self._nonce) or int(found[3]) < ITERATIONS_MIN:
-            raise AuthenticationFailed("its first SCRAM message makes no sense")
+            raise AuthenticationFailed("its first SCRAM message is invalid")
         salt = base64.b64decode(found[2])
         salted = salted_password(self._mechanism, self._password, salt, int(found[3]))
         known = credential_of(self._mechanism, salted, salt=salt, iterations=int(found[3]))
         unproved = f"c=biws,r={found[1]}"
-        signed = f"{self._bare},{answer.decode()},{unproved}".encode()
+        signed = f"{self._bare},{response.decode()},{unproved}".encode()
         hash_name = _HASHES[self._mechanism]
         client_key = hmac.digest(salted, b"Client Key", hash_name)
         signature = hmac.digest(known.stored_key, signed, hash_name)
@@ -181,9 +182,9 @@ class ScramClient:
         proof = base64.b64encode(bytes(a ^ b for a, b in zip(client_key, signature, strict=True))).decode()
         return f"{unproved},p={proof}".encode()
 
-    def check(self, answer: bytes) -> None:
-        """Whether the server knows the password, too. Raises: AuthenticationFailed."""
-        if not hmac.compare_digest(answer, b"v=" + base64.b64encode(self._signature)):
+    def check(self, response: bytes) -> None:
+        """Verify the server's signature, or raise `AuthenticationFailed`."""
+        if not hmac.compare_digest(response, b"v=" + base64.b64encode(self._signature)):
             raise AuthenticationFailed("it does not know the password")
 
 

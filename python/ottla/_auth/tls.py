@@ -19,11 +19,11 @@ def client_context(
 ) -> ssl.SSLContext:
     """Create a context that verifies the chain and the host name, in the same way on every Python version.
 
-    Every certificate that is given is a trust anchor, also that of an intermediate CA. Without any, the system's are.
+    Every given certificate is a trust anchor, even that of an intermediate CA. Without any, the system's are used.
 
     Args:
         cafile: A PEM file of trusted certificates.
-        capath: A directory of them, as `openssl rehash` prepares it.
+        capath: A directory of trusted certificates, prepared by `openssl rehash`.
         cadata: Trusted certificates as PEM text.
 
     Raises:

@@ -1,4 +1,4 @@
-"""Reads the time of a record batch from its header, without decompressing it. Lag in seconds rests on this."""
+"""The timestamp of a record batch, read from its header without decompression. Used to compute lag in seconds."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import struct
 from typing import Final
 
 PEEK_BYTES: Final = 4096
-"""A fetch of this size passes some fifty transaction markers. Brokers send a larger first batch whole."""
+"""A fetch of this size covers about fifty transaction markers. Brokers send a larger first batch in full."""
 
 _HEADER: Final = struct.Struct(">8xi4xb4xh12xq")
 """Length, magic, attributes and max timestamp of a batch of format v2."""
@@ -15,9 +15,9 @@ _CONTROL: Final = 0x20
 
 
 def first_timestamp_ms(batches: bytes) -> int | None:
-    """The time (Unix ms) of the first batch with user records; -1 if it has none; None if there is no such batch.
+    """Return the timestamp (Unix ms) of the first data batch, -1 if it has none, or None without such a batch.
 
-    Transaction markers are skipped: a consumer that has only a marker before it is not late.
+    Transaction markers are skipped: a consumer with only a marker left to read is not lagging.
     """
     position = 0
     while position + _HEADER.size <= len(batches):

@@ -1,6 +1,6 @@
-"""Regular expressions that come from clients.
+"""Regular expressions supplied by clients.
 
-They are in the language of Kafka's RE2/J, and take time linear in the text, whatever the expression.
+They use the syntax of Kafka's RE2/J. Matching takes time linear in the length of the text, for any expression.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from ottla._native import Expressions
 
 
 class InvalidExpression(ValueError):
-    """It cannot be read, or is too large; the message says why."""
+    """An expression is invalid or too large. The message gives the reason."""
 
 
 def compiled(expressions: Sequence[str]) -> Expressions:
-    """Expressions that are looked for together. Raises: InvalidExpression."""
+    """Compile expressions into a set that is matched in one pass, or raise `InvalidExpression`."""
     try:
         return Expressions(expressions)
     except ValueError as error:

@@ -12,7 +12,7 @@ class MissingExtra(ModuleNotFoundError):
 
 @contextmanager
 def needs_extra(extra: str, feature: str) -> Iterator[None]:
-    """Wrap the imports of `feature`, which `ottla[extra]` serves. Raises: MissingExtra."""
+    """Wrap the imports that `feature` needs from `ottla[extra]`, and raise `MissingExtra` if one is missing."""
     try:
         yield
     except ModuleNotFoundError as error:

@@ -1,4 +1,4 @@
-"""Why the members of a group changed. Coordinators record it; `ottla why` and the console show it."""
+"""Reasons for group membership changes. Coordinators record them; `ottla why` and the console show them."""
 
 from __future__ import annotations
 
@@ -15,6 +15,6 @@ class MemberChange(StrEnum):
     SESSION_TIMEOUT = "session_timeout"
     """The coordinator removed a member that sent no heartbeat."""
     REBALANCE_TIMEOUT = "rebalance_timeout"
-    """The coordinator removed a member that did not rejoin, sync or give up partitions in time."""
+    """The coordinator removed a member that did not rejoin, sync or revoke partitions in time."""
     GONE = "gone"
-    """Only observers use this: the member is no longer listed, and the broker does not say why."""
+    """Used only by monitoring tools: the member is no longer listed, and the broker reports no reason."""

@@ -6,6 +6,13 @@ from typing import NamedTuple
 
 
 class TopicPartition(NamedTuple):
+    """One partition of a topic (Kafka's `TopicPartition`). Its string form is `topic-partition`.
+
+    Attributes:
+        topic: The topic's name.
+        partition: The partition's index, from 0.
+    """
+
     topic: str
     partition: int
 

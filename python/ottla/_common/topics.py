@@ -1,4 +1,4 @@
-"""Names of topics: which are legal and which belong to the broker itself. Pure."""
+"""Topic name validation, and the names of internal topics."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ _LEGAL: Final = re.compile(r"[a-zA-Z0-9._-]+")
 
 
 def is_valid_name(name: str) -> bool:
-    """Whether a topic may have this name (Kafka: `Topic.isValid`)."""
+    """Return whether a topic may have this name (Kafka's `Topic.isValid`)."""
     return len(name) <= NAME_LENGTH_MAX and name not in (".", "..") and _LEGAL.fullmatch(name) is not None
 
 
 def check_topic_name(name: str) -> None:
-    """Say what is wrong with a name. Raises: KafkaError with INVALID_TOPIC_EXCEPTION."""
+    """Raise `KafkaError` with INVALID_TOPIC_EXCEPTION and the reason if the name is invalid."""
     if is_valid_name(name):
         return
     if not name:
         wrong = "it is empty"
     elif name in (".", ".."):
-        wrong = "it is a directory's name"
+        wrong = "'.' and '..' are reserved"
     elif len(name) > NAME_LENGTH_MAX:
         wrong = f"it has {len(name)} characters, at most {NAME_LENGTH_MAX} are allowed"
     else:
@@ -39,10 +39,10 @@ def check_topic_name(name: str) -> None:
 
 
 def collision_key(name: str) -> str:
-    """Topics with the same key would share metric names, so only one of them may exist."""
+    """Return the name as metrics see it. Only one topic with a given key may exist."""
     return name.replace(".", "_")
 
 
 def is_internal(name: str) -> bool:
-    """Whether the topic belongs to a coordinator."""
+    """Return whether the topic belongs to a coordinator."""
     return name in INTERNAL_TOPICS

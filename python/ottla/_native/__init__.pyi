@@ -1,7 +1,7 @@
-"""The Rust core as Python sees it. This stub is the documentation of every native call and of its cost.
+"""The Python interface of the Rust extension. These stubs document every native call and its cost.
 
-Cost classes: QUICK keeps the GIL and takes at most about 200 µs; SLOW releases it, may wait for a disk and is called
-through `trio.to_thread`.
+A non-blocking call holds the GIL and takes at most about 200 µs. A blocking call releases the GIL, may wait for a disk,
+and must be called through `trio.to_thread`.
 """
 
 from collections.abc import Mapping, Sequence
@@ -18,68 +18,69 @@ from ottla._native._tls import *
 from ottla._native._types import *
 
 def build_info() -> dict[str, str]:
-    """What was built: version and profile. QUICK."""
+    """Return the version and profile of this build. Non-blocking."""
 
 def keep_freed_memory() -> bool:
-    """Have the C library keep up to 16 MiB of freed memory for what is allocated next. QUICK.
+    """Make the C library keep up to 16 MiB of freed memory for reuse. Non-blocking.
 
-    It concerns the whole process, so it is for a process that is a broker. Without it the kernel clears the pages of
-    nearly each receive buffer anew. Returns False, and changes nothing, where the C library is not glibc.
+    This affects the whole process, so use it only in a dedicated broker process. Without it, the kernel zeroes the
+    pages of nearly every receive buffer. Returns False and changes nothing if the C library is not glibc.
     """
 
 @final
 class DataPlane(ReplicatedPlane):
-    """All connections, partitions and log directories of one broker, and the replies that wait for them.
+    """All connections, partitions and log directories of one broker, and their pending responses.
 
-    `start` has a thread serve the connections, which never waits for Python; `take` returns what Python must know of.
-    `now_ms` is monotonic, `wall_ms` Unix time. `KafkaError` is `ottla.errors.KafkaError`.
+    `start` launches a network thread that never waits for Python. `take` returns the events that Python must handle.
+    `now_ms` is monotonic time, `wall_ms` Unix time. `KafkaError` is `ottla.errors.KafkaError`.
     """
 
     def __new__(
         cls, *, broker_id: int, log_dirs: Sequence[str], options: Mapping[str, str], disk: SimulatedDisk | None = None
     ) -> DataPlane:
-        """Open and lock formatted log directories and start their writers, without those whose disks fail. SLOW.
+        """Open and lock formatted log directories and start their writers, skipping failed disks. Blocking.
 
-        `options` are broker configs by Kafka's names (socket.request.max.bytes, fetch.max.bytes,
-        max.incremental.fetch.session.cache.slots, replica.lag.time.max.ms, replica.fetch.wait.max.ms and its kin,
-        replica.socket.timeout.ms, and ottla.log.dir.tail.max.bytes: appends of a log directory that are
-        taken and not yet written before producers must wait); those that the data plane does not need are ignored.
-        On a simulated `disk` no thread runs: the owner calls `step`, `step_disks` and `step_fetchers`.
+        `options` are broker settings with Kafka's names: socket.request.max.bytes, fetch.max.bytes,
+        max.incremental.fetch.session.cache.slots, replica.lag.time.max.ms, replica.fetch.wait.max.ms and related
+        settings, replica.socket.timeout.ms, and ottla.log.dir.tail.max.bytes (the accepted but unwritten bytes per log
+        directory at which producers must wait). Other settings are ignored.
 
-        Raises: KafkaError (an option's value; a directory that is not formatted, in use or another node's), OSError
-        (all disks fail).
+        With a simulated `disk`, no thread runs: the owner calls `step`, `step_disks` and `step_fetchers`.
+
+        Raises:
+            KafkaError: An option is invalid, or a directory is unformatted, in use, or belongs to another node.
+            OSError: All disks have failed.
         """
 
     def start(self, monotonic_ns: int) -> None:
-        """Serve connections on a thread of its own from now on. QUICK.
+        """Start serving connections on a dedicated thread. Non-blocking.
 
-        `monotonic_ns`: `time.monotonic_ns()`, which the thread's deadlines follow.
-        Raises: OSError (it was started before).
+        Its deadlines follow `monotonic_ns`, the current `time.monotonic_ns()`. Raises `OSError` if already started.
         """
 
     def stop(self) -> None:
-        """End the thread and all connections. Partitions and directories are left to `close`. SLOW."""
+        """Stop the thread and close all connections. Partitions and directories stay open until `close`. Blocking."""
 
     def pause(self, is_paused: bool) -> None:
-        """Have the thread serve nobody, with all connections open, until that is taken back: for tests. QUICK."""
+        """For tests: pause or resume the thread, keeping all connections open. Non-blocking."""
 
     def set_ahead(self, advances: list[tuple[int, int]]) -> None:
-        """For tests: run ahead of the machine, as `MovableClock.advances` says, and shift records. Non-blocking."""
+        """For tests: run ahead of the host clock by `MovableClock.advances`, and shift records. Non-blocking."""
 
     def step(self, now_ms: int, wall_ms: int) -> None:
-        """Without the thread: do what there is to do, for about a millisecond. Raises: OSError (the thread does it)."""
+        """Do pending work for about a millisecond. Raises `OSError` if the network thread is running."""
 
     def step_disks(self) -> bool:
-        """On a simulated disk: do one job of the writers, readers or checkers. Returns False if there was none."""
+        """On a simulated disk, run one writer, reader or checker job. Return False if there was none."""
 
     def step_fetchers(self) -> int | None:
-        """On a simulated disk: give each fetcher a turn. Returns the µs until one is due; None: never by itself."""
+        """On a simulated disk, run each fetcher once. Return the µs until one is due, or None if none has a timer."""
 
     def step_fileno(self) -> int:
-        """Without the thread: readable when `step` has something to do before the next deadline. QUICK."""
+        """Return a descriptor that is readable when `step` has work before the next deadline. Non-blocking."""
 
     def fileno(self) -> int:
-        """A descriptor that is readable while `take` has something to return. QUICK."""
+        """Return a descriptor that is readable while `take` has events. Non-blocking."""
 
     def take(
         self, requests_max: int = 100
@@ -91,27 +92,25 @@ class DataPlane(ReplicatedPlane):
         list[tuple[int, str | None]],
         list[tuple[str | None, str]],
     ]:
-        """What has happened since the last call, to be looked at in this order. QUICK.
+        """Return the events since the last call, as lists to be handled in this order. Non-blocking.
 
-        - (topic, partition, high watermark) of watched partitions that moved, or whose appends failed;
-        - (session id, listener's name, client's address, address that it connected to) of new connections;
-        - (session id, request) that Python answers: at most one a session, and not more than `requests_max` in all;
-        - Produce requests about which the transaction coordinator must be asked, for `verified`;
-        - (session id, why this side ended it) of connections that are over; None: the client left;
-        - (client's address, limit or error) of connections that there are not; None: nobody could be accepted.
+        - (topic, partition, high watermark) of watched partitions that advanced, or whose appends failed;
+        - (session id, listener name, client address, local address) of new connections;
+        - (session id, request) for Python to handle: at most one per session, and at most `requests_max` in total;
+        - Produce requests that the transaction coordinator must verify, see `verified`;
+        - (session id, reason) of closed connections; the reason is None if the client disconnected;
+        - (client address, limit or error) of rejected connections; the address is None if `accept` itself failed.
         """
 
     def listen(self, fd: int, name: str, *, admission: int = 0, tls: TlsSettings | None = None) -> None:
-        """Accept who connects to a listening socket, which is the data plane's from now on. QUICK.
+        """Accept connections on a listening socket, taking ownership of it. Non-blocking.
 
-        Args:
-            admission: How far clients are let in (`admit`).
-            tls: What they are to speak TLS with.
-        Raises: OSError, ValueError (another number).
+        Clients start at the level `admission` (see `admit`). Raises `ValueError` if that level is invalid, and
+        `OSError` if the socket cannot be used.
         """
 
     def set_tls(self, name: str, tls: TlsSettings) -> None:
-        """Speak TLS with something else from now on; connections keep what they have. QUICK."""
+        """Replace a listener's TLS settings. Existing connections are unaffected. Non-blocking."""
 
     def limit_connections(
         self,
@@ -122,99 +121,109 @@ class DataPlane(ReplicatedPlane):
         per_ip_overrides: Mapping[str, int],
         idle_ms_max: int,
     ) -> None:
-        """Who may connect from now on, and how long a connection may be idle (negative: for ever). QUICK."""
+        """Set the connection limits and the idle timeout (negative: none). Non-blocking."""
 
     def open_session(self, fd: int) -> int:
-        """Serve a connected stream socket, which is the data plane's from now on; returns its id. QUICK.
+        """Serve a connected stream socket, taking ownership of it, and return its session id. Non-blocking.
 
-        Raises: OSError.
+        Raises `OSError` if the socket cannot be used.
         """
 
     def close_session(self, session_id: int) -> None:
-        """End a connection at once; `take` says nothing of it. QUICK.
+        """Close a connection at once. `take` does not report it. Non-blocking.
 
-        This and all calls for a session are carried out in their order, soon, and do nothing if it is over.
+        Like all calls for a session, this runs asynchronously and in order, and does nothing if the session is closed.
         """
 
     def stop_receiving(self) -> bool:
-        """Take nothing more in from clients, for good; whether producers still wait for what was taken. QUICK."""
+        """Permanently stop reading from clients. Return whether producers still await responses. Non-blocking."""
 
     def reply(self, session_id: int, request_id: int, response: bytes | None) -> None:
-        """Answer a request. `response` is header and body without the size prefix; None: it has no response. QUICK."""
+        """Send a response: header and body without the size prefix, or None if there is no response. Non-blocking."""
 
     def refuse(self, session_id: int, reason: str) -> None:
-        """End the connection once the replies before the request that Python owes have left. QUICK."""
+        """Close the connection once the responses before the request that Python is handling are sent. Non-blocking."""
 
     def mute(self, session_id: int, until_ms: int) -> None:
-        """Begin none of a client's requests until then (monotonic ms). QUICK."""
+        """Start no further requests of this client before `until_ms` (monotonic). Non-blocking."""
 
     def admit(self, session_id: int, admission: int) -> None:
-        """Let a client in. An unknown session is ignored. QUICK. Raises: ValueError (another number).
+        """Set a client's admission level. An unknown session is ignored. Non-blocking.
 
-        0: to everything; from 1 on: to what is granted to this principal (`permit`); -1: to nothing, every request goes
-        to Python; -2: to nothing, and each frame goes to Python as it is, with -1 in the place of the API key; -3: to
-        everything, once it was asked whose the connection is, by the action 5 as in `permit`.
+        - 0: everything is allowed;
+        - 1 or more: a principal id, whose permissions apply (`permit`);
+        - -1: nothing is served natively, and every request goes to Python;
+        - -2: every frame goes to Python unparsed, with -1 as its API key;
+        - -3: everything is allowed, once Python has been queried for the connection's owner (action 5, see `permit`).
+
+        Raises `ValueError` for any other level.
         """
 
     def peer_certificate(self, session_id: int) -> bytes | None:
-        """The certificate that a client has shown, in DER; None: none, or not yet. QUICK."""
+        """Return the client's certificate in DER, or None if it has not presented one (yet). Non-blocking."""
 
     def permit(self, session_id: int, decided: Sequence[tuple[int, str, bool]]) -> None:
-        """Say what a client may do, and serve the Produce or Fetch request that waits for that. QUICK.
+        """Set a client's permissions, and resume the Produce or Fetch request that waits for them. Non-blocking.
 
-        It was asked for by a request with -2 in the place of the API key, whose body has for each thing an action in
-        one byte, the length of a name in four, and the name. `decided` are (action, name, whether it is allowed), kept
-        until `clear_permissions`. Actions: 0 write to a topic, 1 read from it, 2 write in transactions of this id,
-        3 fetch as a follower. Raises: ValueError.
+        The data plane queries permissions with a request whose API key is -2. Each entry of its body has an action (one
+        byte), the length of a name (four bytes) and the name. The actions are 0 write to a topic, 1 read from a topic,
+        2 write with a transactional id, and 3 fetch as a follower.
+
+        Args:
+            decided: (action, name, whether it is allowed) entries, cached until `clear_permissions`.
+
+        Raises:
+            ValueError: An action is unknown.
         """
 
     def clear_permissions(self) -> None:
-        """Ask anew for everything. QUICK."""
+        """Drop all cached permissions, so that they are queried again. Non-blocking."""
 
     def forget_principal(self, principal: int) -> None:
-        """Drop what was decided of a principal that has no connection any more. QUICK."""
+        """Drop the cached permissions of a principal that has no connections left. Non-blocking."""
 
     def set_quotas(self, quotas: Sequence[tuple[int, float]], *, is_on: bool, windows: int, window_ms: int) -> None:
-        """Take the quotas that there are, by number, in bytes a second; the means are over so many windows. QUICK.
+        """Set the quotas, as (id, bytes per second). Rates are averaged over `windows` windows. Non-blocking.
 
-        With `is_on` it is asked, by the action 4 and the client's id, whose quotas count for a connection; `charge_to`
-        is to be called before `permit` then.
+        With `is_on`, the data plane queries which quotas apply to a connection, using action 4 and the client id. Call
+        `charge_to` before `permit` for such a query.
         """
 
     def add_quota(self, quota_id: int, bytes_per_second: float) -> None:
-        """Count for one more quota, unless that is done already. QUICK."""
+        """Add a quota, unless it already exists. Non-blocking."""
 
     def count_time(self, quota_id: int, worked_us: int, now_ms: int) -> int:
-        """Count Python's work for a quota of request time, in µs a second. Returns the client's wait in ms. QUICK."""
+        """Charge Python's processing time to a request quota (µs/s). Return the throttle time in ms. Non-blocking."""
 
     def charge_to(self, session_id: int, produced: int, fetched: int, time: int) -> None:
-        """Count a connection's Produce requests and Fetch responses for these quotas; 0 is none. QUICK."""
+        """Set the ids of a connection's produce, fetch and request-time quotas; 0 means none. Non-blocking."""
 
     def let_stand(self, session_id: int, request: Request, response: bytes) -> CachedAnswer:
-        """Answer all requests of a connection that are the same as this one without asking any more. QUICK.
+        """Cache a response, so that identical requests on this connection bypass Python. Non-blocking.
 
-        Until the answer is withdrawn, another one stands in its place (there is one for each connection), or the
-        connection ends. `response` is as in `reply`: each gets its own correlation id.
-        Raises: ValueError (no response begins like that).
+        The response stays cached until it is withdrawn, another replaces it (there is one per connection), or the
+        connection closes. `response` is as in `reply`; the correlation id is set for each request.
+
+        Raises `ValueError` if `response` does not start with a valid header.
         """
 
     def verify_transactions(self, *, verifies: bool) -> None:
-        """Whether older clients are verified, too (`transaction.partition.verification.enable`). QUICK."""
+        """Set whether older clients are verified too (`transaction.partition.verification.enable`). Non-blocking."""
 
     def verified(self, session_id: int, request_id: int, refused: Sequence[tuple[str, int, int, str | None]]) -> None:
-        """Go on with a Produce request about which the transaction coordinator has answered. QUICK.
+        """Resume a Produce request after the transaction coordinator has verified it. Non-blocking.
 
-        `refused` are (topic, partition, error code, message) of the partitions that are not part of the transaction.
+        `refused` has (topic, partition, error code, message) for each partition that is not part of the transaction.
         """
 
     def oldest_transactions_ms(self) -> list[int]:
-        """When each open transaction that is the oldest of its partition was last written to, in Unix ms.
+        """Return the last write time (Unix ms) of each partition's oldest open transaction.
 
-        Takes a microsecond or so a partition.
+        Takes about a microsecond per partition.
         """
 
     def next_deadline_ms(self) -> int | None:
-        """When the next waiting reply is due; None: no deadline. QUICK."""
+        """Return when the next pending response is due, or None if there is no deadline. Non-blocking."""
 
     def create_partition(
         self,
@@ -226,113 +235,122 @@ class DataPlane(ReplicatedPlane):
         leader_epoch: int | None = None,
         wall_ms: int,
     ) -> Partition:
-        """Open or create a partition, and serve it to clients. SLOW.
+        """Open or create a partition, and serve it to clients. Blocking.
 
-        A new one is made in the directory with the fewest partitions of those that take it.
+        A new partition goes to the directory with the fewest partitions among those that can accept it.
 
         Args:
-            leader_epoch: Lead alone in this epoch from the start. None: everybody is refused (NOT_LEADER_OR_FOLLOWER)
-                until `lead` or `follow` says what this broker is.
+            leader_epoch: Start as the sole replica and leader in this epoch. With None, requests fail with
+                NOT_LEADER_OR_FOLLOWER until `lead` or `follow` sets the role.
             topic_id: 16 bytes (`uuid.UUID.bytes`).
-            config: The topic's whole configuration by Kafka's topic-level keys; keys that are missing have Kafka's
-                default, unknown ones are ignored.
-        Raises: ValueError (it is served already), KafkaError (damaged, another topic's id), OSError.
+            config: The topic's whole configuration, with Kafka's topic-level keys. Missing keys have Kafka's default,
+                and unknown keys are ignored.
+
+        Raises:
+            ValueError: The partition is already served.
+            KafkaError: The log is corrupt or has another topic's id.
+            OSError: The disk failed.
         """
 
     def partition(self, topic: str, partition: int) -> Partition | None:
-        """A partition that is served. QUICK."""
+        """Return a served partition, or None. Non-blocking."""
 
     def set_partition_count(self, topic: str, topic_id: bytes, count: int) -> None:
-        """QUICK. A topic's size in the cluster (0: deleted). Partitions elsewhere answer NOT_LEADER_OR_FOLLOWER."""
+        """Set a topic's partition count (0: deleted). Remote partitions get NOT_LEADER_OR_FOLLOWER. Non-blocking."""
     def set_unavailable(self, partitions: Sequence[tuple[str, int, bytes]]) -> None:
-        """Name all (topic, partition, topic id) that should be served and could not be opened. QUICK.
+        """Set all (topic, partition, topic id) that should be served but could not be opened. Non-blocking.
 
-        Produce and Fetch answer KAFKA_STORAGE_ERROR for them, instead of not knowing them.
+        Produce and Fetch return KAFKA_STORAGE_ERROR for them instead of reporting them as unknown.
         """
 
     def partitions(self) -> list[tuple[str, int]]:
-        """All partitions that are served, in the order of their creation. QUICK."""
+        """Return all served partitions, in order of creation. Non-blocking."""
 
     def delete_partition(self, topic: str, partition: int, now_ms: int, wall_ms: int) -> None:
-        """Stop serving a partition, answer whatever waits for it, and remove its files. SLOW.
+        """Stop serving a partition, complete its pending requests, and remove its files. Blocking.
 
-        Raises: KeyError, OSError.
+        Raises `KeyError` if the partition is not served, and `OSError` if the disk fails.
         """
 
     def update_config(self, topic: str, partition: int, config: Mapping[str, str]) -> None:
-        """Take a topic's changed configuration (whole, as in `create_partition`). QUICK.
+        """Replace a partition's whole topic configuration (see `create_partition`). Non-blocking.
 
-        Raises: KeyError, KafkaError.
+        Raises `KeyError` if the partition is not served, and `KafkaError` for an invalid value.
         """
 
     def tick(self, now_ms: int, wall_ms: int) -> None:
-        """Let partitions do what time makes due (flush.ms, expiry of producers). QUICK; call about once a second."""
+        """Run the partitions' timed work (flush.ms, producer expiry). Call about once per second. Non-blocking."""
 
     def write_checkpoints(self, log_dir: int) -> None:
-        """Write the checkpoints of a log directory. SLOW; call every few seconds. Raises: IndexError, OSError."""
+        """Write a log directory's checkpoints. Call every few seconds. Blocking.
+
+        Raises `IndexError` for an unknown log directory, and `OSError` if the disk fails.
+        """
 
     def log_dirs(self) -> list[LogDirInfo]:
-        """The log directories that could be opened, in the order of the constructor. QUICK."""
+        """Return the log directories that could be opened, in the order given to the constructor. Non-blocking."""
 
     def full_log_dirs(self) -> list[Path]:
-        """The log directories that refuse appends for want of space. QUICK."""
+        """Return the log directories that reject appends because they are out of space. Non-blocking."""
 
     def offline_log_dirs(self) -> list[tuple[str, str]]:
-        """(path as it was given, reason) of those that their disks do not give. QUICK."""
+        """Return (path as given, reason) for each log directory whose disk has failed. Non-blocking."""
 
     def take_offline(self) -> list[tuple[str, int, str]]:
-        """(topic, partition, reason) of logs that failed since the last call; see `Partition.reopen`. QUICK."""
+        """Return (topic, partition, reason) of newly failed logs; see `Partition.reopen`. Non-blocking."""
 
     def warnings(self) -> list[str]:
-        """Failures since the last call that changed nothing for clients (such as a checkpoint not written). QUICK."""
+        """Return new failures that did not affect clients, such as a failed checkpoint write. Non-blocking."""
 
     def recovering(self) -> list[tuple[str, int, int, int]]:
-        """(topic, partition, bytes looked at, bytes to look at) of logs that are being recovered. QUICK."""
+        """Return (topic, partition, bytes scanned, bytes to scan) for each log in recovery. Non-blocking."""
 
     def discard_partition(self, log_dir: int, topic: str, partition: int) -> None:
-        """Remove a partition that a log directory holds and nobody wants any more; it must not be served. SLOW.
+        """Remove an unneeded partition from a log directory. It must not be served. Blocking.
 
-        Raises: IndexError, OSError.
+        Raises `IndexError` for an unknown log directory, and `OSError` if the disk fails.
         """
 
     def set_partition_aside(self, log_dir: int, topic: str, partition: int) -> Path | None:
-        """Keep a partition that a log directory holds and the metadata does not know, under a name of its own. SLOW.
+        """Rename a stray partition, one that the metadata does not know, and return its new path. Blocking.
 
-        It must not be served. Returns the new path. Raises: IndexError, OSError.
+        The partition must not be served.
+
+        Raises `IndexError` for an unknown log directory, and `OSError` if the disk fails.
         """
 
     def close(self, now_ms: int, wall_ms: int, log_dir: int | None = None) -> None:
-        """Close a log directory and its partitions (None: all) cleanly; nothing there is served afterwards. SLOW.
+        """Cleanly close a log directory (None: all) and its partitions, which are no longer served. Blocking.
 
-        Raises: the first error that there was; everything that can be closed is closed nevertheless.
+        On failure, everything else is still closed and the first error is raised.
         """
 
     def metrics(self) -> DataPlaneMetrics:
-        """What was counted since the start. QUICK."""
+        """Return the metrics collected since startup. Non-blocking."""
 
 @final
 class CachedAnswer:
-    """An answer that the data plane gives again without asking. Safe to use from any thread."""
+    """A cached response that the data plane sends without calling Python. Thread-safe."""
 
     def take_given(self) -> int | None:
-        """When it was last given (monotonic ms) since the last call; None: not at all. QUICK."""
+        """Return when the response was last sent (monotonic ms), or None if not since the last call. Non-blocking."""
 
     def withdraw(self) -> int | None:
-        """Have it given no more, from this moment on. Returns as `take_given`. QUICK."""
+        """Stop sending the response, effective immediately. Return the same as `take_given`. Non-blocking."""
 
 @final
 class PartitionOffsets:
-    """A partition's offsets at one moment."""
+    """A snapshot of a partition's offsets."""
 
     @property
     def log_start_offset(self) -> int:
-        """First offset held."""
+        """The first offset in the log."""
     @property
     def high_watermark(self) -> int:
-        """Consumers see below it."""
+        """The exclusive upper bound of what consumers can read."""
     @property
     def last_stable_offset(self) -> int:
-        """read_committed consumers see below it."""
+        """The exclusive upper bound of what read_committed consumers can read."""
     @property
     def log_end_offset(self) -> int:
         """The next offset to be assigned."""
@@ -345,58 +363,71 @@ class PartitionOffsets:
 
 @final
 class Expressions:
-    """Regular expressions of clients, in the language of Kafka's RE2/J, which are looked for together."""
+    """A set of client-supplied regular expressions, in the syntax of Kafka's RE2/J, matched in one pass."""
 
     def __new__(cls, expressions: Sequence[str]) -> Expressions:
-        """Raises: ValueError (one cannot be read, or they are too large)."""
+        """Compile the expressions. Raise `ValueError` if one is invalid or they are too large."""
 
     def matching(self, text: str) -> list[int]:
-        """QUICK. Which of the expressions match the text from end to end, by their places, in order."""
+        """Return the ascending indexes of the expressions that match the whole text. Non-blocking."""
 
 @final
 class LogMaintenance:
-    """Retention and compaction of one log directory. Every call is SLOW and for one worker thread at a time."""
+    """Retention and compaction of one log directory. Every call is blocking; use one worker thread at a time."""
 
     def __new__(cls, plane: DataPlane, log_dir: int, *, dedupe_buffer_bytes: int = 134217728) -> LogMaintenance:
-        """`dedupe_buffer_bytes`: log.cleaner.dedupe.buffer.size; memory is taken as keys come. Raises: IndexError."""
+        """Create the maintenance state for a log directory. Raise `IndexError` if there is no such directory.
+
+        `dedupe_buffer_bytes` is log.cleaner.dedupe.buffer.size. The memory is allocated as keys arrive.
+        """
 
     def delete_old_segments(self, wall_ms: int) -> tuple[list[tuple[str, int, int]], list[tuple[str, int, str]]]:
-        """Delete what retention.ms, retention.bytes and the log start offsets let go.
+        """Delete the segments that retention.ms, retention.bytes and the log start offsets have made obsolete.
 
-        Returns (topic, partition, number of segments) of each log that lost some, and (topic, partition, reason) of
-        each that failed. Logs that are offline are passed over.
+        Returns (topic, partition, number of segments) for each log that was trimmed, and (topic, partition, reason) for
+        each that failed. Offline logs are skipped.
         """
 
     def pick(self, wall_ms: int) -> tuple[str, int] | None:
-        """Choose the log that needs compaction most; None: none is due, or a round is under way. Raises: OSError."""
+        """Choose the log that most needs compaction, or None if none is due or a round is in progress.
+
+        Raises `OSError` if the disk fails.
+        """
 
     def clean(self, budget_bytes: int) -> tuple[int, CleanStats | None]:
-        """Go on with the round under way: about `budget_bytes` of reading and writing.
+        """Continue the current compaction round for about `budget_bytes` of I/O.
 
-        Returns the bytes moved, for pacing, and what the round did once it is over (None: there is more to do).
-        Raises: OSError (the round is given up; pick again later), KafkaError (the log is damaged, see `uncleanable`).
+        Returns:
+            The bytes read and written, for throttling, and the round's statistics, or None if it is unfinished.
+
+        Raises:
+            OSError: The round is abandoned. Call `pick` again later.
+            KafkaError: The log is corrupt (see `uncleanable`).
         """
 
     def abandon(self) -> None:
-        """Give up the round under way and remove what it wrote. Raises: OSError."""
+        """Abandon the current round and remove its files. May raise `OSError`."""
 
     def uncleanable(self) -> list[tuple[str, int, str]]:
-        """(topic, partition, reason) of logs that are not compacted until the next start, because they are damaged."""
+        """Return (topic, partition, reason) for corrupt logs, which are not compacted until the next startup."""
 
 @final
 class PendingAppend:
-    """An append of which somebody wants to know what becomes."""
+    """A handle for tracking the outcome of an append."""
 
     @property
     def offset(self) -> int:
-        """Of its last record."""
+        """The offset of its last record."""
 
     def is_committed(self) -> bool:
-        """Whether the high watermark is above it. QUICK. Raises: KafkaError (KAFKA_STORAGE_ERROR: it was lost)."""
+        """Return whether the high watermark has passed the append. Non-blocking.
+
+        Raises `KafkaError` with KAFKA_STORAGE_ERROR if the append was lost.
+        """
 
 @final
 class Partition:
-    """One partition, for coordinators and admin handlers. Safe to use from any thread."""
+    """One partition, for coordinators and admin handlers. Thread-safe."""
 
     @property
     def topic(self) -> str: ...
@@ -411,48 +442,59 @@ class Partition:
     def append_batch(
         self, batch: bytes, *, wall_ms: int, expected: tuple[int, int] | None = None, guard: int | None = None
     ) -> tuple[int, int]:
-        """Append one whole record batch as a coordinator; returns (base offset, last offset). QUICK, no disk.
+        """Append one record batch as a coordinator, and return (base offset, last offset). Non-blocking.
 
-        The bytes are in the log's tail when it returns, and in the file when the high watermark is above the last
-        offset (`DataPlane.take` tells when it moved, if the partition is watched).
+        On return, the bytes are in the log's in-memory tail. They are in the file once the high watermark has passed
+        the last offset, which `DataPlane.take` reports if the partition is watched.
 
         Args:
-            expected: Given by the partition's only appender: the leader epoch, and the offset at which the log ends.
-                The append is refused unless both are so, and nothing is lost that `take_lost_tail` has not told of.
-            guard: Of a transactional batch, what `begin_verification` returned; None: the transaction is not verified.
-        Raises: KafkaError (the batch, the epoch, OFFSET_OUT_OF_RANGE for a log that ends elsewhere, INVALID_TXN_STATE
-        for a guard that counts no more, no space, offline log).
+            expected: The leader epoch and log end offset that the partition's only appender expects. The append is
+                rejected if either differs, or if `take_lost_tail` has an unreported loss.
+            guard: For a transactional batch, the result of `begin_verification`, or None if it is not verified.
+
+        Raises:
+            KafkaError: The batch or epoch is invalid, the log end offset differs (OFFSET_OUT_OF_RANGE), the guard is
+                stale (INVALID_TXN_STATE), the disk is full, or the log is offline.
         """
 
     def append_records(self, batch: bytes, wall_ms: int) -> PendingAppend:
-        """Append one whole record batch of this broker's own to a topic of users, by its rules. QUICK, no disk.
+        """Append a batch that this broker generated to a user topic, applying the topic's rules. Non-blocking.
 
-        Raises: KafkaError, as `append_batch`.
+        Raises the same errors as `append_batch`.
         """
 
     def read_records(self, offset: int, *, max_bytes: int, latest_only: bool = False) -> bytes:
-        """Record batches below the high watermark from the one that holds `offset` on; b"" at the end. SLOW.
+        """Read batches below the high watermark, from the one that contains `offset`; b"" at the end. Blocking.
 
-        `latest_only`: for a compacted topic, without batches that later ones stand for; the last one that was looked at
-        is always there. `max_bytes` is soft: the first batch comes whole, the last may be cut. Raises: KafkaError
-        (OFFSET_OUT_OF_RANGE, KAFKA_STORAGE_ERROR), OSError.
+        Args:
+            max_bytes: A soft limit: the first batch is always complete, and the last may be truncated.
+            latest_only: For a compacted topic, omit batches that later ones supersede. The last batch scanned is always
+                included.
+
+        Raises:
+            KafkaError: OFFSET_OUT_OF_RANGE or KAFKA_STORAGE_ERROR.
+            OSError: The disk failed.
         """
 
     def read_replica(self, offset: int) -> bytes:
-        """As `read_records`, on a follower too, up to the end of a segment: for a simulation's checks."""
+        """Like `read_records`, but also on a follower, and up to the end of a segment. For simulation checks."""
 
     def read_batches(
         self, offset: int, *, max_bytes: int, committed_only: bool = False
     ) -> tuple[bytes, list[BatchTuple]]:
-        """Whole batches from the one that holds `offset` on, and what is where in them. SLOW.
+        """Read whole batches from the one that contains `offset`, and return them with their positions. Blocking.
 
-        The first comes whatever its size, the others while `max_bytes` allow. `committed_only`: below the last stable
-        offset, and it is said which batches were aborted. Raises: KafkaError (OFFSET_OUT_OF_RANGE, CORRUPT_MESSAGE,
-        KAFKA_STORAGE_ERROR), OSError.
+        Args:
+            max_bytes: The size limit. The first batch is returned whatever its size.
+            committed_only: Read only below the last stable offset, and flag aborted batches.
+
+        Raises:
+            KafkaError: OFFSET_OUT_OF_RANGE, CORRUPT_MESSAGE or KAFKA_STORAGE_ERROR.
+            OSError: The disk failed.
         """
 
     def bytes_available(self, offset: int, *, committed_only: bool = False) -> int:
-        """About how many bytes a read from `offset` could return. QUICK."""
+        """Estimate how many bytes a read from `offset` could return. Non-blocking."""
 
     def append_marker(
         self,
@@ -465,75 +507,87 @@ class Partition:
         wall_ms: int,
         expected: tuple[int, int] | None = None,
     ) -> PendingAppend:
-        """Append the marker that ends a producer's transaction here. QUICK, no disk.
+        """Append the marker that ends a producer's transaction in this partition. Non-blocking.
 
         Args:
-            producer_epoch: Under transaction version 2 already the one that follows the transaction's.
-            coordinator_epoch: Leader epoch of the partition of `__transaction_state`; lower ones than seen are fenced.
+            producer_epoch: With transaction version 2, the already bumped epoch.
+            coordinator_epoch: The leader epoch of the `__transaction_state` partition. Stale epochs are fenced.
             expected: As for `append_batch`.
-        Raises: KafkaError (INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED, and those of `append_batch`).
+
+        Raises:
+            KafkaError: INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED, or an error of `append_batch`.
         """
 
     def begin_verification(
         self, producer_id: int, producer_epoch: int, *, supports_epoch_bump: bool, now_ms: int
     ) -> int:
-        """Find out whether the transaction coordinator must be asked before the producer may write here. QUICK.
+        """Check whether the transaction coordinator must verify a producer before it writes here. Non-blocking.
 
-        Returns 0 if its transaction is open, so that nobody need be asked; else the guard under which `append_batch`
-        takes the batch once the coordinator has agreed, unless the transaction began or ended meanwhile.
+        Returns:
+            0 if the producer's transaction is already open here. Otherwise a guard to pass to `append_batch` after the
+            coordinator has confirmed. The guard becomes stale if the transaction begins or ends in the meantime.
 
-        Raises: KafkaError (INVALID_PRODUCER_EPOCH, NOT_LEADER_OR_FOLLOWER, KAFKA_STORAGE_ERROR).
+        Raises:
+            KafkaError: INVALID_PRODUCER_EPOCH, NOT_LEADER_OR_FOLLOWER or KAFKA_STORAGE_ERROR.
         """
 
     def producers(self) -> list[ProducerTuple]:
-        """The producers that are known, by id. QUICK. Raises: KafkaError."""
+        """Return the known producers, ordered by id. May raise `KafkaError`. Non-blocking."""
 
     def take_lost_tail(self) -> tuple[int, bool] | None:
-        """What was lost to failed writes since the last call: (offset, is_reloaded). QUICK.
+        """Return (offset, is_reloaded) if failed writes have lost appends since the last call. Non-blocking.
 
-        Nothing that was appended from the offset on is in the log; if it is reloaded, only the log says what is. Until
-        this is called, the partition's only appender is refused: what it appends would rest on what is lost.
+        Everything appended from that offset on is lost. If the log was reloaded, only reading it shows what remains.
+        Until this is called, appends by the partition's only appender are rejected: they would depend on lost records.
         """
 
     def offsets(self) -> PartitionOffsets:
-        """The offsets now. QUICK."""
+        """Return the current offsets. Non-blocking."""
 
     def watch(self, is_watched: bool = True) -> None:
-        """Have `DataPlane.take` name the partition whenever its high watermark moves, or appends failed. QUICK.
+        """Make `DataPlane.take` report this partition when its high watermark moves or appends fail. Non-blocking.
 
-        Calls are counted: it stays watched until every one was taken back with False.
+        Calls are counted: the partition stays watched until each one is undone by a call with False.
         """
 
     def list_offset(
         self, timestamp: int, *, isolation_level: int | None = None, current_leader_epoch: int = -1
     ) -> tuple[int, int, int]:
-        """Look an offset up by Unix ms or special value; returns (timestamp, offset, leader epoch), -1 for none.
+        """Look up an offset by timestamp, and return (timestamp, offset, leader epoch), with -1 for none.
 
-        -1 latest (under the isolation level: 0 high watermark, 1 last stable offset; None: log end), -2 earliest, -3
-        greatest timestamp, -4 earliest local, -5 last tiered, -6 earliest pending upload. QUICK for -1, -2, -4, -5 and
-        -6, else SLOW. Raises: KafkaError (OFFSET_NOT_AVAILABLE, FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, ...).
+        `timestamp` is Unix ms or a special value: -1 latest (the high watermark at isolation level 0, the last stable
+        offset at 1, the log end offset with None), -2 earliest, -3 max timestamp, -4 earliest local, -5 latest tiered,
+        -6 earliest pending upload. Non-blocking for -1, -2, -4, -5 and -6; otherwise blocking.
+
+        Raises:
+            KafkaError: OFFSET_NOT_AVAILABLE, FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH and others.
         """
 
     def end_offset_for_epoch(self, leader_epoch: int, *, current_leader_epoch: int = -1) -> tuple[int, int]:
-        """Where an epoch ended (KIP-320): (leader epoch, end offset), -1 for unknown. QUICK. Raises: KafkaError."""
+        """Return (leader epoch, end offset) for an epoch (KIP-320), or -1. May raise `KafkaError`. Non-blocking."""
 
     def delete_records(self, offset: int) -> int:
-        """Move the log start offset up to `offset` (-1: the high watermark); returns the new one. QUICK.
+        """Advance the log start offset to `offset` (-1: the high watermark), and return the new one. Non-blocking.
 
-        Raises: KafkaError (OFFSET_OUT_OF_RANGE, POLICY_VIOLATION).
+        Raises `KafkaError` with OFFSET_OUT_OF_RANGE or POLICY_VIOLATION.
         """
 
     def low_watermark(self) -> int:
-        """The least offset at which a replica's log starts, as far as the leader knows. QUICK.
+        """Return the lowest log start offset among the replicas, as far as the leader knows. Non-blocking.
 
-        -1: some replica has not fetched yet.
+        Returns -1 if a replica has not fetched yet.
         """
 
     def size_bytes(self) -> int:
-        """Bytes of all segments, the unwritten tail included. QUICK."""
+        """Return the size of all segments, including the unwritten tail. Non-blocking."""
 
     def flush(self) -> int:
-        """Sync everything appended so far; returns the offset below which all survives a power failure. SLOW."""
+        """Sync all appends, and return the offset below which records survive a power failure. Blocking."""
 
     def reopen(self, wall_ms: int, *, must_be_whole: bool) -> None:
-        """Recover an offline log. SLOW. Raises: KafkaError (damaged, or shorter than it must be), OSError."""
+        """Recover an offline log. Blocking.
+
+        Raises:
+            KafkaError: The log is corrupt, or shorter than it must be.
+            OSError: The disk failed.
+        """

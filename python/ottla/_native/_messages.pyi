@@ -1,4 +1,4 @@
-"""The part of `ottla._native` that reads and writes messages, and records of internal topics."""
+"""The part of `ottla._native` that encodes and decodes messages and the records of internal topics."""
 
 from typing import Any, final
 
@@ -6,37 +6,41 @@ from ottla._protocol.schema import StructShape
 
 @final
 class MessageCodec:
-    """One shape on the wire, and the dataclass that stands for it.
+    """A codec between one wire layout and its dataclass.
 
-    The rules are those of the classes that Kafka generates from its schemas: a negative length is a null, a null where
-    none may be is malformed, so is an array that cannot be in what is left of the bytes; text that is no UTF-8 is
-    replaced, unknown tagged fields are skipped, error codes of newer releases are UNKNOWN_SERVER_ERROR.
-
-    QUICK for small messages; in large ones other threads get their turn every thousand structs.
+    It follows the rules of the classes that Kafka generates from its schemas. A negative length is null. A null in a
+    non-nullable field is malformed, and so is an array that cannot fit into the remaining bytes. Invalid UTF-8 is
+    replaced, unknown tagged fields are skipped, and error codes of newer releases become UNKNOWN_SERVER_ERROR.
+    Non-blocking for small messages. For large ones, it yields the GIL every thousand structs.
     """
 
     def __new__(cls, shape: StructShape, what: str, *, items_max: int | None = None) -> MessageCodec:
-        """
+        """Create a codec.
+
         Args:
-            shape: Its dataclasses are made without their `__init__`: all fields of the shape are set, and the others to
-                their defaults.
-            what: What it is, for errors.
-            items_max: Of the arrays in one message, all of them together.
+            shape: The layout. Its dataclasses are created without calling `__init__`: the fields of the shape are
+                decoded, and the others get their defaults.
+            what: The message's name, for errors.
+            items_max: The maximum total number of array items in one message.
         """
 
     def decode(self, body: bytes) -> Any:
-        """Read a message; bytes after it are ignored. Raises: `ottla._protocol.errors.MalformedMessage`."""
+        """Decode a message, ignoring trailing bytes, or raise `ottla._protocol.errors.MalformedMessage`."""
 
     def decode_buffer(self, body: memoryview) -> Any:
-        """As `decode`, without a copy. No thread may write to the buffer during the call."""
+        """Like `decode`, without a copy. No thread may write to the buffer during the call."""
 
     def decode_at(self, buffer: bytes, position: int) -> tuple[Any, int]:
-        """Read a message that begins at `position`; returns its size in bytes, too. Raises: MalformedMessage."""
+        """Decode the message at `position` and return it with its size in bytes, or raise `MalformedMessage`."""
 
     def encode(self, message: Any, prefix: bytes) -> bytes:
-        """Write a message behind a prefix.
+        """Return `prefix` followed by the encoded message.
 
-        A None in a field that may not be null in this version is written as the zero of its type, as Kafka's handlers
-        do for old clients; tagged fields that hold their default are left out. Raises: OverflowError (the wire has no
-        place for a number or a length), TypeError, UnicodeEncodeError.
+        None in a field that is not nullable in this version is written as the zero value of its type, as Kafka's
+        handlers do for old clients. Tagged fields that have their default value are omitted.
+
+        Raises:
+            OverflowError: A number or length does not fit its wire type.
+            TypeError: A field has the wrong type.
+            UnicodeEncodeError: A string cannot be encoded as UTF-8.
         """

@@ -1,4 +1,4 @@
-"""The part of `ottla._native` that takes a producer's records. All calls are QUICK unless they say otherwise."""
+"""The part of `ottla._native` that batches a producer's records. Calls are non-blocking unless stated otherwise."""
 
 from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import Any, Literal, final
@@ -6,45 +6,54 @@ from typing import Any, Literal, final
 from ottla.client._records import Headers, RecordMetadata
 
 Refusal = Literal["checkpoint", "failure", "topic", "partition", "memory", "size"]
-"""What has to be seen to before a record is taken: other tasks want to run, an error that nobody heard of, metadata
-that is missing, a partition that does not exist, room. Or the record is too large."""
+"""The reason why a record was not accepted.
+
+Other tasks are due to run, an earlier error is unreported, metadata is missing, the partition does not exist, the
+buffer is full, or the record is too large.
+"""
 
 @final
 class Delivery:
-    """A record on its way. `await delivery` says where it went, or raises KafkaError."""
+    """The future result of sending a record. `await delivery` returns its metadata or raises `KafkaError`."""
 
     @property
-    def topic(self) -> str: ...
+    def topic(self) -> str:
+        """The topic that the record is sent to."""
     @property
-    def partition(self) -> int: ...
+    def partition(self) -> int:
+        """The partition that the record is sent to."""
     @property
     def is_done(self) -> bool:
-        """Whether it was acknowledged, or given up."""
+        """Whether the record was acknowledged or has failed."""
 
     async def wait(self) -> RecordMetadata:
-        """Wait until the record is acknowledged. Raises: KafkaError."""
+        """Wait until the record is acknowledged, and return its topic, partition, offset and timestamp.
+
+        Raises:
+            KafkaError: The record could not be delivered.
+        """
 
     def __await__(self) -> Generator[Any, Any, RecordMetadata]: ...
     def event(self, make: Callable[[], Any]) -> Any | None:
-        """The event that is set when there is news, made on first use; None: `is_done`."""
+        """Return the event that signals progress, calling `make` to create it on first use. None if `is_done`."""
 
     @property
     def count(self) -> int:
-        """How many records it stands for."""
+        """The number of records that this delivery represents."""
 
     def parts(self) -> list[Delivery]:
-        """Of many records whose batch was split: what stands for them now."""
+        """Return the deliveries that replace this one after its batch of several records was split."""
 
     @property
     def error(self) -> BaseException | None:
-        """Why it failed."""
+        """The error, if the delivery has failed."""
 
     def place(self) -> tuple[int, int] | None:
-        """Offset (-1 under acks=0) and timestamp in Unix ms, once acknowledged."""
+        """Return the offset (-1 with acks=0) and the timestamp in Unix ms, or None until acknowledged."""
 
 @final
 class PendingBatch:
-    """A batch that the accumulator gave out. It has to go back by `acknowledge`, `fail`, `retry` or `split`."""
+    """A batch drained from the accumulator. It must be settled by `acknowledge`, `fail`, `retry` or `split`."""
 
     @property
     def topic(self) -> str: ...
@@ -54,17 +63,17 @@ class PendingBatch:
     def leader_id(self) -> int: ...
     @property
     def attempts(self) -> int:
-        """How often it was given out, with this time."""
+        """The number of times that the batch was drained, including this one."""
 
     @property
     def record_count(self) -> int: ...
     @property
     def size_bytes(self) -> int:
-        """Not compressed."""
+        """The uncompressed size."""
 
 @final
 class RecordAccumulator:
-    """A producer's records that wait, as batches of their partitions. Safe to use from any thread."""
+    """A producer's buffered records, in batches by partition. Thread-safe."""
 
     def __new__(
         cls,
@@ -80,15 +89,19 @@ class RecordAccumulator:
         on_earlier: Callable[[], object],
         wait: Callable[[Delivery], Any],
     ) -> RecordAccumulator:
-        """Args:
-            seed: Chooses the partitions of records without a key.
-            on_earlier: Called when there is something to send before `next_ready_in_ms` said.
-            wait: What `Delivery.wait` returns.
-        Raises: ValueError (codec).
+        """Create an accumulator.
+
+        Args:
+            seed: The random seed for partitioning records without a key.
+            on_earlier: Called when a batch becomes ready earlier than `next_ready_in_ms` reported.
+            wait: The implementation of `Delivery.wait`.
+
+        Raises:
+            ValueError: The compression codec is unknown.
         """
 
     def set_leaders(self, topic: str, leader_ids: Sequence[int]) -> None:
-        """Take metadata in: the leader of each partition, -1 for none. No partitions: the topic is gone."""
+        """Set the leader of each partition, -1 for none. An empty list means that the topic no longer exists."""
 
     def append(
         self,
@@ -100,37 +113,37 @@ class RecordAccumulator:
         timestamp_ms: int | None,
         /,
     ) -> Delivery | Refusal:
-        """Take a record, or say what has to be seen to before. Raises: TypeError."""
+        """Append a record, or return why it cannot be accepted. Raise `TypeError` for invalid arguments."""
 
     def append_many(
         self, topic: str | None, records: Iterator[object], first: Sequence[object]
     ) -> tuple[list[Delivery], tuple[Refusal, object] | None]:
-        """Take records until they end, or one is refused; `first` holds the one that was refused before.
+        """Append records until the iterator ends or one is rejected. `first` holds a previously rejected record.
 
-        Returns a delivery for the records of each batch, and why which record was refused. Raises: TypeError, and
-        whatever the iterator raises.
+        Returns one delivery per batch, and the reason and the record if one was rejected. Raises `TypeError` for an
+        invalid record, and propagates the iterator's exceptions.
         """
 
     def on_checkpoint(self) -> None:
-        """Other tasks had their turn."""
+        """Record that the caller has yielded to other tasks."""
 
     def drain(self, flush: bool) -> list[PendingBatch]:
-        """Take out what is ready, at most one batch a partition until that is settled. `flush`: lingering is over."""
+        """Remove the ready batches, keeping at most one unsettled per partition. `flush` ignores the linger time."""
 
     def identify(self, producer_id: int, producer_epoch: int) -> None:
-        """Number records from 0 on as this producer (KIP-98). With -1, batches get no numbers."""
+        """Set the producer id and epoch, and restart sequence numbers at 0 (KIP-98). -1 disables them."""
 
     def build(self, pending: PendingBatch, transactional: bool) -> bytes:
-        """The batch as a produce request carries it. It gets its numbers the first time, and keeps them.
+        """Encode a batch for a Produce request. The first call assigns its sequence numbers, which it then keeps.
 
-        Compresses without the GIL. Raises: ValueError (the level).
+        Compression releases the GIL. Raises `ValueError` if the compression level is invalid.
         """
 
     def unnumber(self, pending: PendingBatch, *, is_refused: bool) -> bool:
-        """Take a batch's numbers away; False: it had none. The next batch gets those of one that `is_refused`."""
+        """Clear a batch's sequence numbers; return False if it had none. If `is_refused`, they are reused."""
 
     def lend(self, node_id: int, socket: int, prefix: bytes) -> None:
-        """Let `append` write small batches that are due to a descriptor, one at a time. Keep it open until `reclaim`.
+        """Let `append` write small ready batches directly to a socket, one at a time. Keep it open until `reclaim`.
 
         Args:
             prefix: The header of a Produce request (versions 9 to 12), and its fields before the topics.
@@ -139,44 +152,45 @@ class RecordAccumulator:
     def acknowledge_lent(self, socket: int, frame: bytes) -> float | None:
         """Acknowledge the batch that `append` wrote, if `frame` is its whole response and reports no error.
 
-        Returns the seconds since the write; the loan goes on with the next correlation id. None: nothing has changed.
+        Returns the seconds since the write, and direct writes continue with the next correlation id. Otherwise returns
+        None and changes nothing.
         """
 
     def reclaim(self, socket: int) -> tuple[PendingBatch, float, bytes] | None:
-        """End a loan. Returns the batch under way, the seconds since its write, and the bytes still to be written."""
+        """End direct writes. Return the batch in flight, the seconds since its write, and the unwritten bytes."""
 
     def expire(self) -> list[PendingBatch]:
-        """Take out what waited longer than the delivery timeout. It may only `fail`."""
+        """Remove the batches that have exceeded the delivery timeout. They must be passed to `fail`."""
 
     def clear(self) -> list[PendingBatch]:
-        """Take out everything that waits. It may only `fail`."""
+        """Remove all buffered batches. They must be passed to `fail`."""
 
     def next_ready_in_ms(self, flush: bool) -> int | None:
-        """When `drain` or `expire` may have something; None: nothing waits."""
+        """Return the time until `drain` or `expire` may return a batch, or None if nothing is buffered."""
 
     def without_leader(self) -> list[str]:
-        """Topics with batches that cannot be sent."""
+        """Return the topics that have batches for leaderless partitions."""
 
     def acknowledge(self, batch: PendingBatch, base_offset: int, log_append_time_ms: int) -> None:
-        """The broker has written the batch; -1 for what it did not say."""
+        """Complete a batch that the broker has written. Pass -1 for values that the broker did not return."""
 
     def fail(self, batch: PendingBatch, error: BaseException) -> None:
-        """Give the batch up."""
+        """Fail the batch permanently."""
 
     def retry(self, batch: PendingBatch, backoff_ms: int) -> bool:
-        """Send it again, before all others of its partition. False: its time is over, it may only `fail`."""
+        """Requeue a batch at the front of its partition. If it has expired, return False: it must then `fail`."""
 
     def split(self, batch: PendingBatch) -> None:
-        """Send it as two halves. It must have two records or more."""
+        """Requeue a batch as two halves. It must have at least two records."""
 
     def take_unheard(self) -> tuple[BaseException, int] | None:
-        """The first error of records whose deliveries nobody waited for, and how many were lost; once."""
+        """Return and clear the first error of deliveries that were never awaited, with the number of lost records."""
 
     def mark(self) -> int:
-        """For `is_settled`: all records that were taken until now."""
+        """Return a mark for `is_settled` that covers all records appended so far."""
 
     def is_settled(self, mark: int) -> bool:
-        """Whether those records were acknowledged or given up."""
+        """Return whether all records up to the mark were acknowledged or have failed."""
 
     @property
     def buffered_bytes(self) -> int: ...

@@ -1,4 +1,4 @@
-"""The part of `ottla._native` that the metadata quorum is made of. There is no such module at run time."""
+"""The part of `ottla._native` that implements the metadata quorum. This module does not exist at run time."""
 
 from collections.abc import Sequence
 from typing import final
@@ -7,43 +7,47 @@ from ottla._native._simulation import SimulatedDisk
 from ottla._native._types import QuorumEvent
 
 class QuorumNotLeaderError(Exception):
-    """Only the active leader of the quorum takes proposals."""
+    """A proposal was made on a node that is not the quorum's active leader."""
 
 class QuorumDamagedError(Exception):
-    """Synced data of the quorum's log is missing or changed; the text names file and byte. The node must not start."""
+    """Synced data in the quorum's log is missing or corrupt, at the reported file and byte. The node must not start."""
 
 class QuorumNoSpaceError(Exception):
-    """The disk has no room: run the same job again later."""
+    """The disk is full. Run the same job again later."""
 
 class QuorumFailedError(Exception):
-    """The quorum failed earlier and does nothing until it is opened again."""
+    """The quorum failed earlier and is unusable until it is reopened."""
 
 @final
 class QuorumJob:
-    """What `QuorumLog.run` must make durable."""
+    """Writes that `QuorumLog.run` must make durable."""
 
 @final
 class QuorumJobDone:
-    """What a job brings back, for `Quorum.on_persisted`, once."""
+    """The result of a job. Pass it to `Quorum.on_persisted` exactly once."""
 
 @final
 class QuorumLog:
     """The writer of one quorum's log directory."""
 
     def run(self, job: QuorumJob) -> QuorumJobDone:
-        """Carry out one job; when this returns, all of it is durable. SLOW. One at a time, in order.
+        """Run one job and return once it is durable. Run jobs one at a time, in order. Blocking.
 
-        Raises: QuorumNoSpaceError (run the same job again); OSError, QuorumFailedError (open the quorum again).
+        Raises:
+            QuorumNoSpaceError: Run the same job again.
+            OSError: Reopen the quorum.
+            QuorumFailedError: Reopen the quorum.
         """
 
     def close(self) -> None:
-        """Sync what a clean stop leaves. SLOW. Raises: OSError, QuorumFailedError."""
+        """Sync the log for a clean shutdown. May raise `OSError` or `QuorumFailedError`. Blocking."""
 
 @final
 class Quorum:
-    """One voter of the metadata quorum: raft over a log in Kafka's format, without clock, tasks or writes.
+    """One voter of the metadata quorum: Raft over a log in Kafka's format, without a clock, tasks or disk writes.
 
-    For one thread, the event loop's. After any call, `take_work` until it brings nothing.
+    Use it only from the event loop's thread. After any call, call `take_work` until it returns nothing. After a
+    failure, the methods that drive the quorum raise `QuorumFailedError`.
     """
 
     @staticmethod
@@ -61,79 +65,87 @@ class Quorum:
         wall_ms: int,
         disk: SimulatedDisk | None = None,
     ) -> tuple[Quorum, QuorumLog, tuple[int, list[str], int]]:
-        """Open or create a log directory (`__cluster_metadata-0`), recover it and start. SLOW.
+        """Open or create a log directory (`__cluster_metadata-0`), recover it and start the voter. Blocking.
 
-        `voters` hold until the log names some. With an all-zero `directory_id` they are fixed.
-        A lone voter campaigns at once. The last item reports (bytes of a torn tail cut off, damaged snapshots that were
-        not needed, batches read).
-        Raises: QuorumDamagedError, ValueError (configuration), OSError, QuorumNoSpaceError.
+        `voters` apply until the log contains a voter set. With an all-zero `directory_id`, they are static. A sole
+        voter starts an election at once.
+
+        Returns:
+            The voter, its log writer, and a recovery report: (bytes truncated from a torn tail, corrupt snapshots that
+            were not needed, batches read).
+
+        Raises:
+            QuorumDamagedError: Synced data is missing or corrupt.
+            QuorumNoSpaceError: The disk is full.
+            ValueError: The configuration is invalid.
+            OSError: The disk failed.
         """
 
     def tick(self, wall_ms: int) -> None:
-        """One tick of the logical clock. QUICK. Raises: QuorumFailedError."""
+        """Advance the logical clock by one tick. Non-blocking."""
 
     def step(self, message: bytes, wall_ms: int) -> None:
-        """Take in a message of another voter. QUICK, but for a snapshot.
+        """Process a message from another voter. Non-blocking, except for a snapshot.
 
-        Raises: ValueError (malformed: close the connection), QuorumFailedError.
+        Raises:
+            ValueError: The message is malformed. Close the connection.
         """
 
     def propose(self, records: Sequence[bytes], wall_ms: int) -> tuple[int, int, int]:
-        """Propose one batch, committed whole or not at all; returns (base_offset, last_offset, epoch). QUICK.
+        """Propose one atomic batch, and return (base_offset, last_offset, epoch). Non-blocking.
 
-        Raises: QuorumNotLeaderError; ValueError (no records, or more than a batch of 8 MiB holds); QuorumFailedError.
+        Raises:
+            QuorumNotLeaderError: This node is not the active leader.
+            ValueError: There are no records, or they exceed the batch limit of 8 MiB.
         """
 
     def voters(self) -> list[tuple[int, bytes, list[tuple[str, str, int]]]]:
-        """The latest voters as (node id, directory id or zeros, [(listener, host, port)]). QUICK."""
+        """Return the latest voters as (node id, directory id or zeros, [(listener, host, port)]). Non-blocking."""
 
     def set_peer(self, node_id: int, directory_id: bytes | None) -> None:
-        """Another controller connected with this directory, or (None) disconnected. QUICK."""
+        """Record that another controller connected with this directory id, or disconnected (None). Non-blocking."""
 
     def propose_voters(
         self, voters: Sequence[tuple[int, bytes, list[tuple[str, str, int]]]], wall_ms: int
     ) -> tuple[int, int]:
-        """Propose a VotersRecord; returns (offset, epoch). QUICK.
+        """Propose a VotersRecord, and return (offset, epoch). Non-blocking.
 
-        Raises: QuorumNotLeaderError; ValueError (more than one voter changes, or the last change is not committed).
+        Raises:
+            QuorumNotLeaderError: This node is not the active leader.
+            ValueError: More than one voter changes, or the previous change is not committed.
         """
 
     def force_sole_voter(self) -> None:
-        """Disaster recovery: campaign as the only voter, whatever the log says. QUICK."""
+        """For disaster recovery: start an election as the only voter, ignoring the log's voter set. Non-blocking."""
 
     def create_snapshot(self, end_offset: int, last_contained_log_timestamp_ms: int, records: Sequence[bytes]) -> bool:
-        """Ask for a snapshot of everything below `end_offset`; False: one is still being written. QUICK.
+        """Request a snapshot of all records below `end_offset`; False if one is still being written. Non-blocking.
 
-        Raises: ValueError (no delivered batch ends there, or a snapshot as new exists), QuorumFailedError.
+        Raises:
+            ValueError: No delivered batch ends there, or an equally recent snapshot exists.
         """
 
     def take_work(self) -> tuple[list[tuple[int, bytes]], list[QuorumEvent], QuorumJob | None]:
-        """Return (messages as (voter, bytes), events in order, the next job unless one is being run). QUICK.
-
-        Raises: QuorumFailedError.
-        """
+        """Return (messages as (voter, bytes), events in order, the next job unless one is running). Non-blocking."""
 
     def on_persisted(self, done: QuorumJobDone) -> None:
-        """The job handed out last is durable. QUICK. Raises: RuntimeError (told twice), QuorumFailedError."""
+        """Report that the last job is durable. Reporting it twice raises `RuntimeError`. Non-blocking."""
 
     def on_unreachable(self, voter: int, was_snapshot: bool) -> None:
-        """A message could not be delivered. QUICK. Raises: QuorumFailedError."""
+        """Report that a message could not be delivered. Non-blocking."""
 
     def forget_leader(self, voter: int) -> bool:
-        """The connection to a voter ended: if it led, defend it against candidates no more. Returns whether it did.
+        """Report a lost connection to a voter, and return whether it was the leader. Non-blocking.
 
-        It is believed again with its next message. QUICK. Raises: QuorumFailedError.
+        If it was, this node stops rejecting candidates on its behalf, until the leader's next message arrives.
         """
 
     def campaign(self) -> None:
-        """Ask for votes now, unless a leader is known: voters that hear one refuse. QUICK.
-
-        Raises: QuorumFailedError.
-        """
+        """Request votes now, unless a leader is known. Voters that still hear from a leader reject it. Non-blocking."""
 
     def status(self) -> tuple[int, int, bool, int, int, int, list[tuple[int, int]]]:
-        """Return (leader_id, epoch, is_active, high_watermark, log_end_offset, snapshot_end_offset, voters). QUICK.
+        """Return (leader_id, epoch, is_active, high_watermark, log_end_offset, snapshot_end_offset, voters).
 
-        `leader_id` is -1 if unknown; `voters` are (node_id, log_end_offset as acknowledged, -1 where unknown).
-        Connected observers follow the voters in that list.
+        `leader_id` is -1 if unknown. `voters` has (node_id, acknowledged log_end_offset or -1 if unknown) for each
+        voter, followed by the connected observers. Non-blocking.
         """

@@ -23,21 +23,26 @@ def build_batch(
     base_offset: int = 0,
     leader_epoch: int = -1,
 ) -> bytes:
-    """Build one record batch (format v2) with the records at successive offsets. QUICK for small batches.
+    """Build one record batch (format v2) with the records at consecutive offsets. Non-blocking for small batches.
 
-    `compression` is none, gzip, snappy, lz4 or zstd; `level` is the codec's own (None: Kafka's default). Header keys
-    that are not UTF-8 are written with surrogateescape. Raises: ValueError (codec or level), TypeError, OverflowError.
+    `compression` is none, gzip, snappy, lz4 or zstd. `level` is specific to the codec (None: Kafka's default). Header
+    keys that are not valid UTF-8 are written with surrogateescape.
+
+    Raises:
+        ValueError: The codec or level is invalid.
+        TypeError: A record has the wrong type.
+        OverflowError: A number is out of range.
     """
 
 @final
 class RecordBatch:
-    """One batch as `decode_batches` found it. Timestamps are Unix milliseconds; -1: none."""
+    """A batch decoded by `decode_batches`. Timestamps are Unix milliseconds, or -1 for none."""
 
     @property
     def base_offset(self) -> int: ...
     @property
     def last_offset(self) -> int:
-        """Of the batch as it was built; compaction may have removed records at its end."""
+        """The batch's original last offset. Compaction may have removed records at its end."""
 
     @property
     def partition_leader_epoch(self) -> int: ...
@@ -53,7 +58,7 @@ class RecordBatch:
     def transactional(self) -> bool: ...
     @property
     def control(self) -> bool:
-        """The records are control records: transaction markers or the quorum's own."""
+        """Whether it holds control records: transaction markers or the quorum's control records."""
 
     @property
     def delete_horizon_ms(self) -> int | None:
@@ -65,7 +70,7 @@ class RecordBatch:
     def max_timestamp(self) -> int: ...
     @property
     def producer_id(self) -> int:
-        """-1: the producer was not idempotent."""
+        """The producer id, or -1 if the producer was not idempotent."""
 
     @property
     def producer_epoch(self) -> int: ...
@@ -77,24 +82,25 @@ class RecordBatch:
     def records(self) -> list[Record]: ...
 
 def decode_batches(data: bytes, *, check_crc: bool = True, expansion_limit_bytes: int = 104857600) -> list[RecordBatch]:
-    """Decode all whole batches of `data`; a cut last one, as fetches bring it, is passed over. QUICK for small data.
+    """Decode all complete batches, ignoring a truncated last one as in fetches. Non-blocking for small data.
 
-    Each message of format v0 or v1 is a batch, with all that it holds if it is compressed.
+    Each message in format v0 or v1 counts as a batch, together with its inner messages if it is compressed.
 
-    Raises: ValueError (a bad CRC, a corrupt batch, or one that expands beyond the limit; names the batch's offset).
+    Raises:
+        ValueError: A batch has a bad CRC, is corrupt, or expands beyond the limit. The message has its offset.
     """
 
 def find_batch(path: Path, start: int, base_offset: int) -> int | None:
-    """Where in a file, at or behind `start`, the next whole batch with a good checksum begins. SLOW.
+    """Return the file position of the next complete batch with a valid checksum, from `start` on. Blocking.
 
-    None: there is none whose offset fits a segment that begins at `base_offset`. Raises: OSError.
+    Returns None if there is no such batch whose offset fits a segment starting at `base_offset`. May raise `OSError`.
     """
 
 @final
 class ConsumerRecord(Generic[_K_co, _V_co]):
-    """One record as it was read: its batch and an index. The fields are made anew each time they are read.
+    """A consumed record, stored as a reference into its batch. Each access to a field creates a new object.
 
-    A record keeps its whole batch in memory: keep fields, not records, of what shall stay for long.
+    A record keeps its whole batch in memory. To retain data for a long time, store its fields instead of the record.
     """
 
     def __new__(
@@ -113,40 +119,47 @@ class ConsumerRecord(Generic[_K_co, _V_co]):
     @classmethod
     def __class_getitem__(cls, key: Any) -> Any: ...
     def decoded(self, key: object, value: object) -> ConsumerRecord[Any, Any]:
-        """The same record with the key and the value that deserializers returned."""
+        """Return a copy of the record with a deserialized key and value."""
 
     @property
-    def topic(self) -> str: ...
+    def topic(self) -> str:
+        """The topic's name."""
     @property
-    def partition(self) -> int: ...
+    def partition(self) -> int:
+        """The partition's index."""
     @property
-    def offset(self) -> int: ...
+    def offset(self) -> int:
+        """The record's offset in its partition."""
     @property
     def timestamp_ms(self) -> int:
-        """Unix milliseconds."""
+        """The record's timestamp, in milliseconds since the Unix epoch."""
 
     @property
-    def key(self) -> _K_co | None: ...
+    def key(self) -> _K_co | None:
+        """The key after any deserializer, or None for a null key."""
     @property
-    def value(self) -> _V_co | None: ...
+    def value(self) -> _V_co | None:
+        """The value after any deserializer, or None for a tombstone."""
     @property
     def raw_key(self) -> bytes | None:
-        """The key before any deserializer."""
+        """The key's bytes, before deserialization."""
 
     @property
-    def raw_value(self) -> bytes | None: ...
+    def raw_value(self) -> bytes | None:
+        """The value's bytes, before deserialization."""
     @property
-    def headers(self) -> tuple[tuple[str, bytes | None], ...]: ...
+    def headers(self) -> tuple[tuple[str, bytes | None], ...]:
+        """The headers as (name, value) pairs, in order. Names may repeat."""
     @property
     def leader_epoch(self) -> int:
-        """Epoch of the leader that appended it; -1: not known."""
+        """The epoch of the leader that appended the record, or -1 if unknown."""
 
     def __hash__(self) -> int: ...
     def __getnewargs_ex__(self) -> tuple[tuple[()], dict[str, object]]: ...
 
 @final
 class RecordSlice:
-    """Records of one topic without a Python object each. Arrow libraries take it as a record batch."""
+    """Records of one topic, without a Python object per record. Arrow libraries accept it as a record batch."""
 
     def __new__(cls, parts: Sequence[RecordSlice | ConsumerRecord[Any, Any]]) -> RecordSlice:
         """Join slices and single records without copying their bytes."""
@@ -154,64 +167,69 @@ class RecordSlice:
     def __len__(self) -> int: ...
     @property
     def topic(self) -> str:
-        """Empty if there are no records."""
+        """The topic's name, or an empty string if there are no records."""
 
-    def records(self) -> list[ConsumerRecord]: ...
+    def records(self) -> list[ConsumerRecord]:
+        """Return the records as Python objects."""
     def split(self, *, offset: int | None = None, timestamp_ms: int | None = None) -> tuple[RecordSlice, RecordSlice]:
-        """Cut in front of the first record that reaches the offset or the time."""
+        """Split the slice before the first record that reaches `offset` or `timestamp_ms` (Unix ms)."""
 
     def json_lines(self) -> bytes:
-        """The values, one a line; `{}` stands for null."""
+        """Return the values, one per line, with `{}` for a null value."""
 
     def __arrow_c_array__(self, requested_schema: object = None) -> tuple[object, object]:
-        """Capsules of schema and columns: key, value, offset, timestamp, partition, headers.
+        """Export the columns key, value, offset, timestamp, partition and headers as Arrow PyCapsules.
 
-        Raises: ValueError (a column has more than 2 GiB).
+        Raises:
+            ValueError: A column exceeds 2 GiB.
         """
 
 @final
 class FetchedRecords:
-    """What a Fetch response brought of one partition, from an offset on, without aborted transactions."""
+    """One partition's records from a Fetch response, from the fetch offset on, without aborted transactions."""
 
     def __new__(
         cls, topic: str, partition: int, data: bytes, fetch_offset: int, aborted: Sequence[tuple[int, int]]
     ) -> FetchedRecords:
-        """Decompress and check, without the GIL if that takes long.
+        """Decompress and validate the batches, releasing the GIL if that takes long.
 
-        `aborted` are (producer id, first offset) in the order of offsets.
+        `aborted` has (producer id, first offset) pairs, ordered by offset.
         """
 
     @property
     def next_offset(self) -> int:
-        """Where to fetch next."""
+        """The offset to fetch next."""
 
     @property
     def error(self) -> str | None:
-        """What is wrong with the batch at `next_offset`, if that is damaged."""
+        """The error of the batch at `next_offset`, if that batch is corrupt."""
 
     def take(self, records_max: int) -> list[ConsumerRecord]:
-        """The next records. QUICK for some thousand."""
+        """Remove and return the next records. Non-blocking for a few thousand."""
 
     def take_slice(self, records_max: int) -> RecordSlice:
-        """The next records, without an object each."""
+        """Like `take`, without a Python object per record."""
 
     @property
     def is_empty(self) -> bool:
-        """Whether all were taken."""
+        """Whether all records were taken."""
 
     @property
     def position(self) -> int:
-        """The offset behind the last record that was taken."""
+        """The offset after the last record taken."""
 
     @property
     def leader_epoch(self) -> int:
-        """Of the last record that was taken; -1: none was."""
+        """The leader epoch of the last record taken, or -1 if there is none."""
 
 def crc32c(data: bytes) -> int:
-    """The CRC-32C (Castagnoli) checksum, unsigned, as in record batches and producer snapshots. Non-blocking."""
+    """Return the unsigned CRC-32C (Castagnoli) checksum, as in record batches and producer snapshots. Non-blocking."""
 
 def murmur2(key: bytes) -> int:
-    """Kafka's hash of a key, signed: the default partitioner takes `(murmur2(key) & 0x7FFFFFFF) % count`. QUICK."""
+    """Return Kafka's signed hash of a key. Non-blocking.
+
+    The default partitioner uses `(murmur2(key) & 0x7FFFFFFF) % count`.
+    """
 
 @final
 class SourceRecord:
@@ -233,10 +251,10 @@ class SourceRecord:
     def headers(self) -> tuple[tuple[str, bytes | None], ...]: ...
 
 def source_records(records: list[ConsumerRecord]) -> list[list[SourceRecord]]:
-    """QUICK. The same records in the same order, cut into runs of one partition each."""
+    """Convert records in order, grouped into consecutive runs of one partition each. Non-blocking."""
 
 def murmur3_128(data: bytes) -> bytes:
-    """QUICK. The 16 bytes by which Kafka Streams' foreign-key joins know a value."""
+    """Return the 16-byte hash that identifies a value in Kafka Streams' foreign-key joins. Non-blocking."""
 
 def xxhash(data: bytes, algorithm: Literal["xxh64", "xxh3_64"]) -> int:
     """Return the unsigned 64-bit xxHash of `data`, with seed 0. Non-blocking."""

@@ -1,4 +1,4 @@
-"""The part of `ottla._native.DataPlane` that knows of other brokers."""
+"""The replication methods of `ottla._native.DataPlane`."""
 
 from collections.abc import Mapping, Sequence
 from typing import final
@@ -6,10 +6,13 @@ from typing import final
 from ottla._native._tls import TlsSession
 
 class ReplicatedPlane:
-    """Which partitions this broker leads, whom it follows for the others, and who is in sync. Made as `DataPlane`."""
+    """The base class of `DataPlane` that tracks leaders, followers and in-sync replicas. Not instantiated directly."""
 
     def set_leadership(self, topic: str, partition: int, leader_epoch: int, now_ms: int, wall_ms: int) -> None:
-        """Lead a partition in a new epoch; fetches that wait are answered. QUICK. Raises: KeyError, KafkaError."""
+        """Lead a partition in a new epoch, and complete its waiting fetches. Non-blocking.
+
+        May raise `KeyError` or `KafkaError`.
+        """
 
     def lead(
         self,
@@ -23,17 +26,21 @@ class ReplicatedPlane:
         now_ms: int,
         wall_ms: int,
     ) -> None:
-        """Lead a partition, by the controller's word. QUICK.
+        """Become the leader of a partition, as decided by the controller. Non-blocking.
 
-        With the same leader epoch and a higher partition epoch it only says who is a replica and who is in sync. What
-        is older than what the partition knows, or the same, changes nothing.
+        With the same leader epoch and a higher partition epoch, this only updates the replicas and the ISR. Epochs that
+        are not newer than the partition's change nothing.
 
-        Until all in sync have shown what they have, the high watermark stays where this broker knew it as a follower:
-        whoever builds state from the partition reads on as it rises.
+        Until all in-sync replicas have reported their offsets, the high watermark stays at the value that this broker
+        knew as a follower. Code that builds state from the partition must keep reading as it rises.
 
         Args:
-            replicas, isr: Broker ids, this one included.
-        Raises: KeyError, KafkaError (closed).
+            replicas: Broker ids, including this broker's.
+            isr: Broker ids, including this broker's.
+
+        Raises:
+            KeyError: The partition is not served.
+            KafkaError: The partition is closed.
         """
 
     def follow(
@@ -47,85 +54,95 @@ class ReplicatedPlane:
         now_ms: int,
         wall_ms: int,
     ) -> None:
-        """Follow another broker, by the controller's word. QUICK.
+        """Become a follower of another broker, as decided by the controller. Non-blocking.
 
-        When it returns, no write gets in any more, and whoever waited for one is answered NOT_LEADER_OR_FOLLOWER. A
-        thread of its own fetches from the leader, and first cuts what that does not have. What is older than what the
-        partition knows changes nothing.
+        On return, no more writes are accepted, and pending ones fail with NOT_LEADER_OR_FOLLOWER. A fetcher thread
+        truncates any records that the leader lacks, then replicates. Epochs older than the partition's change nothing.
 
         Args:
-            leader_id: -1: nobody leads.
-        Raises: KeyError, KafkaError (closed), OSError (no thread can be started).
+            leader_id: The leader, or -1 if there is none.
+
+        Raises:
+            KeyError: The partition is not served.
+            KafkaError: The partition is closed.
+            OSError: The fetcher thread cannot be started.
         """
 
     def set_peers(self, peers: Mapping[int, tuple[str, int, int]]) -> None:
-        """Name all brokers, this one included, as node id: (host, port, broker epoch). QUICK.
+        """Set all brokers, including this one, as node id: (host, port, broker epoch). Non-blocking.
 
-        Host and port are those of the inter-broker listener. The broker epoch is -1 for one that may not join an ISR
-        now: it is fenced, or shuts down.
+        Host and port are those of the inter-broker listener. The broker epoch is -1 for a broker that may not join an
+        ISR now, because it is fenced or shutting down.
         """
 
     def delegate_links(self) -> int:
-        """Leave connecting to leaders to Python, for TLS or SASL; call this before `follow`. QUICK.
+        """Delegate connecting to leaders to Python, for TLS or SASL. Call this before `follow`. Non-blocking.
 
-        Returns a descriptor that is readable when `take_link_requests` has something. Raises: OSError.
+        Returns a descriptor that is readable when `take_link_requests` has requests. May raise `OSError`.
         """
 
     def take_link_requests(self) -> list[tuple[int, str, int]]:
-        """The leaders to connect to, as (node id, host, port). Each needs one `give_link` or `refuse_link`. QUICK."""
+        """Return the leaders to connect to, as (node id, host, port). Non-blocking.
+
+        Each needs one call of `give_link` or `refuse_link`.
+        """
 
     def give_link(self, leader_id: int, fd: int, tls: TlsSession | None, lifetime_ms: int) -> None:
-        """Hand a socket and its TLS session to a leader's fetcher, after the handshake and the login. QUICK.
+        """Pass a socket and its TLS session to a leader's fetcher, after the handshake and login. Non-blocking.
 
-        The fetcher owns both from now on. It asks for another link after `lifetime_ms`; 0: never. Raises: OSError.
+        The fetcher takes ownership of both. It requests a new connection after `lifetime_ms` (0: never). May raise
+        `OSError`.
         """
 
     def refuse_link(self, leader_id: int, reason: str) -> None:
-        """Tell a fetcher that connecting failed. It asks again after a pause. QUICK."""
+        """Report a failed connection attempt to a fetcher, which retries after a backoff. Non-blocking."""
 
     def set_racks(self, racks: Mapping[int, str]) -> None:
-        """Have consumers that name a rack read from a replica in sync there (KIP-392). QUICK.
+        """Direct consumers that send a rack to an in-sync replica in that rack (KIP-392). Non-blocking.
 
-        `racks` are those of all brokers by node id; empty, as at the start: everybody reads from the leader.
+        `racks` has the rack of every broker, by node id. If it is empty (the default), consumers read from the leader.
         """
 
     def set_throttle(self, bytes_per_second: float, replicas: Sequence[tuple[bytes, int]], *, is_leader: bool) -> None:
-        """Limit what is sent or fetched for these (topic id, partition) while a replica is out of sync. QUICK."""
+        """Throttle replication of these (topic id, partition) pairs while a replica is out of sync. Non-blocking."""
 
     def replication_fileno(self) -> int:
-        """A descriptor that is readable when `take_isr_changes` has something; closed with the data plane. QUICK."""
+        """Return a descriptor that is readable when `take_isr_changes` has changes. Non-blocking.
+
+        It is closed with the data plane.
+        """
 
     def take_isr_changes(self) -> list[tuple[str, int, int, int, list[tuple[int, int]]]]:
-        """Changes of ISRs that the controller is to be asked for (AlterPartition), each once. QUICK.
+        """Return the new ISR changes to propose to the controller with AlterPartition. Non-blocking.
 
-        Returns (topic, partition, leader epoch, partition epoch, new ISR as (node id, broker epoch), -1 for unknown). A
-        partition has no second one before `lead` brings a higher partition epoch, or `refuse_isr_change` says that
-        nothing will come of it.
+        Each is (topic, partition, leader epoch, partition epoch, new ISR as (node id, broker epoch or -1 if unknown)).
+        A partition proposes no further change until `lead` sets a higher partition epoch or `refuse_isr_change` is
+        called.
         """
 
     def refuse_isr_change(self, topic: str, partition: int, partition_epoch: int) -> None:
-        """The controller surely did not apply a change that rests on this partition epoch. QUICK.
+        """Report that the controller definitely did not apply the change based on this partition epoch. Non-blocking.
 
-        That is what INELIGIBLE_REPLICA and OPERATION_NOT_ATTEMPTED say. After any other error an earlier try may have
-        been applied: new metadata will tell, and until then the leader must count on both ISRs.
+        INELIGIBLE_REPLICA and OPERATION_NOT_ATTEMPTED guarantee this. After any other error, an earlier attempt may
+        have been applied, so the leader must account for both ISRs until new metadata arrives.
         """
 
     def replicas(self, topic: str, partition: int) -> list[tuple[int, int, int, bool]]:
-        """The followers of a partition that is led here; elsewhere none. QUICK.
+        """Return the followers of a partition, or an empty list if this broker is not its leader. Non-blocking.
 
-        Returns (node id, log end offset or -1 before its first fetch, when it was last caught up in monotonic ms,
-        whether it is in the ISR). Raises: KeyError.
+        Each is (node id, log end offset or -1 before its first fetch, last caught-up time in monotonic ms, whether it
+        is in the ISR). Raises `KeyError` if the partition is not served.
         """
 
 @final
 class LogMove:
-    """A partition on its way to another log directory. The caller removes the future directory if it gives up."""
+    """A partition's move to another log directory. To abandon it, the caller removes the future directory."""
 
     def __new__(cls, plane: ReplicatedPlane, topic: str, partition: int, log_dir: int, future_name: str) -> LogMove:
-        """QUICK. Raises: KeyError, IndexError."""
+        """Start a move. Raise `KeyError` or `IndexError` for an unknown partition or directory. Non-blocking."""
 
     def copy(self, bytes_max: int) -> tuple[int, int]:
-        """Copy more; returns (bytes copied, size of the copy). SLOW. Raises: KafkaError, OSError."""
+        """Copy more, and return (bytes copied, size of the copy). May raise `KafkaError` or `OSError`. Blocking."""
 
     def finish(self, now_ms: int, wall_ms: int) -> None:
-        """Pause the partition, copy the rest and serve from the copy. SLOW. Raises: KafkaError, OSError."""
+        """Pause the partition, copy the rest and switch to the copy. May raise `KafkaError` or `OSError`. Blocking."""

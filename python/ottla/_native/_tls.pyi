@@ -1,11 +1,11 @@
-"""TLS in `ottla._native`, by rustls."""
+"""TLS in `ottla._native`, implemented with rustls."""
 
 from collections.abc import Sequence
 from typing import final
 
 @final
 class TlsSettings:
-    """A listener's key, certificates and rules. Connections keep the settings that they began with."""
+    """A listener's key, certificates and TLS options. A connection keeps the settings that it started with."""
 
     def __new__(
         cls,
@@ -17,19 +17,21 @@ class TlsSettings:
         protocols: Sequence[str],
         cipher_suites: Sequence[str],
     ) -> TlsSettings:
-        """Certificates are DER, the own one first, and the key PKCS#8. QUICK.
+        """Create settings from DER certificates (leaf first) and a PKCS#8 key. Non-blocking.
 
-        `client_auth` is that of ssl.client.auth: required, requested or none; `trusted` sign clients' certificates.
-        `protocols` and `cipher_suites` (none: all good ones) go by Java's names.
-        Raises: ValueError (the key is not the certificate's, or one of the values makes no sense).
+        `client_auth` is the value of ssl.client.auth: required, requested or none. `trusted` are the CAs of client
+        certificates. `protocols` and `cipher_suites` (empty: all secure ones) use Java's names.
+
+        Raises:
+            ValueError: The key does not match the certificate, or a value is invalid.
         """
 
     def accept(self) -> TlsSession:
-        """Begin the server's side of a connection. QUICK."""
+        """Start the server side of a connection. Non-blocking."""
 
 @final
 class TlsClientSettings:
-    """How this node speaks TLS when it connects to another."""
+    """The TLS settings for this node's connections to other nodes."""
 
     def __new__(
         cls,
@@ -41,23 +43,23 @@ class TlsClientSettings:
         protocols: Sequence[str],
         cipher_suites: Sequence[str],
     ) -> TlsClientSettings:
-        """As `TlsSettings`. With an empty key the node shows no certificate. QUICK. Raises: ValueError."""
+        """Like `TlsSettings`. With an empty key, no certificate is presented. May raise `ValueError`. Non-blocking."""
 
     def connect(self, host: str) -> TlsSession:
-        """Begin the client's side of a connection. QUICK. Raises: ValueError (no host name or address)."""
+        """Start the client side of a connection. Raise `ValueError` if `host` is invalid. Non-blocking."""
 
 @final
 class TlsSession:
     """One end of a TLS connection, without a socket. All methods raise OSError after `DataPlane.give_link`."""
 
     def is_handshaking(self) -> bool:
-        """Whether the handshake is still to be completed. QUICK."""
+        """Return whether the handshake is still in progress. Non-blocking."""
 
     def peer_certificate(self) -> bytes | None:
-        """The peer's own certificate, in DER. It is proof only once the handshake is complete. QUICK."""
+        """Return the peer's leaf certificate in DER. Trust it only once the handshake is complete. Non-blocking."""
 
     def encrypt(self, data: bytes) -> bytes:
-        """Return the bytes to send: pending handshake messages and alerts, then `data` encrypted. QUICK."""
+        """Return the bytes to send: pending handshake messages and alerts, then `data` encrypted. Non-blocking."""
 
     def decrypt(self, data: bytes) -> bytes:
-        """Process received bytes, and return the plain text in them. SLOW during the handshake. Raises: OSError."""
+        """Process received bytes and return their plaintext, or raise `OSError`. Blocking during the handshake."""

@@ -1,13 +1,13 @@
-"""Shapes of the tuples and dictionaries that `ottla._native` takes and gives. They exist for the type checker alone."""
+"""Types of the tuples and dictionaries that `ottla._native` accepts and returns. Only for the type checker."""
 
 from collections.abc import Sequence
 from typing import Literal, TypeAlias, TypedDict
 
 Request: TypeAlias = tuple[int, int, int, int, str | None, bytes]
-"""(request_id, api_key, api_version, correlation_id, client_id, body): a request that Python answers by `reply`.
+"""(request_id, api_key, api_version, correlation_id, client_id, body) of a request that Python handles with `reply`.
 
-`body` is everything behind the request header. At most one is outstanding a session: requests behind it are not even
-decoded before its reply, and it is handed out only after every earlier request of the connection was answered.
+`body` is everything after the request header. A session has at most one outstanding request. It is passed to Python
+only after all earlier requests of the connection got their responses, and later ones are not decoded until its reply.
 """
 
 Unverified: TypeAlias = tuple[int, int, int, str, int, int, list[tuple[str, int]]]
@@ -21,27 +21,27 @@ class LogDirInfo(TypedDict):
     directory_id: str
     cluster_id: str
     was_clean: bool
-    """Whether the last stop was clean, so that nothing had to be scanned."""
+    """Whether the last shutdown was clean, so that no recovery scan was needed."""
     had_failed_logs: bool
-    """Whether the last run left logs that had failed, or that it could not open: they may have lost records."""
+    """Whether the last run had logs that failed or could not be opened. They may have lost records."""
     tail_bytes: int
-    """Bytes of appends taken and not yet written."""
+    """Bytes that were accepted but not yet written."""
     is_full: bool
-    """Appends are refused for want of space."""
+    """Whether appends are rejected because the disk is full."""
     partitions: list[tuple[str, int]]
-    """What the directory held when it was opened."""
+    """The partitions that the directory contained when it was opened."""
 
 class ApiMetrics(TypedDict):
     """Counters of one API."""
 
     requests: int
     errors: int
-    """Partitions answered with an error, and requests refused as a whole."""
+    """Partitions that got an error, plus requests that were rejected as a whole."""
     request_bytes: int
     record_bytes: int
     latency_sum_us: int
     latency_counts: list[int]
-    """Answers by latency: one count for each of `latency_buckets_us` (upper bounds), one for what is above."""
+    """Responses by latency: one count per upper bound in `latency_buckets_us`, and one for the overflow."""
 
 class DataPlaneMetrics(TypedDict):
     """Counters of the data plane."""
@@ -49,12 +49,12 @@ class DataPlaneMetrics(TypedDict):
     produce: ApiMetrics
     fetch: ApiMetrics
     answered: dict[int, int]
-    """Requests that standing answers answered, by API key."""
+    """Requests served from cached responses, by API key."""
     fetches_parked: int
     stalls: int
     """Times that a connection had to wait because a log directory's tail was full."""
     refused_connections: int
-    """Connections that were ended from this side."""
+    """Connections that the broker closed."""
     sessions: int
     fetch_sessions: int
     fetch_session_partitions: int
@@ -62,7 +62,7 @@ class DataPlaneMetrics(TypedDict):
     latency_buckets_us: list[int]
 
 class CleanStats(TypedDict, total=False):
-    """What a round of compaction did; empty if the log was deleted or truncated meanwhile, or nothing was due."""
+    """Statistics of a compaction round. Empty if the log was deleted or truncated meanwhile, or nothing was due."""
 
     read_bytes: int
     written_bytes: int
@@ -80,21 +80,25 @@ ProducerTuple: TypeAlias = tuple[int, int, int, int, int, int]
 producer in a partition; -1: none."""
 
 QuorumSnapshotEvent: TypeAlias = tuple[Literal["snapshot"], int, int, int, list[bytes]]
-"""("snapshot", end_offset, epoch, last_contained_log_timestamp_ms, records): start over from these records; they stand
-for every record below end_offset."""
+"""("snapshot", end_offset, epoch, last_contained_log_timestamp_ms, records): rebuild the state from these records.
+
+They replace every record below end_offset.
+"""
 
 QuorumCommittedEvent: TypeAlias = tuple[Literal["committed"], int, int, int, int, list[bytes]]
 """("committed", base_offset, last_offset, epoch, timestamp_ms, records); no records in a control batch."""
 
 QuorumLeaderEvent: TypeAlias = tuple[Literal["leader"], int, int]
-"""("leader", leader_id, epoch): who leads has changed; -1: nobody is known to."""
+"""("leader", leader_id, epoch): the leader has changed; -1 if it is unknown."""
 
 QuorumClaimedEvent: TypeAlias = tuple[Literal["claimed"], int]
-"""("claimed", epoch): this node leads and every earlier batch was delivered; it may propose."""
+"""("claimed", epoch): this node is the leader and all earlier batches were delivered, so it may propose."""
 
 QuorumResignedEvent: TypeAlias = tuple[Literal["resigned"], int]
-"""("resigned", epoch): this node, which had claimed that epoch, leads no more; what of its proposals was not delivered
-may or may not be committed yet."""
+"""("resigned", epoch): this node no longer leads the epoch that it had claimed.
+
+Its undelivered proposals may or may not still be committed.
+"""
 
 QuorumEvent: TypeAlias = (
     tuple[Literal["voters"]]

@@ -1,11 +1,11 @@
-"""What can go wrong between bytes and messages."""
+"""Errors in encoding and decoding messages."""
 
 from __future__ import annotations
 
 
 class MalformedMessage(Exception):
-    """Bytes that are no message of the API and version they claim. The connection is to be closed."""
+    """Bytes that are not a valid message of their API and version. The connection must be closed."""
 
 
 class UnsupportedVersion(Exception):
-    """An API key or version that does not exist in Kafka 4.3."""
+    """An API key or version that does not exist in Kafka 4.4."""

@@ -1,8 +1,8 @@
 """Request and response headers.
 
 A request header is v1 (no tagged fields) or, for flexible versions, v2, which keeps the legacy encoding of the client
-id. A response header is v0 or, for flexible versions, v1, but always v0 for ApiVersions: its reader does not know yet
-what the broker speaks.
+id. A response header is v0 or, for flexible versions, v1. It is always v0 for ApiVersions, because the client does not
+yet know which versions the broker supports.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class ResponseFrame:
 
 @frozen
 class RequestFrame:
-    """A request as received, its body not decoded."""
+    """A received request, with its body still encoded."""
 
     api: ApiKey
     version: int
@@ -43,7 +43,10 @@ class RequestFrame:
 def decode_request_frame(frame: bytes) -> RequestFrame:
     """Split a request, given without the size prefix. Tagged fields of the header are skipped.
 
-    Raises: MalformedMessage, UnsupportedVersion, ValueError (an API that nobody knows).
+    Raises:
+        MalformedMessage: The header is invalid.
+        UnsupportedVersion: The version is unknown.
+        ValueError: The API key is unknown.
     """
     if len(frame) < _HEAD.size:
         raise MalformedMessage(f"a request of {len(frame)} bytes has no header")
@@ -73,16 +76,18 @@ def encode_response_frame(api: ApiKey, version: int, message: Any, *, correlatio
 
 @functools.cache
 def response_frame_encoder(api: ApiKey, version: int) -> Callable[[int, Any], bytes]:
-    """What `encode_response_frame` does, for one version of one API: a function of correlation id and message."""
+    """Return `encode_response_frame` for one API version, as a function of correlation id and message."""
     tags = b"\0" if api is not ApiKey.API_VERSIONS and is_flexible(api, version) else b""
     encode, pack = response_encoder(api, version), _CORRELATION_ID.pack
     return lambda correlation_id, message: encode(message, pack(correlation_id) + tags)
 
 
 def decode_response_frame(api: ApiKey, version: int, frame: bytes) -> ResponseFrame:
-    """Split a response, given without the size prefix. Tagged fields of the header are skipped.
+    """Decode a response, given without the size prefix. Tagged fields of the header are skipped.
 
-    Raises: MalformedMessage, UnsupportedVersion.
+    Raises:
+        MalformedMessage: The header or body is invalid.
+        UnsupportedVersion: The version is unknown.
     """
     if len(frame) < _CORRELATION_ID.size:
         raise MalformedMessage(f"{api.name} response of {len(frame)} bytes has no header")
@@ -107,7 +112,7 @@ def _uvarint(frame: bytes, position: int) -> tuple[int, int]:
 
 
 def skip_tags(frame: bytes, position: int) -> int:
-    """Return the position behind the tagged fields of a header. Raises: MalformedMessage."""
+    """Return the position after the tagged fields of a header, or raise `MalformedMessage`."""
     count, position = _uvarint(frame, position)
     for _ in range(count):
         _, position = _uvarint(frame, position)

@@ -1,7 +1,7 @@
-"""Versions of Kafka 4.4 that kio does not have yet, each as what it changes in the version before.
+"""Message versions of Kafka 4.4 that kio lacks, each defined as a change to the previous version.
 
-`ottla._protocol.generate` alone reads this. `tests/golden/messages` holds the outcome to the bytes of Kafka's own
-classes. An entry goes when kio has its version; the generator says so.
+Only `ottla._protocol.generate` reads this module. `tests/golden/messages` checks the result against the bytes of
+Kafka's own classes. Remove an entry once kio has that version; the generator reports when it does.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _ANNOTATIONS: Final[Mapping[str, Any]] = {
 
 
 def _field(kind: str, default: Any = MISSING) -> tuple[Any, dataclasses.Field[Any]]:
-    """A field of a primitive type, as kio declares it."""
+    """Return a field of a primitive type, declared as in kio."""
     made: dataclasses.Field[Any] = dataclasses.field(default=default, metadata={"kafka_type": kind.removesuffix("?")})
     return _ANNOTATIONS[kind], made
 
@@ -46,19 +46,19 @@ def _struct(cls: type, *, is_array: bool = False, is_nullable: bool = False) -> 
     return (annotation | None if is_nullable else annotation), dataclasses.field()
 
 
-def _made(name: str, fields: Fields) -> type:
+def _make_class(name: str, fields: Fields) -> type:
     made = dataclasses.make_dataclass(name, [(name, *field) for name, field in fields.items()], kw_only=True)
     made.__flexible__ = True  # type: ignore[attr-defined]
     return made
 
 
-def _after(**added: tuple[Any, dataclasses.Field[Any]]) -> Change:
-    """Fields behind all others."""
+def _append(**added: tuple[Any, dataclasses.Field[Any]]) -> Change:
+    """Return a change that appends fields."""
     return lambda fields: fields | added
 
 
-def _behind(place: str, **added: tuple[Any, dataclasses.Field[Any]]) -> Change:
-    """Fields behind the one of a name; they may have stood elsewhere."""
+def _insert_after(place: str, **added: tuple[Any, dataclasses.Field[Any]]) -> Change:
+    """Return a change that inserts or moves fields to just after the field `place`."""
 
     def change(fields: Fields) -> Fields:
         names = [name for name in fields if name not in added]
@@ -68,11 +68,11 @@ def _behind(place: str, **added: tuple[Any, dataclasses.Field[Any]]) -> Change:
     return change
 
 
-def _instead_of(place: str, **added: tuple[Any, dataclasses.Field[Any]]) -> Change:
-    """Fields in the place of one."""
+def _replace(place: str, **added: tuple[Any, dataclasses.Field[Any]]) -> Change:
+    """Return a change that replaces the field `place` with new fields."""
 
     def change(fields: Fields) -> Fields:
-        found = _behind(place, **added)(fields)
+        found = _insert_after(place, **added)(fields)
         del found[place]
         return found
 
@@ -83,7 +83,7 @@ def _texts() -> tuple[Any, dataclasses.Field[Any]]:
     return tuple[str, ...], dataclasses.field(metadata={"kafka_type": "string"})
 
 
-_NODE: Final = _made(
+_NODE: Final = _make_class(
     "TopologyDescriptionNode",
     {
         "name": _field("string"),
@@ -94,11 +94,13 @@ _NODE: Final = _made(
         "successors": _texts(),
     },
 )
-_SUBTOPOLOGY: Final = _made(
+_SUBTOPOLOGY: Final = _make_class(
     "TopologyDescriptionSubtopology", {"subtopology_id": _field("string"), "nodes": _struct(_NODE, is_array=True)}
 )
-_GLOBAL_STORE: Final = _made("TopologyDescriptionGlobalStore", {"source": _struct(_NODE), "processor": _struct(_NODE)})
-_TOPOLOGY: Final = _made(
+_GLOBAL_STORE: Final = _make_class(
+    "TopologyDescriptionGlobalStore", {"source": _struct(_NODE), "processor": _struct(_NODE)}
+)
+_TOPOLOGY: Final = _make_class(
     "TopologyDescription",
     {
         "subtopologies": _struct(_SUBTOPOLOGY, is_array=True),
@@ -107,10 +109,10 @@ _TOPOLOGY: Final = _made(
 )
 
 _NEW: Final[Mapping[tuple[ApiKey, int, Side], type]] = {
-    (ApiKey.UNREGISTER_CONTROLLER, 0, "request"): _made(
+    (ApiKey.UNREGISTER_CONTROLLER, 0, "request"): _make_class(
         "UnregisterControllerRequest", {"controller_id": _field("int32")}
     ),
-    (ApiKey.UNREGISTER_CONTROLLER, 0, "response"): _made(
+    (ApiKey.UNREGISTER_CONTROLLER, 0, "response"): _make_class(
         "UnregisterControllerResponse",
         {
             "throttle_time": _field("timedelta_i32"),
@@ -118,7 +120,7 @@ _NEW: Final[Mapping[tuple[ApiKey, int, Side], type]] = {
             "error_message": _field("string?"),
         },
     ),
-    (ApiKey.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE, 0, "request"): _made(
+    (ApiKey.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE, 0, "request"): _make_class(
         "StreamsGroupTopologyDescriptionUpdateRequest",
         {
             "group_id": _field("string"),
@@ -127,7 +129,7 @@ _NEW: Final[Mapping[tuple[ApiKey, int, Side], type]] = {
             "topology_description": _struct(_TOPOLOGY),
         },
     ),
-    (ApiKey.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE, 0, "response"): _made(
+    (ApiKey.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE, 0, "response"): _make_class(
         "StreamsGroupTopologyDescriptionUpdateResponse",
         {
             "throttle_time": _field("timedelta_i32"),
@@ -140,48 +142,48 @@ _NEW: Final[Mapping[tuple[ApiKey, int, Side], type]] = {
 
 _CHANGED: Final[Mapping[tuple[ApiKey, int, Side], Mapping[str, Change]]] = {
     (ApiKey.API_VERSIONS, 5, "request"): {
-        "ApiVersionsRequest": _after(cluster_id=_field("string?", None), node_id=_field("int32", -1))
+        "ApiVersionsRequest": _append(cluster_id=_field("string?", None), node_id=_field("int32", -1))
     },
     (ApiKey.API_VERSIONS, 5, "response"): {},
     (ApiKey.TXN_OFFSET_COMMIT, 6, "request"): {
-        "TxnOffsetCommitRequestTopic": _instead_of("name", topic_id=_field("uuid"))
+        "TxnOffsetCommitRequestTopic": _replace("name", topic_id=_field("uuid"))
     },
     (ApiKey.TXN_OFFSET_COMMIT, 6, "response"): {
-        "TxnOffsetCommitResponseTopic": _instead_of("name", topic_id=_field("uuid"))
+        "TxnOffsetCommitResponseTopic": _replace("name", topic_id=_field("uuid"))
     },
     (ApiKey.DELETE_GROUPS, 3, "request"): {},
-    (ApiKey.DELETE_GROUPS, 3, "response"): {"DeletableGroupResult": _after(error_message=_field("string?", None))},
+    (ApiKey.DELETE_GROUPS, 3, "response"): {"DeletableGroupResult": _append(error_message=_field("string?", None))},
     (ApiKey.STREAMS_GROUP_HEARTBEAT, 1, "request"): {},
     (ApiKey.STREAMS_GROUP_HEARTBEAT, 1, "response"): {
-        "StreamsGroupHeartbeatResponse": lambda fields: _behind(
+        "StreamsGroupHeartbeatResponse": lambda fields: _insert_after(
             "warmup_tasks", topology_description_required=_field("bool")
         )(
-            # Another place and another width.
-            _behind("task_offset_interval", acceptable_recovery_lag=_field("int64"))(fields)
+            # This field moved and has a wider type.
+            _insert_after("task_offset_interval", acceptable_recovery_lag=_field("int64"))(fields)
         )
     },
     (ApiKey.STREAMS_GROUP_DESCRIBE, 1, "request"): {
-        "StreamsGroupDescribeRequest": _after(include_topology_description=_field("bool"))
+        "StreamsGroupDescribeRequest": _append(include_topology_description=_field("bool"))
     },
     (ApiKey.STREAMS_GROUP_DESCRIBE, 1, "response"): {
-        "DescribedGroup": _after(
+        "DescribedGroup": _append(
             topology_description=_struct(_TOPOLOGY, is_nullable=True),
             topology_description_status=_field("int8", 0),
             assignor_name=_field("string?", None),
         )
     },
 }
-"""By message, what becomes of its classes; the others stay."""
+"""The changes to each message's classes. Unlisted classes are unchanged."""
 
-OWN_TAGS_FROM: Final = 20_000
-"""Ottla's own tagged fields (KIP-482) start far above Kafka's. Other brokers skip them."""
-
-
-def _own(number: int, annotation: Any, default: Any, **metadata: str) -> tuple[Any, dataclasses.Field[Any]]:
-    return annotation, dataclasses.field(default=default, metadata={"tag": OWN_TAGS_FROM + number, **metadata})
+CUSTOM_TAGS_FROM: Final = 20_000
+"""The first tag of Ottla's custom tagged fields (KIP-482), far above Kafka's. Other brokers skip them."""
 
 
-_MEMBER_EVENT: Final = _made(
+def _custom_field(number: int, annotation: Any, default: Any, **metadata: str) -> tuple[Any, dataclasses.Field[Any]]:
+    return annotation, dataclasses.field(default=default, metadata={"tag": CUSTOM_TAGS_FROM + number, **metadata})
+
+
+_MEMBER_EVENT: Final = _make_class(
     "MemberEvent",
     {
         "time_ms": _field("int64"),
@@ -195,29 +197,29 @@ _MEMBER_EVENT: Final = _made(
 )
 _EXTENDED: Final[Mapping[tuple[ApiKey, int, Side], Mapping[str, Change]]] = {
     (ApiKey.DESCRIBE_GROUPS, 6, "request"): {
-        "DescribeGroupsRequest": _after(include_member_events=_own(0, bool, False, kafka_type="bool"))
+        "DescribeGroupsRequest": _append(include_member_events=_custom_field(0, bool, False, kafka_type="bool"))
     },
     (ApiKey.DESCRIBE_GROUPS, 6, "response"): {
-        "DescribedGroup": _after(
-            has_member_events=_own(0, bool, False, kafka_type="bool"),
-            member_events=_own(1, _struct(_MEMBER_EVENT, is_array=True)[0], ()),
+        "DescribedGroup": _append(
+            has_member_events=_custom_field(0, bool, False, kafka_type="bool"),
+            member_events=_custom_field(1, _struct(_MEMBER_EVENT, is_array=True)[0], ()),
         )
     },
 }
-"""Ottla's own fields, which are on the wire only if a client asks for them (docs/decisions/member-events.md)."""
+"""Ottla's custom fields, which are sent only if a client requests them (docs/decisions/member-events.md)."""
 
 
 def extended_class(api: ApiKey, version: int, side: Side, cls: type) -> type:
-    """Kafka's class of a message with Ottla's own tagged fields, if it has any."""
+    """Return Kafka's class of a message, extended with Ottla's custom tagged fields if it has any."""
     changes = _EXTENDED.get((api, version, side))
     return cls if changes is None else _changed(cls, changes)
 
 
 def later_class(api: ApiKey, version: int, side: Side, before: Callable[[], type]) -> type | None:
-    """The dataclass of a version that stands here, in kio's manner; None for all others.
+    """Return the kio-style dataclass of a version that is defined here, or None.
 
     Args:
-        before: The class of the version before.
+        before: Returns the class of the previous version.
     """
     key = (api, version, side)
     if key in _CHANGED:
@@ -226,17 +228,17 @@ def later_class(api: ApiKey, version: int, side: Side, before: Callable[[], type
 
 
 def _changed(cls: type, changes: Mapping[str, Change]) -> type:
-    """The same with its fields changed, and those of the classes in it."""
+    """Return a copy of a class with the changes applied to it and to its nested classes."""
     fields: Fields = {}
     for f in dataclasses.fields(cls):
         copied: dataclasses.Field[Any] = dataclasses.field(default=f.default, metadata=f.metadata)
         fields[f.name] = (_annotation(f.type, changes), copied)
     change = changes.get(cls.__name__)
-    return _made(cls.__name__, fields if change is None else change(fields))
+    return _make_class(cls.__name__, fields if change is None else change(fields))
 
 
 def _annotation(annotation: Any, changes: Mapping[str, Change]) -> Any:
-    """The annotation of a field, with the changed class where it names one."""
+    """Return a field's annotation with the changes applied to any class in it."""
     if dataclasses.is_dataclass(annotation) and isinstance(annotation, type):
         return _changed(annotation, changes)
     if get_origin(annotation) is tuple:

@@ -1,7 +1,7 @@
 """The APIs of Apache Kafka 4.4 and the version range of each, as a 4.4.0 broker advertises them.
 
-`API_VERSIONS` is what exists on the wire; what a broker advertises at a given commit is `ADVERTISED` in
-`ottla.broker.network.dispatch`: the subset that has a handler. Source: ApiVersions answered by Apache Kafka 4.4.0.
+`API_VERSIONS` lists what exists in the protocol. Ottla advertises the subset that has a handler: `ADVERTISED` in
+`ottla.broker.network.dispatch`. The source is the ApiVersions response of Apache Kafka 4.4.0.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Final
 
 
 class ApiKey(IntEnum):
-    """Request kinds by their number on the wire (Kafka: `ApiKeys`)."""
+    """The API keys of the protocol (Kafka's `ApiKeys`)."""
 
     PRODUCE = 0
     FETCH = 1
@@ -99,7 +99,7 @@ class ApiKey(IntEnum):
     STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE = 93
     UNREGISTER_CONTROLLER = 94
 
-    # As for any number: Enum's own is a function in Python, and every request looks some six things up by its key.
+    # Enum's hash is implemented in Python, and every request does about six lookups by its key.
     __hash__ = int.__hash__
 
 
@@ -204,7 +204,7 @@ CONTROLLER_APIS: Final = frozenset(
         ApiKey.ASSIGN_REPLICAS_TO_DIRS,
     }
 )
-"""Between the nodes of a cluster: a controller's listener serves them, and no listener that clients connect to."""
+"""Inter-node APIs, served only on controller listeners and never on client listeners."""
 
 PRODUCE_VERSION_MIN: Final = 3
 """Lowest Produce version that is served."""

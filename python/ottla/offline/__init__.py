@@ -1,1 +1,1 @@
-"""Reading and verifying a data directory without a server. Nothing here writes."""
+"""Tools that read, verify and recover a data directory without a running broker."""

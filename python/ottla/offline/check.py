@@ -1,4 +1,4 @@
-"""Verification of a data directory: what is damaged, in which file, at which byte, and what it means."""
+"""Verification of a data directory: finds corruption and reports its file, byte position and consequence."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _CHECKPOINTS = (
 
 @dataclass(slots=True)
 class Summary:
-    """What was read, beside the findings."""
+    """Counts of the data that was checked."""
 
     partitions: int = 0
     segments: int = 0
@@ -45,12 +45,12 @@ def is_partition_directory(path: Path) -> bool:
 
 
 def segments_in(directory: Path) -> list[Path]:
-    """The `.log` files that Kafka's names have, in order: those of other programs are called otherwise."""
+    """Return the segment files in order, ignoring `.log` files that do not follow Kafka's naming."""
     return sorted(path for path in directory.glob("*.log") if _SEGMENT.fullmatch(path.name))
 
 
 def holds_kafka_data(directory: Path) -> bool:
-    """Whether it is a data directory or a partition's. Raises OSError."""
+    """Return whether this is a data directory or a partition directory. May raise `OSError`."""
     partitions = [directory, *(path for path in directory.iterdir() if is_partition_directory(path))]
     return (directory / "meta.properties").exists() or any(
         segments_in(path) or (path / "partition.metadata").exists() for path in partitions
@@ -58,7 +58,7 @@ def holds_kafka_data(directory: Path) -> bool:
 
 
 def check_directory(directory: Path, summary: Summary) -> Iterator[Finding]:
-    """Check a data directory, or a single partition's directory. Raises OSError for what cannot be read at all."""
+    """Check a data directory or a single partition directory. Raise `OSError` if a file cannot be read at all."""
     if segments_in(directory):
         yield from check_partition(directory, summary)
         return
@@ -68,9 +68,7 @@ def check_directory(directory: Path, summary: Summary) -> Iterator[Finding]:
         if (directory / name).exists():
             yield from _readable(directory / name, read_checkpoint)
     if not (directory / CLEAN_SHUTDOWN_MARKER).exists():
-        text = (
-            "there is no clean shutdown marker: the broker runs, or did not stop cleanly, and the next start recovers"
-        )
+        text = "there is no clean shutdown marker: the broker is running, or it crashed and will recover at startup"
         yield Finding(Severity.NOTE, directory, text)
     for path in sorted(p for p in directory.iterdir() if is_partition_directory(p)):
         yield from check_partition(path, summary)
@@ -85,9 +83,9 @@ def _readable(path: Path, read: object) -> Iterator[Finding]:
 
 
 def check_partition(directory: Path, summary: Summary) -> Iterator[Finding]:
-    """Check one partition's segments, each with what stands beside it.
+    """Check one partition's segments, indexes, snapshots and checkpoints.
 
-    After a crash the last segment may end in a torn append; after a clean stop nothing may.
+    After a crash, the last segment may end in a torn append. After a clean shutdown, it must not.
     """
     stopped_cleanly = (directory.parent / CLEAN_SHUTDOWN_MARKER).exists()
     summary.partitions += 1
@@ -123,7 +121,7 @@ def check_partition(directory: Path, summary: Summary) -> Iterator[Finding]:
 
 
 def _was_compacted(directory: Path) -> bool:
-    """Whether the cleaner has been here: then offsets may be missing between segments."""
+    """Return whether the log was compacted, in which case offsets may be missing between segments."""
     found = _PARTITION.fullmatch(directory.name)
     try:
         rows = read_checkpoint(directory.parent / "cleaner-offset-checkpoint")
@@ -142,14 +140,14 @@ def _check_segment(
     for item in walk(path):
         if isinstance(item, Stop):
             if item.later_magic is not None:
-                text = f"{item.reason}: nothing of it is changed, and the partition is not served"
+                text = f"{item.reason}: the data is left unchanged, and the partition is not served"
                 yield Finding(Severity.DAMAGE, path, text, item.position)
             elif item.is_torn_tail and tail_may_be_torn:
-                text = f"torn tail: {item.reason}; the next start cuts it off"
+                text = f"torn tail: {item.reason}; it is truncated at the next startup"
                 yield Finding(Severity.NOTE, path, text, item.position)
             else:
                 until = path.stat().st_size if item.next_position is None else item.next_position
-                text = f"{until - item.position} bytes are damaged: {item.reason}"
+                text = f"{until - item.position} bytes are corrupt: {item.reason}"
                 if item.next_position is not None:
                     text += f"; the next intact batch is at byte {item.next_position}"
                 yield Finding(Severity.DAMAGE, path, text, item.position)
@@ -157,19 +155,19 @@ def _check_segment(
         batch = item.batch
         if batch.base_offset < expected:
             if before is not None and expected_before <= batch.base_offset < before.batch.base_offset:
-                # Offsets are not under the checksum. Without the one before, everything would be in order.
-                text = f"batch at offset {before.batch.base_offset}, behind which offset {batch.base_offset} follows"
+                # The checksum does not cover the base offset. The previous batch is the one that is out of order.
+                text = f"batch at offset {before.batch.base_offset} is followed by offset {batch.base_offset}"
                 yield Finding(Severity.DAMAGE, path, text, before.position)
             else:
                 text = f"batch at offset {batch.base_offset} where {expected} or more is expected"
                 yield Finding(Severity.DAMAGE, path, text, item.position)
         if item.magic < MAGIC:
             old[item.magic] = old.get(item.magic, 0) + 1
-            leader_epoch = epoch  # they have none
+            leader_epoch = epoch  # formats v0 and v1 have no leader epoch
         else:
             leader_epoch = batch.partition_leader_epoch
         if leader_epoch < epoch:
-            text = f"leader epoch {leader_epoch} behind {epoch}"
+            text = f"leader epoch {leader_epoch} after {epoch}"
             yield Finding(Severity.DAMAGE, path, text, item.position)
         records = batch.records
         if records and not (batch.base_offset <= records[0][0] and records[-1][0] <= batch.last_offset):
@@ -192,7 +190,7 @@ def _check_indexes(path: Path, base: int, positions: dict[int, BatchAt], *, is_l
     if index.exists():
         yield from _check_offset_index(index, base, positions)
     elif not is_last and len(positions) > 1:
-        yield Finding(Severity.WARNING, index, "is missing: it is rebuilt at the next start")
+        yield Finding(Severity.WARNING, index, "is missing: it is rebuilt at the next startup")
     time_index = path.with_suffix(".timeindex")
     if time_index.exists():
         yield from _check_time_index(time_index, base, positions)
@@ -217,10 +215,10 @@ def _check_offset_index(path: Path, base: int, positions: dict[int, BatchAt]) ->
             text = f"entry {number} points to byte {entry.position} of the segment, where no batch starts"
             yield Finding(Severity.WARNING, path, text, at)
         elif found.magic < MAGIC and found.batch.base_offset <= base + entry.relative_offset <= found.batch.last_offset:
-            pass  # old brokers noted the first offset
+            pass  # old brokers indexed the first offset
         elif found.batch.last_offset != base + entry.relative_offset:
             ends = f"the batch ends at {found.batch.last_offset}"
-            text = f"entry {number} says offset {base + entry.relative_offset}, {ends}"
+            text = f"entry {number} has offset {base + entry.relative_offset}, {ends}"
             yield Finding(Severity.WARNING, path, text, at)
         before = entry.relative_offset
 
@@ -239,15 +237,17 @@ def _check_time_index(path: Path, base: int, positions: dict[int, BatchAt]) -> I
             return  # an empty, preallocated index
         at, offset = number * 12, base + entry.relative_offset
         if entry.timestamp_ms <= before_ms:
-            yield Finding(Severity.WARNING, path, f"entry {number}: timestamp {entry.timestamp_ms} does not rise", at)
+            yield Finding(
+                Severity.WARNING, path, f"entry {number}: timestamp {entry.timestamp_ms} does not increase", at
+            )
         elif offset > end:
             yield Finding(
-                Severity.WARNING, path, f"entry {number}: offset {offset} is behind the segment's end {end}", at
+                Severity.WARNING, path, f"entry {number}: offset {offset} is past the segment's end {end}", at
             )
         while reached < len(batches) and batches[reached].batch.base_offset <= offset:
             largest_ms = max(largest_ms, batches[reached].batch.max_timestamp)
             reached += 1
         if largest_ms > entry.timestamp_ms:
-            text = f"entry {number}: timestamp {entry.timestamp_ms}, but {largest_ms} stands at or before its offset"
+            text = f"entry {number}: timestamp {entry.timestamp_ms}, but {largest_ms} occurs at or before its offset"
             yield Finding(Severity.WARNING, path, text, at)
         before_ms = entry.timestamp_ms

@@ -1,4 +1,4 @@
-"""What a check has to say of a file."""
+"""The findings that a check reports about a file."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 class Severity(Enum):
-    """NOTE: there is nothing to do. WARNING: rebuilt from the log. DAMAGE: records are lost, or cannot be read."""
+    """NOTE: no action needed. WARNING: can be rebuilt from the log. DAMAGE: records are lost or unreadable."""
 
     NOTE = "note"
     WARNING = "warning"

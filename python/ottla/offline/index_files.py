@@ -1,4 +1,7 @@
-"""The small files beside a segment: offset, time and transaction index, producer snapshot, checkpoints."""
+"""Readers for the offset, time and transaction indexes, producer snapshots and checkpoints.
+
+All readers raise `MalformedFile` for invalid content and `OSError` for an unreadable file.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ _SNAPSHOT_HEADER: Final = struct.Struct(">hIi")
 
 
 class MalformedFile(Exception):
-    """A file whose size, version or checksum is wrong; says what and where."""
+    """A file whose size, version or checksum is wrong. The message names the file and the problem."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,14 +56,14 @@ class ProducerEntry:
 
 
 def _rows(data: bytes, form: struct.Struct, name: str) -> list[tuple[int, ...]]:
-    """Rows of one size."""
+    """Unpack fixed-size rows."""
     if len(data) % form.size:
-        raise MalformedFile(f"{name}: {len(data)} bytes are no multiple of {form.size}")
+        raise MalformedFile(f"{name}: {len(data)} bytes are not a multiple of {form.size}")
     return list(form.iter_unpack(data))
 
 
 def _entries(data: bytes, form: struct.Struct, name: str) -> list[tuple[int, ...]]:
-    """Rows of one size. A preallocated index of a running broker is full of zeros behind its entries: cut there."""
+    """Unpack fixed-size index entries, dropping the zero padding of a running broker's preallocated index."""
     rows = _rows(data, form, name)
     while len(rows) > 1 and not any(rows[-1]):
         rows.pop()
@@ -68,17 +71,15 @@ def _entries(data: bytes, form: struct.Struct, name: str) -> list[tuple[int, ...
 
 
 def read_offset_index(path: Path) -> list[OffsetEntry]:
-    """Raises OSError, MalformedFile."""
     return [OffsetEntry(*row) for row in _entries(path.read_bytes(), _OFFSET_ENTRY, path.name)]
 
 
 def read_time_index(path: Path) -> list[TimeEntry]:
-    """Raises OSError, MalformedFile."""
     return [TimeEntry(*row) for row in _entries(path.read_bytes(), _TIME_ENTRY, path.name)]
 
 
 def read_transaction_index(path: Path) -> list[AbortedTransactionEntry]:
-    """Zeros are rows, too: this file is never preallocated. Raises OSError, MalformedFile."""
+    """Read a transaction index. It is never preallocated, so all-zero rows count as entries."""
     rows = _rows(path.read_bytes(), _TXN_ENTRY, path.name)
     for row in rows:
         if row[0] != 0:
@@ -87,7 +88,7 @@ def read_transaction_index(path: Path) -> list[AbortedTransactionEntry]:
 
 
 def read_producer_snapshot(path: Path) -> list[ProducerEntry]:
-    """Version 1, with its CRC-32C over what follows it. Raises OSError, MalformedFile."""
+    """Read a producer snapshot (version 1) and verify its CRC-32C."""
     data = path.read_bytes()
     if len(data) < _SNAPSHOT_HEADER.size:
         raise MalformedFile(f"{path.name}: {len(data)} bytes are shorter than its header")
@@ -96,19 +97,19 @@ def read_producer_snapshot(path: Path) -> list[ProducerEntry]:
         raise MalformedFile(f"{path.name}: version {version} where 1 is expected")
     found = crc32c(data[6:])
     if found != checksum:
-        raise MalformedFile(f"{path.name}: checksum {found:#010x}, its header says {checksum:#010x}")
+        raise MalformedFile(f"{path.name}: checksum {found:#010x}, its header has {checksum:#010x}")
     if len(data) != _SNAPSHOT_HEADER.size + count * _PRODUCER.size:
         raise MalformedFile(f"{path.name}: {len(data)} bytes do not hold {count} producers")
     return [ProducerEntry(*row) for row in _PRODUCER.iter_unpack(data[_SNAPSHOT_HEADER.size :])]
 
 
 def read_checkpoint(path: Path) -> list[tuple[str, ...]]:
-    """Rows of a checkpoint in text (version line, count line, rows). Raises OSError, MalformedFile."""
+    """Return the rows of a text checkpoint, which has a version line, a count line and the rows."""
     lines = path.read_text(errors="replace").splitlines()
-    if not lines:  # Kafka makes its files empty, and writes into some of them much later
+    if not lines:  # Kafka creates these files empty, and writes to some of them much later
         return []
     if lines[0] != "0":
         raise MalformedFile(f"{path.name}: its first line is {lines[0][:40]!a}, not 0")
     if len(lines) < 2 or not lines[1].isdigit() or int(lines[1]) != len(lines) - 2:
-        raise MalformedFile(f"{path.name}: its second line does not count the {max(len(lines) - 2, 0)} rows behind it")
+        raise MalformedFile(f"{path.name}: its second line does not count the {max(len(lines) - 2, 0)} rows after it")
     return [tuple(line.split()) for line in lines[2:]]

@@ -1,4 +1,4 @@
-"""Disaster recovery: make one surviving controller the only voter, after most voters were lost for good."""
+"""Disaster recovery: make one surviving controller the only voter, after permanently losing most voters."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from ottla.broker.storage.data_dirs import (
 )
 
 REFUSALS: Final = (InvalidDataDirectory, QuorumDamagedError)
-"""Their texts tell the operator what is wrong."""
+"""The errors whose messages are meant for the operator."""
 
 
 @frozen
-class Survivor:
-    """What a controller's directory held before the recovery."""
+class ControllerState:
+    """The state of a controller's directory before the recovery."""
 
     node_id: int
     voters: tuple[int, ...]
@@ -31,10 +31,13 @@ class Survivor:
     log_end_offset: int
 
 
-def recover_quorum(directory: Path, *, execute: bool) -> Survivor:
-    """Read a stopped controller's metadata log, and with `execute` append a VotersRecord that names it alone. SLOW.
+def recover_quorum(directory: Path, *, execute: bool) -> ControllerState:
+    """Read a stopped controller's metadata log and, with `execute`, make it the only voter. Blocking.
 
-    Raises: InvalidDataDirectory (no controller's, or in use), QuorumDamagedError, OSError.
+    Raises:
+        InvalidDataDirectory: The directory is not a controller's, or is in use.
+        QuorumDamagedError: The metadata log is corrupt.
+        OSError: The disk failed.
     """
     if not (directory / META_PROPERTIES).exists() or not any((directory / METADATA_PARTITION).glob("0*")):
         raise InvalidDataDirectory(f"{directory} holds no metadata log of a controller")
@@ -61,7 +64,7 @@ def recover_quorum(directory: Path, *, execute: bool) -> Survivor:
             quorum.propose_voters([(node_id, directory_id, endpoints.get(node_id, []))], wall_ms())
             _settle(quorum, writer)
         writer.close()
-    return Survivor(node_id=node_id, voters=tuple(endpoints), epoch=epoch, log_end_offset=end_offset)
+    return ControllerState(node_id=node_id, voters=tuple(endpoints), epoch=epoch, log_end_offset=end_offset)
 
 
 def _settle(quorum: Quorum, writer: QuorumLog) -> None:

@@ -1,4 +1,4 @@
-"""A topic as a table that is read when somebody asks for it: from brokers, or from a data directory without any."""
+"""A topic as a lazily read table, from brokers or directly from a data directory."""
 
 from __future__ import annotations
 
@@ -28,17 +28,19 @@ from ottla.offline.segment import OVERHEAD_BYTES, base_offset_of
 META_PROPERTIES: Final = "meta.properties"
 READ_BYTES: Final = 8 * 1024 * 1024
 _HEADER: Final = struct.Struct(">qi4xb4xhi16xq")
-"""Of a batch: base offset, length, magic, attributes, last offset delta, producer id."""
+"""A batch's base offset, length, magic, attributes, last offset delta and producer id."""
 _TRANSACTIONAL: Final = 0x10
 _CONTROL: Final = 0x20
 Bound = int | datetime | Mapping[int, int] | None
-"""An offset, a moment, or offsets by partition."""
+"""An offset, a point in time, or offsets by partition."""
 
 
 class Scan:
-    """Give it to Polars (`pl.DataFrame(scan)`), DuckDB (`duckdb.sql("select ... from scan")`), pandas or pyarrow.
+    """A lazily read range of a topic. Create it with `ottla.scan`, which describes the arguments.
 
-    Each of them reads the records anew. `batches` yields them as `pyarrow.RecordBatch`.
+    It implements the Arrow PyCapsule stream interface, so you can pass it to Polars (`pl.DataFrame(scan)`), DuckDB
+    (`duckdb.sql("select ... from scan")`), pandas or pyarrow. Every use reads the records again, and can raise the
+    errors listed for `batches`.
     """
 
     def __init__(
@@ -54,7 +56,7 @@ class Scan:
     ) -> None:
         for name, bound in (("from_", from_), ("to", to)):
             if not isinstance(bound, int | datetime | Mapping | None):
-                raise TypeError(f"{name}={bound!r}: it is an offset, a datetime, or offsets by partition")
+                raise TypeError(f"{name}={bound!r}: it must be an offset, a datetime, or offsets by partition")
         self._source, self._from, self._to = source, from_, to
         self._partitions, self._value_schema = partitions, schema
         self._read_committed, self._client = read_committed, client
@@ -70,20 +72,30 @@ class Scan:
         return self.reader().__arrow_c_stream__(requested_schema)
 
     def reader(self) -> Any:
-        """A `pyarrow.RecordBatchReader`, which reads as far as it is read."""
+        """Return a `pyarrow.RecordBatchReader` that reads records on demand."""
         return load_pyarrow().RecordBatchReader.from_batches(
             self.schema, (batch.replace_schema_metadata(None) for batch in self.batches())
         )
 
     def to_arrow(self) -> Any:
-        """All of it as a `pyarrow.Table`."""
+        """Read the whole range into a `pyarrow.Table`."""
         return self.reader().read_all()
 
     def batches(self) -> Iterator[Any]:
-        """Raises: KafkaError (there is no such topic, a batch is damaged), OSError."""
+        """Read the range, one partition after another and in offset order.
+
+        Yields:
+            Non-empty `pyarrow.RecordBatch` objects.
+
+        Raises:
+            KafkaError: The topic does not exist, a broker does not respond in time, or a batch is corrupt.
+            ValueError: The source is a data directory that does not have exactly one user topic, or a value
+                does not match `schema`.
+            OSError: The source is a path without partition directories, or a file cannot be read.
+        """
         directories = _partition_directories(Path(self._source))
         if not directories and (isinstance(self._source, Path) or os.sep in self._source):
-            raise FileNotFoundError(errno.ENOENT, "no directory of a partition has this name", str(self._source))
+            raise FileNotFoundError(errno.ENOENT, "no partition directory has this name", str(self._source))
         chunks = self._from_directories(directories) if directories else self._from_brokers(str(self._source))
         for records in chunks:
             if records:
@@ -92,7 +104,7 @@ class Scan:
     def _chosen(self, partition: int) -> bool:
         return self._partitions is None or partition in self._partitions
 
-    # live
+    # Reading from brokers
 
     def _from_brokers(self, topic: str) -> Iterator[RecordSlice]:
         from ottla.client._environment import default_servers
@@ -129,9 +141,9 @@ class Scan:
                     if consumer.position(at) != position:
                         moved_s = time.monotonic()
                     elif time.monotonic() - moved_s > settings.get("request_timeout_ms", 30_000) / 1000:
-                        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{at}: no broker gives offset {position}")
+                        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{at}: no broker returned offset {position}")
 
-    # without a server
+    # Reading from a data directory
 
     def _from_directories(self, directories: Mapping[TopicPartition, Path]) -> Iterator[RecordSlice]:
         for at, directory in sorted(directories.items()):
@@ -157,13 +169,13 @@ class Scan:
                 if not has_begun:
                     records = records.split(timestamp_ms=from_ms)[1]
                     has_begun = bool(records)
-                chosen, behind = records.split(offset=to_offset, timestamp_ms=to_ms)
+                chosen, rest = records.split(offset=to_offset, timestamp_ms=to_ms)
                 yield chosen
-                if behind:
+                if rest:
                     return
 
     def _from_segment(self, at: TopicPartition, path: Path, offset: int) -> Iterator[RecordSlice]:
-        """Raises: KafkaError (a batch is damaged), OSError."""
+        """Yield a segment's records from `offset` on. Raise `KafkaError` for a corrupt batch."""
         indexed = []
         if self._read_committed:
             for index in sorted(path.parent.glob("*.txnindex")):
@@ -172,7 +184,7 @@ class Scan:
         with path.open("rb") as file:
             while data := os.pread(file.fileno(), READ_BYTES, position):
                 size_bytes = _whole_batches(data)
-                if size_bytes > len(data):  # one batch that is larger
+                if size_bytes > len(data):  # a single batch exceeds READ_BYTES
                     data = os.pread(file.fileno(), size_bytes, position)
                 if len(data) < size_bytes or not size_bytes:
                     return  # a tail that is being written, or was torn
@@ -181,7 +193,7 @@ class Scan:
                 while not fetched.is_empty:
                     yield fetched.take_slice(BATCH_RECORDS)
                 if fetched.error is not None:
-                    text = f"{path.name}: the batch at offset {fetched.next_offset} is damaged: {fetched.error}"
+                    text = f"{path.name}: the batch at offset {fetched.next_offset} is corrupt: {fetched.error}"
                     raise KafkaError(ErrorCode.CORRUPT_MESSAGE, text)
                 position, offset = position + size_bytes, max(offset, fetched.next_offset)
 
@@ -191,9 +203,10 @@ def _ms(moment: datetime) -> int:
 
 
 def _partition_directories(path: Path) -> dict[TopicPartition, Path]:
-    """`data/orders-0` is a partition, `data/orders` all of a topic, and `data` will do if it has one topic.
+    """Return the partition directories for a path, or an empty dict if there are none.
 
-    Empty: there is no such directory. Raises: ValueError.
+    `data/orders-0` is one partition, `data/orders` a whole topic, and `data` its only topic. Raises `ValueError` if
+    `data` does not have exactly one topic.
     """
     if (path / META_PROPERTIES).exists():
         topics = {entry.name.rpartition("-")[0] for entry in path.iterdir() if entry.is_dir()}
@@ -213,7 +226,7 @@ def _partition_directories(path: Path) -> dict[TopicPartition, Path]:
 
 
 def _segments(directory: Path, from_offset: int, from_ms: int | None) -> list[tuple[int, Path]]:
-    """Those that may hold something from there on, by their first offsets."""
+    """Return (base offset, path) of the segments that may have records from this offset and time on."""
     found = sorted((base_offset_of(path), path) for path in directory.glob("*.log"))
     begins = max((i for i, (base, _) in enumerate(found) if base <= from_offset), default=0)
     found = found[begins:]
@@ -230,14 +243,14 @@ def _segments(directory: Path, from_offset: int, from_ms: int | None) -> list[tu
 
 
 def _log_start_offset(at: TopicPartition, directory: Path) -> int:
-    """Records below it were deleted, though their segment may still be there."""
+    """Return the log start offset. Earlier records are deleted, although their segment may still exist."""
     path = directory.parent / "log-start-offset-checkpoint"
     rows = read_checkpoint(path) if path.exists() else []
     return next((int(row[2]) for row in rows if row[:2] == (at.topic, str(at.partition))), 0)
 
 
 def _last_stable_offset(directory: Path) -> int:
-    """Where the first open transaction begins, if one does: from the last snapshot and the headers behind it."""
+    """Return the first offset of the earliest open transaction, from the last snapshot and later batch headers."""
     end_offset, begun = 0, {}
     if snapshot := max(directory.glob("*.snapshot"), default=None):
         end_offset = int(snapshot.stem)
@@ -265,20 +278,20 @@ def _last_stable_offset(directory: Path) -> int:
 
 
 def _position(path: Path, offset: int) -> int:
-    """Where to begin to read for a record: the last entry of the index that is not behind it."""
+    """Return the file position to start reading at: that of the last index entry at or before `offset`."""
     index, base = path.with_suffix(".index"), base_offset_of(path)
     entries = read_offset_index(index) if index.exists() else []
     return max((entry.position for entry in entries if base + entry.relative_offset <= offset), default=0)
 
 
 def _whole_batches(data: bytes) -> int:
-    """The size in bytes of the batches that are whole, or of the first one if that is larger."""
+    """Return the size in bytes of the complete batches, or of the first batch if it exceeds `data`."""
     position = 0
     while position + OVERHEAD_BYTES <= len(data):
         (length,) = struct.unpack_from(">i", data, position + 8)
         end = position + OVERHEAD_BYTES + length
         if length <= 0:
-            break  # preallocated, or damaged: the reader says what
+            break  # preallocated or corrupt
         if end > len(data):
             return position or end
         position = end
@@ -295,15 +308,27 @@ def scan(
     read_committed: bool = True,
     **client: Any,
 ) -> Scan:
-    """A topic as a table: `pl.DataFrame(ottla.scan("orders", servers="localhost:9092", from_=yesterday))`.
+    """Return a topic as a lazily read table for Polars, DuckDB, pandas or pyarrow.
 
-    Nothing is read before somebody reads it, and then only what lies in the range.
+    Nothing is read until the table is used, and then only the requested range. For example:
+    `pl.DataFrame(ottla.scan("orders", servers="localhost:9092", from_=yesterday))`.
 
     Args:
-        source: A topic's name, or a directory: `data/orders-0` is one partition, `data/orders` all of a topic.
-        from_, to: From that offset or moment on, up to that one, which does not count. Offsets may be by partition.
-        schema: A `pyarrow.Schema`: the values are JSON objects, whose fields become the columns.
-        client: `servers` (with the same default as the commands), and settings for TLS and SASL.
+        source: A topic name, to read from brokers. Or a path, to read files without a broker: `data/orders-0` is one
+            partition, and `data/orders` the whole topic.
+        from_: The inclusive start: an offset, a `datetime`, or offsets by partition. Defaults to the log start.
+        to: The exclusive end, in the same forms. Defaults to the end of each partition at the time of reading.
+        partitions: The indexes of the partitions to read. Defaults to all.
+        schema: A `pyarrow.Schema`. If given, the values must be JSON objects, whose fields become the columns.
+            Otherwise the columns are key, value, offset, timestamp, partition and headers.
+        read_committed: Whether to skip aborted transactions and stop before the first open one.
+        **client: `servers` (with the same default as the command line), and client settings such as TLS and SASL.
+
+    Returns:
+        A `Scan`. Errors in reading are raised when it is used; see `Scan.batches`.
+
+    Raises:
+        TypeError: `from_` or `to` has an unsupported type.
     """
     return Scan(
         source,

@@ -1,4 +1,4 @@
-"""The batches of a `.log` file with their positions, and where reading them had to stop."""
+"""Iteration over the batches of a `.log` file, with their positions and any unreadable ranges."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from typing import Final
 from ottla._native import RecordBatch, decode_batches, find_batch
 
 OVERHEAD_BYTES: Final = 12
-"""Base offset and length: what stands before the bytes that the length counts."""
+"""The size of the base offset and length fields, which the length does not count."""
 MAGIC: Final = 2
-"""The format that is written today."""
+"""The current record batch format."""
 MAGIC_POSITION: Final = 16
 _LENGTH_MIN: Final = {0: 14, 1: 22, MAGIC: 49}
 _LATER_MAGICS: Final = range(MAGIC + 1, 16)
@@ -22,7 +22,7 @@ _LATER_MAGICS: Final = range(MAGIC + 1, 16)
 
 @dataclass(frozen=True, slots=True)
 class BatchAt:
-    """One whole, intact batch at `position` bytes into its file. Messages of formats v0 and v1 are batches, too."""
+    """A complete, intact batch at byte `position` of its file. Messages in formats v0 and v1 count as batches."""
 
     position: int
     size_bytes: int
@@ -32,10 +32,11 @@ class BatchAt:
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """Bytes from `position` on are no intact batch. `next_position`: an intact batch follows there.
+    """Bytes at `position` that are not an intact batch.
 
-    Without one behind it, it is a torn tail, which an append cut short leaves; with one it is damage in the middle.
-    `later_magic`: they look like a batch of a format that came after this was written, and are left alone.
+    `next_position` is where the next intact batch starts. With one, this is corruption in the middle of the file.
+    Without one, it is a torn tail, left by an interrupted append. `later_magic` is set if the bytes look like a batch
+    in a newer format, which is left untouched.
     """
 
     position: int
@@ -49,12 +50,12 @@ class Stop:
 
 
 def base_offset_of(path: Path) -> int:
-    """The offset that a segment's file name says. Raises ValueError."""
+    """Return the base offset in a segment's file name, or raise `ValueError`."""
     return int(path.name.split(".", 1)[0])
 
 
 def walk(path: Path) -> Iterator[BatchAt | Stop]:
-    """Yield the file's batches in order; after a `Stop` with a next position the walk goes on there. Raises OSError."""
+    """Yield the file's batches in order, resuming after a `Stop` if it has a next position. May raise `OSError`."""
     size = path.stat().st_size
     base_offset = base_offset_of(path) if path.suffix == ".log" and path.name[:20].isdigit() else 0
     with path.open("rb") as file:
@@ -74,7 +75,7 @@ def walk(path: Path) -> Iterator[BatchAt | Stop]:
 
 
 def _read(fd: int, position: int, size: int) -> BatchAt | tuple[str, int | None]:
-    """The batch at a position, or why there is none; and its format, if that is one to come."""
+    """Return the batch at a position, or the reason why there is none and the magic of a newer format, if any."""
     header = os.pread(fd, MAGIC_POSITION + 1, position)
     if len(header) <= MAGIC_POSITION:
         return f"{len(header)} bytes are left, too few for a batch", None

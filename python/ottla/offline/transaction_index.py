@@ -20,11 +20,11 @@ _ABORT: Final = 0
 def check_transaction_index(
     path: Path, base: int, positions: Mapping[int, BatchAt], *, may_lack_rows: bool
 ) -> Iterator[Finding]:
-    """Each row is a transaction that an abort marker of the segment ended, and each such transaction has its row.
+    """Check that the index's rows correspond one to one to the transactions aborted in the segment.
 
     Args:
         positions: The segment's intact batches.
-        may_lack_rows: The broker may have stopped between a marker and its row, which the next start adds.
+        may_lack_rows: Whether the broker may have stopped between a marker and its row, which it adds at startup.
     """
     try:
         rows = read_transaction_index(path) if path.exists() else []
@@ -35,24 +35,24 @@ def check_transaction_index(
     before = base - 1
     for number, row in enumerate(rows):
         at = number * ROW_BYTES
-        if not _can_have_been(row, before):
-            text = f"row {number} ({row.first_offset} to {row.last_offset}) is no transaction that can have ended here"
-            yield Finding(Severity.WARNING, path, f"{text}: the rows are made anew at the next start", at)
+        if not _is_plausible(row, before):
+            text = f"row {number} ({row.first_offset} to {row.last_offset}) cannot be a transaction that ended here"
+            yield Finding(Severity.WARNING, path, f"{text}: the index is rebuilt at the next startup", at)
             return
         if ended.get(row.last_offset) != row.producer_id:
-            text = f"row {number}: no abort marker of producer {row.producer_id} stands at {row.last_offset}"
+            text = f"row {number}: there is no abort marker of producer {row.producer_id} at {row.last_offset}"
             yield Finding(Severity.DAMAGE, path, text, at)
         before = row.last_offset
     for offset in sorted(certain - {row.last_offset for row in rows}):
         text = f"the transaction that producer {ended[offset]} aborted at {offset} has no row"
         if may_lack_rows:
-            yield Finding(Severity.NOTE, path, f"{text}: the next start adds it")
+            yield Finding(Severity.NOTE, path, f"{text}: it is added at the next startup")
         else:
             yield Finding(Severity.DAMAGE, path, f"{text}: its records are read as if it had been committed")
 
 
-def _can_have_been(row: AbortedTransactionEntry, before: int) -> bool:
-    """Whether a transaction can have ended like that, behind `before`; it has a record before its marker."""
+def _is_plausible(row: AbortedTransactionEntry, before: int) -> bool:
+    """Return whether a row is plausible: its marker is after offset `before`, and a record precedes the marker."""
     return (
         before < row.last_offset
         and 0 <= row.first_offset < row.last_offset
@@ -61,9 +61,9 @@ def _can_have_been(row: AbortedTransactionEntry, before: int) -> bool:
 
 
 def _aborted(positions: Mapping[int, BatchAt]) -> tuple[dict[int, int], set[int]]:
-    """The producers of the segment's abort markers by offset, and which of those ended a transaction of its records.
+    """Return the producer of each abort marker by offset, and the markers with records in this segment.
 
-    A marker without may end one that began in an earlier segment, or an empty one, which has no row.
+    Any other marker may end a transaction from an earlier segment, or an empty one, which has no row.
     """
     ended: dict[int, int] = {}
     certain: set[int] = set()
@@ -83,7 +83,7 @@ def _aborted(positions: Mapping[int, BatchAt]) -> tuple[dict[int, int], set[int]
 
 
 def _marker_type(batch: RecordBatch) -> int | None:
-    """0: abort, 1: commit; None: no marker, or one that was cleaned."""
+    """Return 0 for abort, 1 for commit, or None if there is no marker or compaction has removed it."""
     for record in batch.records:
         key = record[2]
         if key is not None and len(key) >= _CONTROL_KEY.size:

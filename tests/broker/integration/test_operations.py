@@ -145,6 +145,6 @@ def test_a_used_id_and_another_nodes_directory_are_refused(tmp_path: Path) -> No
         with pytest.raises(BrokerFailed, match="belongs to node 2, the configuration says node 3: correct"):
             twin.start()
         identity.write_text(identity.read_text().replace("node.id=2", "node.id=3"))
-        with pytest.raises(BrokerFailed, match="which is broker 2's"):
+        with pytest.raises(BrokerFailed, match="which belongs to broker 2"):
             twin.start()
         wait_values(two, "t", VALUES)

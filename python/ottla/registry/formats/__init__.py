@@ -1,4 +1,4 @@
-"""PURE. The schema languages: what a schema says, its canonical text, and which schema reads data of which other."""
+"""The schema formats: parsing, canonical text and compatibility checks, without I/O."""
 
 from __future__ import annotations
 
@@ -7,26 +7,26 @@ from typing import Protocol
 
 
 class SchemaError(ValueError):
-    """The text is no schema of its language."""
+    """The text is not a valid schema in its format."""
 
 
 class ParsedSchema(Protocol):
-    """A schema that was understood."""
+    """A successfully parsed schema."""
 
     @property
     def canonical(self) -> str:
-        """The text that is kept: schemas with the same text are the same schema."""
+        """The text to store. Schemas with the same canonical text are identical."""
 
     @property
     def normalized(self) -> str:
-        """As `canonical`, and blind to order where order means nothing."""
+        """Like `canonical`, but independent of any order that has no meaning."""
 
     def cannot_read(self, writer: ParsedSchema) -> list[str]:
-        """Why data written with `writer` cannot be read with this schema: empty if it can."""
+        """Return the reasons why this schema cannot read data written with `writer`; empty if it can."""
 
 
 Parse = Callable[[str, Mapping[str, str]], ParsedSchema]
-"""From text and the texts of what it refers to, by name, in the order in which they need each other."""
+"""Parses a schema's text, given the texts of its references by name, in dependency order."""
 
 
 def _avro(text: str, references: Mapping[str, str]) -> ParsedSchema:

@@ -1,4 +1,4 @@
-"""PURE. Avro schemas. Apache Avro's library parses and compares them; the canonical text is that of its Java side."""
+"""Avro schemas. Apache Avro's library parses and compares them; the canonical text is that of its Java version."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ORDER: Final = {
     "array": ("items",),
     "map": ("values",),
 }
-"""What a type has beside its name, in the order in which Java writes it."""
+"""The attributes of each type other than its name, in the order in which Java writes them."""
 
 
 class AvroSchema:
@@ -57,7 +57,7 @@ class AvroSchema:
 
 
 def _load(text: str) -> Any:
-    """A name of a primitive type may stand without quotes, as Java's parser takes it."""
+    """Parse a schema's JSON. As in Java's parser, the name of a primitive type may be unquoted."""
     if text.strip() in PRIMITIVES:
         return text.strip()
     try:
@@ -67,7 +67,7 @@ def _load(text: str) -> Any:
 
 
 def _canonical(node: Any, space: str | None) -> Any:
-    """The schema as Java's `Schema.toString` has it. `space` is the namespace around it."""
+    """Return the schema in the form of Java's `Schema.toString`. `space` is the enclosing namespace."""
     if isinstance(node, str):
         return (
             node
@@ -120,7 +120,7 @@ def _sorted_attributes(node: Any) -> Any:
 
 
 def _bad_default(schema: Any) -> str | None:
-    """The first field whose default is no value of its type. Apache Avro's library for Python looks at none."""
+    """Describe the first field whose default does not match its type. Avro's Python library does not check this."""
     seen: set[int] = set()
     todo = [schema]
     while todo:

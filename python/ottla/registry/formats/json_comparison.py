@@ -1,7 +1,7 @@
-"""PURE. Whether everything that one JSON Schema accepts is accepted by another.
+"""JSON Schema compatibility: whether one schema accepts everything that another accepts.
 
-The answer follows Confluent's registry where the question has several: a property that is new in a schema whose
-predecessor took any further property is refused, since old data may have anything under that name.
+Ambiguous cases follow Confluent's registry. For example, adding a property to a schema that allowed any additional
+property is incompatible, since old data may have any value under that name.
 """
 
 from __future__ import annotations
@@ -22,32 +22,32 @@ KEYWORDS: Final = {
     "object": "properties patternProperties additionalProperties unevaluatedProperties required propertyNames "
     "minProperties maxProperties dependencies dependentRequired dependentSchemas",
 }
-"""Which type a schema without `type` speaks of."""
+"""The keywords that imply a type in a schema without `type`."""
 LOWER_BOUNDS: Final = ("minLength", "minItems", "minContains", "minProperties", "minimum", "exclusiveMinimum")
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
-    """A schema, and what resolves references from there."""
+class Subschema:
+    """A schema, with the resolver for the references in it."""
 
     schema: Any
     resolver: Resolver[Any]
 
-    def at(self, schema: Any) -> Place:
-        """A schema inside this one, behind its references."""
-        place = Place(schema, self.resolver)
+    def at(self, schema: Any) -> Subschema:
+        """Return a subschema of this schema, following its `$ref`."""
+        place = Subschema(schema, self.resolver)
         seen = set()
         while isinstance(place.schema, dict) and "$ref" in place.schema:
             reference = place.schema["$ref"]
             if reference in seen:
-                return Place(True, self.resolver)
+                return Subschema(True, self.resolver)
             seen.add(reference)
             resolved = place.resolver.lookup(reference)
-            place = Place(resolved.contents, resolved.resolver)
+            place = Subschema(resolved.contents, resolved.resolver)
         return place
 
     def check_references(self) -> None:
-        """Raises Unresolvable."""
+        """Raise `Unresolvable` if a reference cannot be resolved."""
         todo: list[tuple[Any, Resolver[Any]]] = [(self.schema, self.resolver)]
         seen: set[int] = set()
         while todo:
@@ -66,12 +66,12 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """What a schema is at its top: one type, a choice, a set of values, or anything."""
+    """The top level of a schema: one type, a combination, a set of values, or anything."""
 
     kind: str
     """A type; allOf, anyOf, oneOf; enum, const, not; true (anything) or false (nothing)."""
-    place: Place
-    parts: tuple[Place | Node, ...] = ()
+    place: Subschema
+    parts: tuple[Subschema | Node, ...] = ()
 
     @property
     def schema(self) -> Any:
@@ -82,7 +82,7 @@ class Node:
         return self.kind in (ALL, ANY, ONE)
 
 
-def node_of(place: Place) -> Node:
+def node_of(place: Subschema) -> Node:
     place = place.at(place.schema)
     schema = place.schema
     if isinstance(schema, bool):
@@ -102,22 +102,22 @@ def node_of(place: Place) -> Node:
     return found[0] if len(found) == 1 else Node(ALL, place, tuple(found))
 
 
-def _distinct(place: Place, schemas: list[Any]) -> tuple[Place, ...]:
+def _distinct(place: Subschema, schemas: list[Any]) -> tuple[Subschema, ...]:
     return tuple(place.at(s) for i, s in enumerate(schemas) if s not in schemas[:i])
 
 
 class Comparison:
-    """Compares pairs of schemas once each. A pair that is met again inside itself counts as compatible."""
+    """A memoized comparison of schemas. A pair that recurs within its own comparison counts as compatible."""
 
     def __init__(self) -> None:
         self._known: dict[tuple[str, int, str, int], list[str]] = {}
         self._alive: list[object] = []
 
-    def differences(self, old: Place, new: Place, path: str = "#") -> list[str]:
-        """Why something that `old` accepts may be refused by `new`; empty if nothing is."""
+    def differences(self, old: Subschema, new: Subschema, path: str = "#") -> list[str]:
+        """Return the reasons why `new` may reject data that `old` accepts; empty if there are none."""
         return self._nodes(node_of(old), node_of(new), path)
 
-    def _inner(self, old: Place, old_schema: Any, new: Place, new_schema: Any, path: str) -> list[str]:
+    def _inner(self, old: Subschema, old_schema: Any, new: Subschema, new_schema: Any, path: str) -> list[str]:
         return self.differences(old.at(old_schema), new.at(new_schema), path)
 
     def _nodes(self, old: Node, new: Node, path: str) -> list[str]:
@@ -128,7 +128,7 @@ class Comparison:
             self._known[pair] = self._compare(old, new, path)
         return self._known[pair]
 
-    def _part(self, old: Place | Node, new: Place | Node, path: str) -> list[str]:
+    def _part(self, old: Subschema | Node, new: Subschema | Node, path: str) -> list[str]:
         return self._nodes(
             old if isinstance(old, Node) else node_of(old), new if isinstance(new, Node) else node_of(new), path
         )
@@ -141,11 +141,11 @@ class Comparison:
         if new.is_choice:
             results = [self._part(old, part, path) for part in new.parts]
             fits = all if new.kind == ALL else any
-            return [] if fits(not r for r in results) else self._refusal(results, path)
+            return [] if fits(not r for r in results) else self._incompatibility(results, path)
         if old.is_choice:
             results = [self._part(part, new, path) for part in old.parts]
             fits = any if old.kind == ALL else all
-            return [] if fits(not r for r in results) else self._refusal(results, path)
+            return [] if fits(not r for r in results) else self._incompatibility(results, path)
         if old.kind == "integer" and new.kind == "number":
             return self._number(old, new, path)
         if old.kind != new.kind:
@@ -165,9 +165,9 @@ class Comparison:
         return compare[old.kind](old, new, path) if old.kind in compare else []
 
     @staticmethod
-    def _refusal(results: list[list[str]], path: str) -> list[str]:
-        refused = [r for r in results if r]
-        return refused[0] if len(refused) == 1 else [f"COMBINED_TYPE_CHANGED at {path}"]
+    def _incompatibility(results: list[list[str]], path: str) -> list[str]:
+        failed = [r for r in results if r]
+        return failed[0] if len(failed) == 1 else [f"COMBINED_TYPE_CHANGED at {path}"]
 
     def _choices(self, old: Node, new: Node, path: str) -> list[str]:
         single = len(old.parts) == 1, len(new.parts) == 1
@@ -278,7 +278,7 @@ class Comparison:
 class _Items:
     listed: list[Any]
     rest: Any
-    """The schema of all behind those; false where there may be none."""
+    """The schema of all further items, or false if none are allowed."""
 
 
 def _items(schema: dict[str, Any]) -> _Items:
@@ -292,7 +292,7 @@ def _items(schema: dict[str, Any]) -> _Items:
 
 
 def _other_property(schema: dict[str, Any], name: str | None) -> Any:
-    """What a property has to be that the schema does not name."""
+    """Return the schema for a property that is not listed in `properties`."""
     for pattern, inner in schema.get("patternProperties", {}).items():
         if name is not None and re.search(pattern, name):
             return inner
@@ -309,7 +309,7 @@ def _as_dict(schema: Any) -> dict[str, Any]:
 
 
 def _matching_size(fits: list[set[int]]) -> int:
-    """How many on the left can have a partner of their own on the right."""
+    """Return the size of a maximum bipartite matching, where `fits[i]` has the candidates for item i."""
     partner: dict[int, int] = {}
 
     def find(left: int, tried: set[int]) -> bool:

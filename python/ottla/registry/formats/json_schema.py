@@ -1,4 +1,4 @@
-"""PURE. JSON Schema. `jsonschema` and `referencing` check and resolve; `json_comparison` says which reads which."""
+"""JSON Schema. `jsonschema` validates, `referencing` resolves, and `json_comparison` checks compatibility."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from referencing.exceptions import Unresolvable
 from referencing.jsonschema import DRAFT7
 
 from ottla.registry.formats import ParsedSchema, SchemaError
-from ottla.registry.formats.json_comparison import Comparison, Place
+from ottla.registry.formats.json_comparison import Comparison, Subschema
 from ottla.registry.records import from_json, to_json
 
 
@@ -32,7 +32,7 @@ class JsonSchema:
         ]
         own = Resource.from_contents(self.document, default_specification=DRAFT7)
         registry: Registry[Any] = Registry().with_resources([*resources, ("", own)])
-        self.root = Place(self.document, registry.resolver_with_root(own))
+        self.root = Subschema(self.document, registry.resolver_with_root(own))
         try:
             self.root.check_references()
         except Unresolvable as error:
@@ -54,5 +54,5 @@ def _load(text: str) -> Any:
     except ValueError as error:
         raise SchemaError(f"not JSON: {error}") from error
     if not isinstance(document, (dict, bool)):
-        raise SchemaError("a JSON Schema is an object or a boolean")
+        raise SchemaError("a JSON Schema must be an object or a boolean")
     return document

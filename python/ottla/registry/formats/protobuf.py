@@ -1,6 +1,6 @@
-"""PURE. Protobuf schemas, as .proto text or as a serialized FileDescriptorProto in base64.
+"""Protobuf schemas, as .proto text or as a serialized FileDescriptorProto in base64.
 
-`proto_schema_parser` reads and writes the text, Google's `protobuf` resolves types and checks the whole.
+`proto_schema_parser` reads and writes the text. Google's `protobuf` resolves the types and validates the schema.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class ProtobufSchema:
 
     @property
     def serialized(self) -> str:
-        """The FileDescriptorProto in base64, for clients that ask for `format=serialized`."""
+        """The FileDescriptorProto in base64, for clients that request `format=serialized`."""
         return base64.b64encode(self._resolved().SerializeToString(deterministic=True)).decode()
 
     def _resolved(self) -> FileDescriptorProto:
@@ -67,7 +67,7 @@ def _parse(text: str) -> ast.File:
 def _parse_text(text: str) -> ast.File:
     try:
         tree = Parser().parse(text)
-    except Exception as error:  # the generated parser raises its own, and those of what it trips over
+    except Exception as error:  # the generated parser raises arbitrary exception types
         raise SchemaError(f"not a .proto file: {error}") from error
     if not tree.file_elements:
         raise SchemaError("an empty .proto file")
@@ -76,7 +76,7 @@ def _parse_text(text: str) -> ast.File:
 
 
 def _drop_comments(node: object) -> None:
-    """A comment makes no other schema."""
+    """Remove the comments, which do not distinguish schemas."""
     for name in ("file_elements", "elements"):
         if isinstance(inner := getattr(node, name, None), list):
             inner[:] = [e for e in inner if not isinstance(e, ast.Comment)]
@@ -94,7 +94,7 @@ def _add(pool: DescriptorPool, proto: FileDescriptorProto) -> FileDescriptor:
 
 
 def _add_well_known(pool: DescriptorPool, name: str) -> None:
-    """What every Protobuf compiler brings: google/protobuf/*.proto."""
+    """Add an imported file if it is missing and is one of the well-known google/protobuf/*.proto files."""
     try:
         pool.FindFileByName(name)
     except KeyError:
@@ -103,6 +103,6 @@ def _add_well_known(pool: DescriptorPool, name: str) -> None:
         try:
             module = importlib.import_module(name.removesuffix(".proto").replace("/", ".") + "_pb2")
         except ImportError as error:
-            raise SchemaError(f'"{name}" is not a file of Protobuf') from error
+            raise SchemaError(f'"{name}" is not a well-known Protobuf file') from error
         known = FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb)
         _add(pool, known)

@@ -1,4 +1,4 @@
-"""PURE. Whether data written with one Protobuf schema can be read with another, as Confluent's registry sees it."""
+"""Protobuf compatibility: whether one schema can read data written with another, as in Confluent's registry."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ WIRE_FAMILY: Final = {
     FD.TYPE_FLOAT: "float",
     FD.TYPE_DOUBLE: "double",
 }
-"""Types of one family may take each other's place."""
+"""Wire-compatible families. Types in one family are interchangeable."""
 
 
 def differences(old: FileDescriptor, new: FileDescriptor) -> list[str]:
-    """What keeps a reader with `new` from data written with `old`."""
+    """Return the reasons why a reader with `new` cannot read data written with `old`."""
     found = [f"PACKAGE_CHANGED: {old.package} to {new.package}"] if old.package != new.package else []
     seen: set[tuple[str, str]] = set()
     return found + list(_types(old.message_types_by_name, new.message_types_by_name, "#", seen))
@@ -42,7 +42,7 @@ def _types(
 
 
 def _oneof(field: FieldDescriptor) -> OneofDescriptor | None:
-    """The oneof that somebody wrote: proto3's `optional` is none."""
+    """Return the field's declared oneof, ignoring the synthetic one of a proto3 `optional`."""
     oneof = field.containing_oneof
     return None if oneof is None or (len(oneof.fields) == 1 and oneof.name == f"_{field.name}") else oneof
 
@@ -72,7 +72,7 @@ def _message(old: Descriptor, new: Descriptor, path: str, seen: set[tuple[str, s
 
 
 def _new_exclusions(old: Descriptor, new: Descriptor, path: str) -> Iterator[str]:
-    """Fields that could be set together before, and cannot any more."""
+    """Yield an incompatibility for each oneof that makes previously independent fields mutually exclusive."""
     for oneof in new.oneofs:
         known = [old.fields_by_number[f.number] for f in oneof.fields if f.number in old.fields_by_number]
         groups = {o.name if (o := _oneof(f)) is not None else f.number for f in known}

@@ -1,4 +1,4 @@
-"""PURE. Between the syntax tree of a .proto file and the descriptor that Protobuf works with."""
+"""Conversion between the syntax tree of a .proto file and a Protobuf descriptor."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ RANGE_END: Final = FieldDescriptor.MAX_FIELD_NUMBER
 
 
 def to_descriptor(tree: ast.File, name: str) -> pb.FileDescriptorProto:
-    """Types stay as they are written: the descriptor pool resolves them. Raises SchemaError."""
+    """Convert a syntax tree, or raise `SchemaError`. Type names are left for the descriptor pool to resolve."""
     file = pb.FileDescriptorProto(name=name, syntax=tree.syntax or "proto2")
     if tree.edition:
         raise SchemaError("editions of Protobuf are not supported yet: use proto2 or proto3")
@@ -52,7 +52,7 @@ def to_descriptor(tree: ast.File, name: str) -> pb.FileDescriptorProto:
 
 
 def _set_option(options: Any, option: ast.Option) -> None:
-    """Options that Protobuf knows; one's own stay in the text alone."""
+    """Set a built-in option. Custom options remain only in the text."""
     field = options.DESCRIPTOR.fields_by_name.get(option.name)
     if field is None or isinstance(option.value, ast.MessageLiteral):
         return
@@ -93,7 +93,7 @@ def _message(message: ast.Message, out: pb.DescriptorProto, syntax: str) -> None
                 _set_option(out.options, element)
             case ast.Group():
                 raise SchemaError(f"groups are not supported: {message.name}.{element.name}")
-    for field in explicit:  # proto3's `optional` is a oneof of its own, behind the real ones
+    for field in explicit:  # a proto3 `optional` gets a synthetic oneof, after the declared ones
         field.proto3_optional = True
         field.oneof_index = len(out.oneof_decl)
         out.oneof_decl.add(name=f"_{field.name}")
@@ -161,7 +161,7 @@ def _service(service: ast.Service, out: pb.ServiceDescriptorProto) -> None:
 
 
 def to_syntax_tree(file: pb.FileDescriptorProto) -> ast.File:
-    """What a .proto file with this descriptor says, without options that are not Protobuf's own."""
+    """Convert a descriptor to the syntax tree of a .proto file, without custom options."""
     tree = ast.File(syntax=file.syntax or "proto2")
     if file.package:
         tree.file_elements.append(ast.Package(name=file.package))
@@ -195,7 +195,7 @@ def _options(options: Any) -> list[ast.Option]:
 
 
 def _short(type_name: str, scope: str) -> str:
-    """A type's name as it is written inside `scope`."""
+    """Return a type's name as it is written inside `scope`."""
     return type_name.removeprefix(scope + ".") if scope else type_name.removeprefix(".")
 
 

@@ -1,1 +1,1 @@
-"""The controller: a pure machine that decides every change of the cluster's metadata and writes it down as records."""
+"""The controller: a sans-I/O state machine that turns every change of the cluster metadata into records."""

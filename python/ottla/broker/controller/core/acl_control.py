@@ -1,4 +1,4 @@
-"""ACLs: made and deleted. `Authorizer` decides what they allow."""
+"""ACL creation and deletion. `Authorizer` evaluates ACLs."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ _ANY_OR_UNKNOWN = (0, 1)
 
 
 class AclControl:
-    """Changes ACLs."""
+    """Handler of CreateAcls and DeleteAcls."""
 
     def __init__(self, metadata: MetadataDelta, random: RandomSource) -> None:
         self._metadata = metadata
         self._random = random
 
     def create(self, request: CreateAclsRequest) -> ControllerResult[CreateAclsResponse]:
-        """Make those that there are none of."""
+        """Create the requested ACLs that do not exist yet."""
         known = {_content(acl) for acl in self._metadata.held_by(AccessControlEntryRecord)}
         records: list[MetadataRecord] = []
         results = []
@@ -58,12 +58,12 @@ class AclControl:
         return ControllerResult(response=CreateAclsResponse(results=tuple(results)), records=records)
 
     def delete(self, request: DeleteAclsRequest) -> ControllerResult[DeleteAclsResponse]:
-        """Delete all that a filter names; one that several name is told of with each, and deleted once."""
+        """Delete the ACLs that match a filter. An ACL that matches several is reported for each and deleted once."""
         acls = [(record, record.as_acl()) for record in self._metadata.held_by(AccessControlEntryRecord)]
         gone: dict[uuid.UUID, MetadataRecord] = {}
         results = []
         for wanted in request.filters:
-            meant = AclFilter(
+            acl_filter = AclFilter(
                 resource_type=wanted.resource_type_filter,
                 resource_name=wanted.resource_name_filter,
                 pattern_type=wanted.pattern_type_filter,
@@ -72,7 +72,7 @@ class AclControl:
                 operation=wanted.operation,
                 permission_type=wanted.permission_type,
             )
-            matching = [record for record, acl in acls if meant.matches(acl)]
+            matching = [record for record, acl in acls if acl_filter.matches(acl)]
             gone.update((acl.id, RemoveAccessControlEntryRecord(id=acl.id)) for acl in matching)
             results.append(
                 DeleteAclsFilterResult(
@@ -108,28 +108,28 @@ def _content(acl: AccessControlEntryRecord) -> tuple[object, ...]:
 
 
 def _check(acl: AclCreation) -> None:
-    """Raises: Refused."""
+    """Raise `Refused` if the ACL is invalid."""
 
-    def refuse(why: str) -> Refused:
+    def invalid(why: str) -> Refused:
         return Refused(ErrorCode.INVALID_REQUEST, why)
 
     if acl.resource_type == ResourceType.CLUSTER and acl.resource_name != CLUSTER_NAME:
-        raise refuse(f"The only resource of type CLUSTER is {CLUSTER_NAME}.")
+        raise invalid(f"The only resource of type CLUSTER is {CLUSTER_NAME}.")
     if not acl.resource_name:
-        raise refuse("The resource has no name.")
+        raise invalid("The resource has no name.")
     if acl.resource_type in _ANY_OR_UNKNOWN:
-        raise refuse("An ACL is about one type of resource.")
+        raise invalid("The resource type of an ACL cannot be ANY or UNKNOWN.")
     if acl.resource_pattern_type not in (PatternType.LITERAL, PatternType.PREFIXED):
-        raise refuse("An ACL names resources literally or by a prefix.")
+        raise invalid("The pattern type of an ACL must be LITERAL or PREFIXED.")
     if acl.operation in _ANY_OR_UNKNOWN or acl.operation not in Operation._value2member_map_:
-        raise refuse("An ACL is about one operation, or ALL.")
+        raise invalid("The operation of an ACL must be a specific operation or ALL.")
     if acl.permission_type not in (Permission.ALLOW, Permission.DENY):
-        raise refuse("An ACL allows or denies.")
+        raise invalid("The permission type of an ACL must be ALLOW or DENY.")
     if ":" not in acl.principal:
-        raise refuse("A principal is written as User:name.")
+        raise invalid("A principal must have the form User:name.")
 
 
 def _check_count(records: Sequence[MetadataRecord]) -> None:
-    """Raises: KafkaError."""
+    """Raise `KafkaError` if one request would write too many records."""
     if len(records) > RECORDS_MAX:
         raise KafkaError(ErrorCode.POLICY_VIOLATION, f"One request may change at most {RECORDS_MAX} ACLs.")

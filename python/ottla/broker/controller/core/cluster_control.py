@@ -1,9 +1,9 @@
-"""The brokers: registration, heartbeats, fencing, controlled shutdown.
+"""Broker registration, heartbeats, fencing and controlled shutdown.
 
-A broker registers at every start with a new incarnation id and is fenced until its heartbeats show that it has the
-metadata up to its own registration. A broker whose heartbeats stay away is fenced. One that wants to stop first hands
-its partitions over, and goes when all others know. Source: KIP-631, KIP-841, and Kafka's BrokerHeartbeatManager for
-the order of states.
+A broker registers with a new incarnation id at every startup. It stays fenced until its heartbeats show that it has
+replayed the metadata up to its own registration, and is fenced again if its heartbeats stop. In a controlled shutdown,
+its leaderships move first, and it may stop once all other brokers have seen that. See KIP-631, KIP-841, and Kafka's
+BrokerHeartbeatManager for the order of states.
 """
 
 from __future__ import annotations
@@ -36,18 +36,18 @@ from ottla.errors import ErrorCode
 RESERVED_DIRECTORIES: Final = frozenset(
     {None, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, DIRECTORY_LOST, DIRECTORY_FAILED}
 )
-"""Ids that no directory can have; on the wire the all-zero one is null."""
+"""Ids that no log directory may use. The all-zero id is decoded as None."""
 
 
 class BrokerState(Enum):
-    """What a broker is, and what a heartbeat makes of it."""
+    """The state of a registered broker."""
 
     FENCED = 0
     UNFENCED = 1
     CONTROLLED_SHUTDOWN = 2
-    """It still serves, leads less and less, and gets nothing new."""
+    """The broker still serves requests, but its leaderships move away and it gets no new replicas."""
     SHUTDOWN_NOW = 3
-    """It is fenced and told to go."""
+    """The broker is fenced and instructed to shut down."""
 
 
 def state_of(broker: BrokerRegistration) -> BrokerState:
@@ -57,7 +57,7 @@ def state_of(broker: BrokerRegistration) -> BrokerState:
 
 
 class ClusterControl:
-    """Knows which brokers are live. Whoever changes one writes the record; the partitions are others' work."""
+    """Tracker of broker liveness. The caller writes the records and updates the affected partitions."""
 
     def __init__(self, metadata: MetadataDelta, config: BrokerConfig, *, cluster_id: str, now_ms: int) -> None:
         self._metadata = metadata
@@ -70,38 +70,46 @@ class ClusterControl:
         return self._metadata.brokers
 
     def is_live(self, broker_id: int) -> bool:
-        """Whether the broker is registered, unfenced and not on its way out."""
+        """Return whether the broker is registered, unfenced and not in controlled shutdown."""
         broker = self._metadata.brokers.get(broker_id)
         return broker is not None and broker.is_live
 
     def usable_brokers(self) -> Iterator[UsableBroker]:
-        """The brokers that may get replicas."""
+        """Yield the brokers that may get new replicas."""
         for broker in self._metadata.brokers.values():
             cordoned = broker.cordoned_log_dirs or ()
             if not broker.in_controlled_shutdown and not (broker.log_dirs and set(broker.log_dirs) <= set(cordoned)):
                 yield UsableBroker(broker_id=broker.broker_id, rack=broker.rack, fenced=broker.fenced)
 
     def directory_for_new_replica(self, broker_id: int) -> uuid.UUID:
-        """The log directory of a new replica: the broker's only one, otherwise the broker chooses."""
+        """Return the broker's only log directory, or DIRECTORY_UNASSIGNED to let the broker choose."""
         directories = self._metadata.brokers[broker_id].log_dirs
         if len(directories) == 1 and directories[0] is not None:
             return directories[0]
         return DIRECTORY_UNASSIGNED
 
     def check_broker_epoch(self, broker_id: int, broker_epoch: int) -> BrokerRegistration:
-        """Raises: Refused with BROKER_ID_NOT_REGISTERED or STALE_BROKER_EPOCH."""
+        """Return the broker's registration if the epoch is current.
+
+        Raises:
+            Refused: BROKER_ID_NOT_REGISTERED or STALE_BROKER_EPOCH.
+        """
         broker = self._metadata.brokers.get(broker_id)
         if broker is None:
             raise Refused(ErrorCode.BROKER_ID_NOT_REGISTERED, f"Broker {broker_id} is not registered.")
         if broker.broker_epoch != broker_epoch:
             raise Refused(
                 ErrorCode.STALE_BROKER_EPOCH,
-                f"Broker {broker_id} has epoch {broker.broker_epoch}, not {broker_epoch}: it registered anew since.",
+                f"Broker {broker_id} has epoch {broker.broker_epoch}, not {broker_epoch}: it has registered again.",
             )
         return broker
 
     def register(self, request: BrokerRegistrationRequest, *, next_offset: int, now_ms: int) -> RegisterBrokerRecord:
-        """Return the record of a registration, which must get the offset `next_offset`. Raises: Refused."""
+        """Return the registration record, which must be written at `next_offset`.
+
+        Raises:
+            Refused: The registration is invalid or conflicts with the cluster.
+        """
         broker_id, incarnation_id = request.broker_id, request.incarnation_id
         if request.cluster_id != self._cluster_id:
             raise Refused(
@@ -131,10 +139,10 @@ class ClusterControl:
         ):
             raise Refused(
                 ErrorCode.DUPLICATE_BROKER_REGISTRATION,
-                f"Another broker with id {broker_id} is running. If it has just ended, its session runs out soon.",
+                f"Another broker with id {broker_id} is running. If it has just stopped, its session expires soon.",
             )
         again = known if known is not None and known.incarnation_id == incarnation_id else None
-        self.sessions.hear(broker_id, incarnation_id, metadata_offset=-1, now_ms=now_ms)
+        self.sessions.touch(broker_id, incarnation_id, metadata_offset=-1, now_ms=now_ms)
         return RegisterBrokerRecord(
             broker_id=broker_id,
             incarnation_id=incarnation_id,
@@ -153,15 +161,15 @@ class ClusterControl:
     def _check_directories(self, broker_id: int, directories: tuple[uuid.UUID | None, ...]) -> None:
         wrong = None
         if not directories:
-            wrong = "names no log directory"
+            wrong = "has no log directory"
         elif not RESERVED_DIRECTORIES.isdisjoint(directories):
-            wrong = "names a log directory by an id that is reserved"
+            wrong = "has a log directory with a reserved id"
         elif doubled := [directory for directory, count in Counter(directories).items() if count > 1]:
-            wrong = f"names the log directory {doubled[0]} twice"
+            wrong = f"lists the log directory {doubled[0]} twice"
         else:
             for other in self._metadata.brokers.values():
                 if other.broker_id != broker_id and (shared := set(directories).intersection(other.log_dirs)):
-                    wrong = f"comes with the log directory {shared.pop()}, which is broker {other.broker_id}'s"
+                    wrong = f"has the log directory {shared.pop()}, which belongs to broker {other.broker_id}"
         if wrong is not None:
             raise Refused(ErrorCode.INVALID_REGISTRATION, f"Broker {broker_id} {wrong}.")
 
@@ -170,22 +178,22 @@ class ClusterControl:
         for name, level in self._metadata.features.items():
             feature = ranges.get(name)
             if feature is None or not feature.min_supported_version <= level <= feature.max_supported_version:
-                known = "not at all" if feature is None else f"up to {feature.max_supported_version}"
+                known = "does not support" if feature is None else f"supports up to {feature.max_supported_version}"
                 raise Refused(
                     ErrorCode.UNSUPPORTED_VERSION,
-                    f"The cluster runs at level {level} of {name}, which broker {broker_id} knows {known}: "
-                    "its software must be of a release that fits.",
+                    f"The cluster runs at level {level} of {name}, which broker {broker_id} {known}: "
+                    "run a release that supports this level.",
                 )
 
     def next_state(
         self, broker: BrokerRegistration, request: BrokerHeartbeatRequest, *, leads_any: Callable[[], bool]
     ) -> BrokerState:
-        """What a heartbeat makes of a broker."""
+        """Return the broker's state after this heartbeat."""
         match state_of(broker):
             case BrokerState.FENCED:
                 if request.want_shut_down:
                     return BrokerState.SHUTDOWN_NOW
-                # One that was fenced on its way out comes back by registering anew only.
+                # A broker that was fenced during controlled shutdown must register again to be unfenced.
                 is_ready = request.current_metadata_offset >= broker.broker_epoch and not broker.in_controlled_shutdown
                 return BrokerState.UNFENCED if is_ready and not request.want_fence else BrokerState.FENCED
             case BrokerState.UNFENCED:
@@ -195,5 +203,5 @@ class ClusterControl:
                 return BrokerState.FENCED if request.want_fence else BrokerState.UNFENCED
             case _:
                 others = (other for other in self._metadata.brokers.values() if other.is_live)
-                may_go = not leads_any() and self.sessions.may_go(broker.broker_id, others)
-                return BrokerState.SHUTDOWN_NOW if may_go else BrokerState.CONTROLLED_SHUTDOWN
+                may_shut_down = not leads_any() and self.sessions.may_shut_down(broker.broker_id, others)
+                return BrokerState.SHUTDOWN_NOW if may_shut_down else BrokerState.CONTROLLED_SHUTDOWN

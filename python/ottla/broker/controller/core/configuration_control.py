@@ -1,6 +1,6 @@
 """Configuration of topics, brokers, groups and client metrics subscriptions.
 
-Source of the checks and their codes: Apache Kafka 4.3.1, asked (tests/golden/admin).
+The checks and their error codes follow recorded responses of Apache Kafka 4.3.1 (tests/golden/admin).
 """
 
 from __future__ import annotations
@@ -50,18 +50,18 @@ from ottla.broker.metadata.core.records import NO_LEADER, ConfigRecord, Metadata
 from ottla.errors import ErrorCode, KafkaError
 
 CLUSTER_BROKERS: Final = ConfigResource(ResourceType.BROKER, "")
-"""What is set for all brokers."""
+"""The resource that holds the cluster-wide broker defaults."""
 _STORE_PREFIXES: Final = ("ssl.key.", "ssl.keystore.", "ssl.truststore.")
-"""Kafka's `SslConfigs.RECONFIGURABLE_CONFIGS`: what a listener reads keys and certificates from."""
-_READ_AT_START: Final = ("listeners",)
-"""Changed by Kafka while it runs; here a listener is opened at start."""
+"""Prefixes of the key store and trust store settings (Kafka's `SslConfigs.RECONFIGURABLE_CONFIGS`)."""
+_STARTUP_ONLY: Final = ("listeners",)
+"""Settings that are dynamic in Kafka but not here, where listeners are opened only at startup."""
 
 
 MIN_ISR: Final = "min.insync.replicas"
 
 
 class Operation(IntEnum):
-    """What an incremental change does with a key (KIP-339)."""
+    """An operation of IncrementalAlterConfigs (KIP-339)."""
 
     SET = 0
     DELETE = 1
@@ -78,7 +78,7 @@ _KEYS: Final[Mapping[int, Mapping[str, ConfigKey]]] = {
 
 
 class ConfigurationControl:
-    """Changes configuration; reads it for new topics."""
+    """Handler of configuration changes, and source of the configuration of new topics."""
 
     def __init__(self, metadata: MetadataDelta, config: BrokerConfig, *, node_id: int) -> None:
         self._metadata = metadata
@@ -86,19 +86,19 @@ class ConfigurationControl:
         self._node_id = node_id
 
     def effective_config(self) -> BrokerConfig:
-        """This node's configuration under what is set dynamically."""
+        """Return this node's configuration with the dynamic settings applied."""
         return self._config.with_dynamic(
             default=self._metadata.config(*CLUSTER_BROKERS),
             broker=self._metadata.config(ResourceType.BROKER, str(self._node_id)),
         )
 
     def topic_value(self, topic: str, name: str) -> Any:
-        """The effective value of one key of a topic."""
+        """Return the effective value of one topic setting."""
         overrides = self._metadata.config(ResourceType.TOPIC, topic)
         return topic_setting(TOPIC_KEYS[name], overrides, self.effective_config())[0]
 
     def new_topic_configs(self, pairs: Iterable[tuple[str, str | None]]) -> dict[str, str]:
-        """Check what a new topic is to be created with; the last of repeated keys counts. Raises Refused."""
+        """Validate the configuration of a new topic, or raise `Refused`. If a key is repeated, the last value wins."""
         configs: dict[str, str] = {}
         for name, value in pairs:
             if value is None:
@@ -109,7 +109,7 @@ class ConfigurationControl:
         return configs
 
     def described_topic_configs(self, overrides: Mapping[str, str]) -> tuple[CreatableTopicConfigs, ...]:
-        """The effective configuration of a new topic, as CreateTopics answers it."""
+        """Return the effective configuration of a new topic for the CreateTopics response."""
         config = self.effective_config()
         keys = [*DESCRIBED_TOPIC_KEYS, *(TOPIC_KEYS[name] for name in overrides if TOPIC_KEYS[name].internal)]
         described = []
@@ -142,13 +142,13 @@ class ConfigurationControl:
             )
         response = incremental_alter_configs.IncrementalAlterConfigsResponse(responses=tuple(responses))
         return ControllerResult(
-            response=response, records=() if request.validate_only else self._with_consequences(records)
+            response=response, records=() if request.validate_only else self._with_elr_resets(records)
         )
 
     def legacy_alter_configs(
         self, request: alter_configs.AlterConfigsRequest
     ) -> ControllerResult[alter_configs.AlterConfigsResponse]:
-        """Replace a resource's whole configuration: what is not named is removed."""
+        """Replace a resource's whole configuration: keys that are not in the request are removed."""
         counts = Counter((resource.resource_type, resource.resource_name) for resource in request.resources)
         records: list[ConfigRecord] = []
         responses = []
@@ -174,13 +174,14 @@ class ConfigurationControl:
             )
         response = alter_configs.AlterConfigsResponse(responses=tuple(responses))
         return ControllerResult(
-            response=response, records=() if request.validate_only else self._with_consequences(records)
+            response=response, records=() if request.validate_only else self._with_elr_resets(records)
         )
 
-    def _with_consequences(self, records: Sequence[ConfigRecord]) -> list[MetadataRecord]:
-        """Where fewer replicas must be in sync from now on, whoever is not may miss what is acknowledged next.
+    def _with_elr_resets(self, records: Sequence[ConfigRecord]) -> list[MetadataRecord]:
+        """Add records that clear the eligible leader replicas (ELR) where min.insync.replicas changes.
 
-        Where nobody leads nothing is acknowledged, so who was eligible stays so. (Kafka forgets them there too.)
+        With a lower minimum, a replica outside the ISR may miss acknowledged records. A leaderless partition
+        acknowledges nothing, so it keeps its ELR. (Kafka clears it there too.)
         """
         changed = [record for record in records if record.name == MIN_ISR]
         if not changed:
@@ -207,7 +208,7 @@ class ConfigurationControl:
             self._check_broker(resource.name)
             return
         if not resource.name:
-            raise Refused(ErrorCode.INVALID_REQUEST, "Only brokers have a configuration for all; name the resource.")
+            raise Refused(ErrorCode.INVALID_REQUEST, "Only brokers have a cluster-wide default; name the resource.")
         if resource.type == ResourceType.TOPIC:
             check_topic_name(resource.name)
 
@@ -215,7 +216,7 @@ class ConfigurationControl:
         if not name:
             return
         if not name.isascii() or not name.isdigit():
-            raise Refused(ErrorCode.INVALID_REQUEST, f"A broker is named by its number, not by {name!r}.")
+            raise Refused(ErrorCode.INVALID_REQUEST, f"A broker resource name must be a broker id, not {name!r}.")
         if int(name) not in self._metadata.brokers:
             raise Refused(ErrorCode.INVALID_REQUEST, f"There is no broker {name}.")
 
@@ -235,7 +236,7 @@ class ConfigurationControl:
         self._check_configs(resource, after, changed=[name for name, _, _ in changes])
         if resource.type == ResourceType.TOPIC and resource.name not in self._metadata.topic_ids:
             raise Refused(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic named {resource.name}.")
-        # A broker's keys are written even if unchanged: it then reads files that they name anew.
+        # Broker settings are written even if unchanged, so that the broker reloads the files that they refer to.
         rewrite = resource.type == ResourceType.BROKER
         records = [
             ConfigRecord(resource_type=resource.type, resource_name=resource.name, name=name, value=after.get(name))
@@ -255,7 +256,7 @@ class ConfigurationControl:
             return value
         key = _KEYS[resource.type].get(name)
         if key is None or key.type is not ConfigType.LIST:
-            raise Refused(ErrorCode.INVALID_CONFIG, f"{name} is not a list, nothing can be added or taken away.")
+            raise Refused(ErrorCode.INVALID_CONFIG, f"{name} is not a list, so APPEND and SUBTRACT do not apply.")
         entries = list(key.entries(key.default or "" if current is None else current))
         for entry in key.entries(value or ""):
             if operation is Operation.SUBTRACT and entry in entries:
@@ -282,10 +283,7 @@ class ConfigurationControl:
             raise Refused(code, str(wrong)) from wrong
 
     def _check_dead_letters(self, topic: str) -> None:
-        """Refuse what could only fail later, when there are records to write (Kafka lets it pass).
-
-        Raises: InvalidConfig.
-        """
+        """Raise `InvalidConfig` for a dead-letter topic that could not be written to. Kafka fails only on write."""
         if not topic:
             return
         fault = dead_letter_fault(
@@ -311,10 +309,12 @@ class ConfigurationControl:
     ) -> None:
         if MIN_ISR in changed and self._metadata.features.get(ELR_VERSION_FEATURE, 0):
             if resource.name:
-                text = f"{MIN_ISR} is the same for all brokers while eligible leader replicas are kept: set it there."
+                text = (
+                    f"{MIN_ISR} must be set for all brokers, not for one, while eligible leader replicas are enabled."
+                )
                 raise Refused(ErrorCode.INVALID_CONFIG, text)
             if MIN_ISR not in configs:
-                text = f"{MIN_ISR} must be set for all brokers while eligible leader replicas are kept."
+                text = f"{MIN_ISR} must be set for all brokers while eligible leader replicas are enabled."
                 raise Refused(ErrorCode.INVALID_CONFIG, text)
         for name in changed:
             key = BROKER_KEYS.get(name)
@@ -322,12 +322,12 @@ class ConfigurationControl:
                 if name in configs:
                     _check_listener_setting(name, configs[name], for_all=not resource.name)
                 continue
-            if key.mode is UpdateMode.READ_ONLY or name in _READ_AT_START:
-                raise InvalidConfig(f"{name} is read at start only and cannot be changed while the broker runs.")
+            if key.mode is UpdateMode.READ_ONLY or name in _STARTUP_ONLY:
+                raise InvalidConfig(f"{name} is read only at startup and cannot be changed while the broker runs.")
             if key.name.startswith(_STORE_PREFIXES) and name in configs:
                 raise InvalidConfig(f"{name} is changed per listener, under the prefix listener.name. and its name.")
             if key.mode is UpdateMode.PER_BROKER and not resource.name and name in configs:
-                raise InvalidConfig(f"{name} belongs to each broker and cannot be set for all.")
+                raise InvalidConfig(f"{name} is a per-broker setting and cannot be set cluster-wide.")
         for name, text in configs.items():
             if name in SETTABLE_BROKER_KEYS:
                 SETTABLE_BROKER_KEYS[name].parse(text)
@@ -337,14 +337,14 @@ class ConfigurationControl:
 
 
 def _check_listener_setting(name: str, text: str, *, for_all: bool) -> None:
-    """Check a key with the prefix `listener.name.`, as far as that needs no files. Raises: InvalidConfig."""
+    """Validate a `listener.name.` setting without reading files, or raise `InvalidConfig`."""
     key = listener_key(name)
     if key is None:
         return
     if key.mode is UpdateMode.READ_ONLY:
-        raise InvalidConfig(f"{name} is read at start only and cannot be changed while the broker runs.")
+        raise InvalidConfig(f"{name} is read only at startup and cannot be changed while the broker runs.")
     if key.mode is UpdateMode.PER_BROKER and for_all:
-        raise InvalidConfig(f"{name} belongs to each broker and cannot be set for all.")
+        raise InvalidConfig(f"{name} is a per-broker setting and cannot be set cluster-wide.")
     value = key.parse(text)
     try:
         if key.name == "sasl.jaas.config":

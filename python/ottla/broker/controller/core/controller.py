@@ -1,14 +1,14 @@
-"""The active controller: requests in, records and responses out; replaying the records is the only way it changes.
+"""The active controller: turns requests into records and responses. Its metadata changes only by replaying records.
 
-One `Controller` lives for one term of leadership. It starts from the image of everything committed before, decides
-ahead of the log (what it has decided and replayed counts for the next request, committed or not) and is thrown away
-when the leadership is lost: the next one starts from what was committed. Its caller, for each request,
+A `Controller` exists for one term of leadership. It starts from the image of all committed records and runs ahead of
+the log: a request sees the effect of every record replayed before it, committed or not. When leadership is lost, the
+instance is discarded, and the next one starts from the committed records. For each request, the caller
 
 1. calls a `handle_*` method,
-2. replays the records into the controller and proposes them to the quorum as one batch that takes effect whole,
-3. gives the response when the batch, and everything decided before the request, is committed.
+2. replays the records into the controller and proposes them to the quorum as one atomic batch,
+3. sends the response once that batch and all earlier ones are committed.
 
-The cut is that of Kafka's QuorumController: each `*_control` module owns one noun.
+The structure follows Kafka's QuorumController: each `*_control` module owns one kind of metadata.
 """
 
 from __future__ import annotations
@@ -78,15 +78,15 @@ from ottla.errors import ErrorCode, KafkaError
 
 
 class Controller:
-    """See the module.
+    """The state machine of the active controller, for one term of leadership.
 
     Args:
-        image: Everything committed before this term.
+        image: The metadata committed before this term.
         config: The static configuration of this node.
-        node_id: This node.
-        cluster_id: As text, the id that brokers must belong to.
-        random: Where topic ids and placement take chance from.
-        now_ms: Monotonic; every unfenced broker gets a fresh session from here.
+        node_id: The id of this node.
+        cluster_id: The cluster id that registering brokers must have.
+        random: The source of randomness for topic ids and replica placement.
+        now_ms: Monotonic time. Every unfenced broker gets a new session that starts now.
     """
 
     def __init__(
@@ -115,17 +115,19 @@ class Controller:
         self.quotas: Final = QuotaControl(self.metadata)
 
     def replay(self, records: Iterable[MetadataRecord]) -> None:
-        """Take the effect of records. Raises InconsistentMetadata, after which this controller must not go on."""
+        """Apply records. If this raises `InconsistentMetadata`, the controller must be discarded."""
         for record in records:
             self.replication.before_replay(record)
             self.metadata.replay(record)
 
     def handle(self, request: Any, *, now_ms: int, next_offset: int) -> ControllerResult[Any]:
-        """Serve any request that a `handle_*` method serves.
+        """Dispatch a request to its handler.
 
         Args:
             next_offset: Offset in the metadata log that the first returned record will get.
-        Raises: TypeError for anything that is no request of the controller.
+
+        Raises:
+            TypeError: The request is not a controller request.
         """
         serve = _HANDLERS.get(type(request))
         if serve is None:
@@ -184,10 +186,13 @@ class Controller:
     def handle_broker_registration(
         self, request: BrokerRegistrationRequest, *, now_ms: int, next_offset: int
     ) -> ControllerResult[BrokerRegistrationResponse]:
-        """A broker has started: it is fenced until it has caught up, and others take what it led.
+        """Register a broker. It is fenced until it has caught up, and its leaderships move to other brokers.
 
-        Whoever names the epoch of its last registration has ended in order: what it acknowledged is on its disk.
-        Raises: Refused, as the response has no place for the reason in words.
+        A broker that sends the epoch of its previous registration had a clean shutdown, so all the records that it
+        acknowledged are on its disk.
+
+        Raises:
+            Refused: The registration is rejected. The response has no field for an error message.
         """
         known = self.metadata.brokers.get(request.broker_id)
         record = self.cluster.register(request, next_offset=next_offset, now_ms=now_ms)
@@ -210,7 +215,7 @@ class Controller:
             broker = self.cluster.check_broker_epoch(broker_id, request.broker_epoch)
         except KafkaError as refused:
             return ControllerResult(response=BrokerHeartbeatResponse(error_code=refused.code))
-        self.cluster.sessions.hear(broker_id, broker.incarnation_id, metadata_offset=offset, now_ms=now_ms)
+        self.cluster.sessions.touch(broker_id, broker.incarnation_id, metadata_offset=offset, now_ms=now_ms)
         state = self.cluster.next_state(broker, request, leads_any=lambda: self.partitions.leads_any(broker_id))
         records: list[MetadataRecord] = []
         directories = self.directories.change_of_directories(
@@ -219,7 +224,7 @@ class Controller:
         if directories is not None:
             records.append(directories)
             records += self.partitions.on_directories_offline(broker_id, request.offline_log_dirs)
-            state = state_of(broker)  # one thing at a time: the next heartbeat moves it on
+            state = state_of(broker)  # one change at a time: the next heartbeat changes the state
         elif state is not state_of(broker):
             records += self._enter(broker, state)
         if state is BrokerState.CONTROLLED_SHUTDOWN:
@@ -236,7 +241,7 @@ class Controller:
         )
 
     def _enter(self, broker: BrokerRegistration, state: BrokerState) -> list[MetadataRecord]:
-        """The records of a broker's change to a state in which it is not."""
+        """Return the records that move a broker to a different state."""
         is_down = state in (BrokerState.FENCED, BrokerState.SHUTDOWN_NOW)
         if is_down and broker.fenced:
             return []
@@ -276,7 +281,7 @@ class Controller:
         return ControllerResult(response=ControllerRegistrationResponse(), records=self.register_controller(record))
 
     def handle_unregister_broker(self, request: UnregisterBrokerRequest) -> ControllerResult[UnregisterBrokerResponse]:
-        """Forget a broker. One that still runs registers again by itself."""
+        """Unregister a broker. A broker that is still running registers again automatically."""
         broker = self.metadata.brokers.get(request.broker_id)
         if broker is None:
             return ControllerResult(
@@ -292,37 +297,40 @@ class Controller:
         return ControllerResult(response=UnregisterBrokerResponse(), records=records)
 
     def register_controller(self, record: RegisterControllerRecord) -> Sequence[MetadataRecord]:
-        """A controller has started: its record, if it says anything new."""
+        """Return a controller's registration record, unless it is identical to the current registration."""
         return () if self.metadata.controllers.get(record.controller_id) == record else (record,)
 
     def on_broker_lost(self, broker_id: int) -> Sequence[MetadataRecord]:
-        """Fence a broker that is known to be gone before its session ends. To be replayed and proposed as one batch.
+        """Fence a broker that is known to be down, without waiting for its session to expire.
 
-        Another of its id may register at once.
+        The caller replays and proposes the records as one batch. A new broker with this id may register at once.
         """
         self.forget_session(broker_id)
         broker = self.metadata.brokers.get(broker_id)
         return () if broker is None else self._enter(broker, BrokerState.FENCED)
 
     def forget_session(self, broker_id: int) -> None:
-        """A broker may have ended: another of its id may register at once. If it lives, its next heartbeat says so."""
+        """Let a new broker with this id register at once. If the old one is alive, its next heartbeat undoes this."""
         self.cluster.sessions.release_id(broker_id)
 
     def on_tick(self, now_ms: int) -> Sequence[MetadataRecord]:
-        """Fence a broker that was not heard for too long. To be replayed and proposed as one batch, like the records
-        of a request; while `next_deadline_ms` is in the past there is another such broker."""
+        """Fence one broker whose session has expired.
+
+        The caller replays and proposes the records as one batch. While `next_deadline_ms` is in the past, there are
+        more such brokers.
+        """
         stale = next(self.cluster.sessions.stale(self.metadata.brokers.values(), now_ms=now_ms), None)
         return () if stale is None else self._enter(stale, BrokerState.FENCED)
 
     def next_deadline_ms(self) -> int | None:
-        """When `on_tick` may next have something to do."""
+        """Return the earliest time at which `on_tick` may have work."""
         return self.cluster.sessions.next_deadline_ms(self.metadata.brokers.values())
 
     def balance_leaders(self) -> Sequence[MetadataRecord]:
-        """Elect the leaders that partitions would rather have, some at a time: one batch.
+        """Return one batch of preferred leader elections.
 
-        To be called every leader.imbalance.check.interval.seconds if auto.leader.rebalance.enable is set, and again at
-        once while there are records.
+        If auto.leader.rebalance.enable is set, call this every leader.imbalance.check.interval.seconds, and again at
+        once as long as it returns records.
         """
         return self.partitions.balance_leaders()
 
@@ -359,4 +367,4 @@ _HANDLERS: Final[Mapping[type, _Serve]] = {
 }
 
 REQUESTS: Final[Mapping[str, type]] = {cls.__name__: cls for cls in _HANDLERS}
-"""What `Controller.handle` serves, by name."""
+"""The request types of `Controller.handle`, by name."""

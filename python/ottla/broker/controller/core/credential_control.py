@@ -1,4 +1,4 @@
-"""Users with SCRAM passwords (KIP-554): what their passwords are checked with is made, changed and deleted here."""
+"""Creation, update and deletion of SCRAM credentials (KIP-554)."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from ottla.errors import ErrorCode
 
 
 class CredentialControl:
-    """Changes SCRAM credentials."""
+    """Handler of AlterUserScramCredentials."""
 
     def __init__(self, metadata: MetadataDelta) -> None:
         self._metadata = metadata
 
     def alter(self, request: AlterUserScramCredentialsRequest) -> ControllerResult[AlterUserScramCredentialsResponse]:
-        """One result a user; a user may be named once."""
+        """Apply the changes and return one result per user. A user may appear only once in a request."""
         named = [deletion.name for deletion in request.deletions] + [new.name for new in request.upsertions]
         known = {(c.name, c.mechanism) for c in self._metadata.held_by(UserScramCredentialRecord)}
         records: list[MetadataRecord] = []
@@ -40,7 +40,7 @@ class CredentialControl:
                 continue
             try:
                 if named.count(change.name) > 1:
-                    raise Refused(ErrorCode.DUPLICATE_RESOURCE, "A user can be changed once in a request.")
+                    raise Refused(ErrorCode.DUPLICATE_RESOURCE, "A user can be changed only once in a request.")
                 records.append(_record(change, known))
             except Refused as refused:
                 results[change.name] = AlterUserScramCredentialsResult(
@@ -53,9 +53,9 @@ class CredentialControl:
 
 
 def _record(change: ScramCredentialDeletion | ScramCredentialUpsertion, known: set[tuple[str, int]]) -> MetadataRecord:
-    """Raises: Refused."""
+    """Return the record for one change, or raise `Refused`."""
     if not change.name:
-        raise Refused(ErrorCode.UNACCEPTABLE_CREDENTIAL, "A user has a name.")
+        raise Refused(ErrorCode.UNACCEPTABLE_CREDENTIAL, "The user name must not be empty.")
     mechanism = NAMES.get(change.mechanism)
     if mechanism is None:
         raise Refused(ErrorCode.UNSUPPORTED_SASL_MECHANISM, f"There is no SCRAM mechanism {change.mechanism}.")
@@ -66,12 +66,12 @@ def _record(change: ScramCredentialDeletion | ScramCredentialUpsertion, known: s
     if not ITERATIONS_MIN <= change.iterations <= ITERATIONS_MAX:
         text = f"{change.iterations} iterations; there must be {ITERATIONS_MIN} to {ITERATIONS_MAX}."
         raise Refused(ErrorCode.UNACCEPTABLE_CREDENTIAL, text)
-    made = credential_of(mechanism, change.salted_password, salt=change.salt, iterations=change.iterations)
+    credential = credential_of(mechanism, change.salted_password, salt=change.salt, iterations=change.iterations)
     return UserScramCredentialRecord(
         name=change.name,
         mechanism=change.mechanism,
-        salt=made.salt,
-        stored_key=made.stored_key,
-        server_key=made.server_key,
-        iterations=made.iterations,
+        salt=credential.salt,
+        stored_key=credential.stored_key,
+        server_key=credential.server_key,
+        iterations=credential.iterations,
     )

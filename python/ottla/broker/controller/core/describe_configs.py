@@ -1,7 +1,7 @@
-"""DescribeConfigs and ListConfigResources, answered from an image and a broker's own configuration.
+"""DescribeConfigs and ListConfigResources, served from a metadata image and the broker's configuration.
 
-Any broker answers for topics, groups, client metrics and the defaults of all brokers; for a broker's own
-configuration only that broker does. Source of the form of the answers: Apache Kafka 4.3.1, asked
+Any broker can describe topics, groups, client metrics and the cluster-wide broker defaults. A broker's own
+configuration is available only from that broker. The responses follow recorded responses of Apache Kafka 4.3.1
 (tests/golden/admin).
 """
 
@@ -53,19 +53,21 @@ _ALL_TYPES: Final = (
     ResourceType.GROUP,
 )
 
-_Alike = dict[tuple[int, str, frozenset[str], frozenset[tuple[str, str]]], tuple[DescribeConfigsResourceResult, ...]]
-"""Answers by type of resource, by its name unless it is a topic, by the keys that are wanted, and by what is set."""
+_ResultCache = dict[
+    tuple[int, str, frozenset[str], frozenset[tuple[str, str]]], tuple[DescribeConfigsResourceResult, ...]
+]
+"""Cached results, by resource type, resource name (empty for topics), requested keys and overrides."""
 
 
 @frozen
 class _Entry:
-    """One key in an answer.
+    """One configuration key in a response.
 
     Attributes:
-        settings: Every place where it has a value, the winning one first.
-        key: None for what Kafka does not define.
-        secret: Whether values are withheld.
-        source: Given where it is not that of the first setting.
+        settings: The value from every source that sets the key, in order of precedence.
+        key: The key's definition, or None if Kafka does not define it.
+        secret: Whether the values are hidden.
+        source: The source to report, if it differs from that of the first setting.
     """
 
     name: str
@@ -98,11 +100,11 @@ class _Entry:
 
 @frozen
 class ConfigDescriber:
-    """What a broker knows when it is asked for configurations.
+    """A broker's view of all configurations.
 
     Attributes:
-        static: The broker's own configuration, without what is set dynamically.
-        log_levels: The broker's loggers and their levels, by Kafka's names of levels.
+        static: The broker's configuration without dynamic settings.
+        log_levels: The broker's loggers and their levels, with Kafka's level names.
     """
 
     node_id: int
@@ -112,21 +114,21 @@ class ConfigDescriber:
 
     @property
     def config(self) -> BrokerConfig:
-        """The broker's configuration under what is set dynamically."""
+        """The broker's configuration with the dynamic settings applied."""
         return self.static.with_dynamic(
             default=self.image.config(ResourceType.BROKER, ""),
             broker=self.image.config(ResourceType.BROKER, str(self.node_id)),
         )
 
     def describe(self, request: DescribeConfigsRequest) -> DescribeConfigsResponse:
-        alike: _Alike = {}
-        return DescribeConfigsResponse(results=tuple([self._result(request, r, alike) for r in request.resources]))
+        cache: _ResultCache = {}
+        return DescribeConfigsResponse(results=tuple([self._result(request, r, cache) for r in request.resources]))
 
     def _result(
-        self, request: DescribeConfigsRequest, resource: DescribeConfigsResource, alike: _Alike
+        self, request: DescribeConfigsRequest, resource: DescribeConfigsResource, cache: _ResultCache
     ) -> DescribeConfigsResult:
         try:
-            configs = self._configs(request, resource, alike)
+            configs = self._configs(request, resource, cache)
         except KafkaError as refused:
             return DescribeConfigsResult(
                 error_code=refused.code,
@@ -139,16 +141,16 @@ class ConfigDescriber:
         )
 
     def _configs(
-        self, request: DescribeConfigsRequest, resource: DescribeConfigsResource, alike: _Alike
+        self, request: DescribeConfigsRequest, resource: DescribeConfigsResource, cache: _ResultCache
     ) -> tuple[DescribeConfigsResourceResult, ...]:
-        """The entries of a resource. Most topics have the same, which are made once."""
+        """Return the entries of a resource. Most topics have identical entries, which are built only once."""
         entries = self._entries(resource)
         wanted = frozenset(resource.configuration_keys or ())
         overrides = self.image.config(resource.resource_type, resource.resource_name)
         name = "" if resource.resource_type == ResourceType.TOPIC else resource.resource_name
         kind = resource.resource_type, name, wanted, frozenset(overrides.items())
-        if kind not in alike:
-            alike[kind] = tuple(
+        if kind not in cache:
+            cache[kind] = tuple(
                 [
                     entry.result(
                         with_synonyms=request.include_synonyms, with_documentation=request.include_documentation
@@ -157,7 +159,7 @@ class ConfigDescriber:
                     if not wanted or entry.name in wanted
                 ]
             )
-        return alike[kind]
+        return cache[kind]
 
     def _entries(self, resource: DescribeConfigsResource) -> Iterator[_Entry]:
         name = resource.resource_name
@@ -187,7 +189,9 @@ class ConfigDescriber:
 
     def _check_own_id(self, name: str) -> None:
         if name != str(self.node_id):
-            raise Refused(ErrorCode.INVALID_REQUEST, f"This is broker {self.node_id}; ask {name!r} for its own.")
+            raise Refused(
+                ErrorCode.INVALID_REQUEST, f"This is broker {self.node_id}; send the request to broker {name!r}."
+            )
 
     def _topic_entries(self, overrides: Mapping[str, str]) -> Iterator[_Entry]:
         config = self.config
@@ -221,16 +225,16 @@ class ConfigDescriber:
                 if name in layer
             ]
             rate = SETTABLE_BROKER_KEYS.get(name)
-            if name in AUTHORIZER_KEYS:  # Kafka withholds them; `ottla can` needs them
+            if name in AUTHORIZER_KEYS:  # Kafka hides them, but `ottla can` needs them
                 yield _Entry(name=name, value=self.static.static.get(name), settings=settings, read_only=True)
             elif rate is None:
-                # Nobody knows whether a foreign key holds a secret: as in Kafka it is shown as if it did.
+                # An unknown key may hold a secret, so it is reported as sensitive, as in Kafka.
                 yield _Entry(name=name, value=None, settings=settings, read_only=True, secret=True)
             else:
                 yield _Entry(name=name, value=settings[0].text, settings=settings, key=rate)
 
     def _default_broker_entries(self) -> Iterator[_Entry]:
-        """What is set for all brokers, and nothing else."""
+        """Yield only the cluster-wide dynamic defaults."""
         for name, text in sorted(self.image.config(ResourceType.BROKER, "").items()):
             key = SETTABLE_BROKER_KEYS.get(name)
             setting = Setting(name=name, text=text, source=ConfigSource.DYNAMIC_DEFAULT_BROKER)
@@ -259,8 +263,8 @@ class ConfigDescriber:
             yield _Entry(name=name, value=key.format(value), settings=settings, key=key)
 
     def list_resources(self, request: ListConfigResourcesRequest, *, api_version: int) -> ListConfigResourcesResponse:
-        """Name what has, or by its existence could have, a configuration."""
-        # Version 0 only knew client metrics subscriptions (KIP-1000).
+        """List the resources that have or can have a configuration."""
+        # Version 0 lists only client metrics subscriptions (KIP-1000).
         types = (ResourceType.CLIENT_METRICS,) if api_version == 0 else request.resource_types or _ALL_TYPES
         if not set(types) <= set(_ALL_TYPES):
             return ListConfigResourcesResponse(error_code=ErrorCode.UNSUPPORTED_VERSION)

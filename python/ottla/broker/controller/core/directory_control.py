@@ -1,4 +1,4 @@
-"""In which log directory each replica is, as the brokers tell it (KIP-858)."""
+"""Assignment of replicas to log directories, as reported by the brokers (KIP-858)."""
 
 from __future__ import annotations
 
@@ -28,17 +28,19 @@ from ottla.errors import ErrorCode, KafkaError
 
 
 class DirectoryControl:
-    """Keeps what brokers say of their directories."""
+    """Handler of the brokers' log directory reports."""
 
     def __init__(self, metadata: MetadataDelta, cluster: ClusterControl) -> None:
         self._metadata = metadata
         self._cluster = cluster
 
     def on_broker_registered(self, broker_id: int, log_dirs: Collection[uuid.UUID | None]) -> list[MetadataRecord]:
-        """A broker that comes back without a directory which it had may have in it whatever it has not told of yet.
+        """Mark a broker's unassigned replicas as lost if it registers without one of its previous directories.
 
-        Source: KIP-858, DirectoryId.LOST.
-        Args: log_dirs: What it has now; the metadata has what it had before.
+        Those replicas may have been in the missing directory. See KIP-858 and Kafka's DirectoryId.LOST.
+
+        Args:
+            log_dirs: The broker's current directories. The metadata still has the previous ones.
         """
         known = self._metadata.brokers.get(broker_id)
         if known is None or set(known.log_dirs) <= set(log_dirs):
@@ -53,25 +55,24 @@ class DirectoryControl:
     def change_of_directories(
         self, broker_id: int, offline: Sequence[uuid.UUID | None], cordoned: Sequence[uuid.UUID | None] | None
     ) -> BrokerRegistrationChangeRecord | None:
-        """What a heartbeat says of a broker's log directories, if that is news: those that failed since it started, and
-        those that shall get no new replicas (KIP-1066)."""
+        """Return the record for newly failed or cordoned (KIP-1066) directories in a heartbeat, or None."""
         broker = self._metadata.brokers[broker_id]
         online = tuple(directory for directory in broker.log_dirs if directory not in offline)
         known = set(broker.cordoned_log_dirs or ())
-        is_cordoned_anew = cordoned is not None and set(cordoned) != known
-        # Of a broker that has lost all of them nothing can be said: an empty list stands for no change.
+        cordon_changed = cordoned is not None and set(cordoned) != known
+        # The loss of all directories cannot be recorded: an empty list means no change.
         has_lost = bool(online) and online != broker.log_dirs
-        if not has_lost and not is_cordoned_anew:
+        if not has_lost and not cordon_changed:
             return None
         return BrokerRegistrationChangeRecord(
             broker_id=broker_id,
             broker_epoch=broker.broker_epoch,
             log_dirs=online if has_lost else (),
-            cordoned_log_dirs=tuple(cordoned) if is_cordoned_anew and cordoned is not None else None,
+            cordoned_log_dirs=tuple(cordoned) if cordon_changed and cordoned is not None else None,
         )
 
     def assign(self, request: AssignReplicasToDirsRequest) -> ControllerResult[AssignReplicasToDirsResponse]:
-        """Source: Kafka's ReplicationControlManager.handleAssignReplicasToDirs."""
+        """Handle AssignReplicasToDirs, like Kafka's ReplicationControlManager.handleAssignReplicasToDirs."""
         try:
             self._cluster.check_broker_epoch(request.broker_id, request.broker_epoch)
         except KafkaError as refused:
@@ -99,7 +100,7 @@ class DirectoryControl:
     def _assign_one(
         self, broker_id: int, topic_id: uuid.UUID | None, index: int, directory: uuid.UUID | None
     ) -> PartitionChangeRecord | ErrorCode | None:
-        """The change, why there is none, or None if it is known already. A null id is the all-zero one."""
+        """Return the change, an error code, or None if nothing changes. A `directory` of None is the all-zero id."""
         topic = None if topic_id is None else self._metadata.topics.get(topic_id)
         if topic is None:
             return ErrorCode.UNKNOWN_TOPIC_ID

@@ -1,6 +1,6 @@
-"""Finalised features: the levels at which the whole cluster runs (KIP-584, KIP-1022).
+"""Finalized features: the feature levels at which the whole cluster runs (KIP-584, KIP-1022).
 
-A level is taken only if every registered broker and controller can run at it.
+A level is accepted only if every registered broker and controller supports it.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _UPGRADE, _SAFE_DOWNGRADE, _UNSAFE_DOWNGRADE = 1, 2, 3
 
 
 def supported_feature_ranges() -> tuple[FeatureRange, ...]:
-    """What a broker and a controller of this software register with: all that they can be in a cluster with."""
+    """Return the feature ranges that brokers and controllers of this release register with."""
     return tuple(
         FeatureRange(name=name, min_supported_version=low, max_supported_version=high)
         for name, (low, high) in openable_levels().items()
@@ -40,13 +40,13 @@ def supported_feature_ranges() -> tuple[FeatureRange, ...]:
 
 
 def bootstrap_records(config: BrokerConfig) -> list[MetadataRecord]:
-    """The first records of a new cluster's metadata log."""
+    """Return the first records of a new cluster's metadata log."""
     levels = [FeatureLevelRecord(name=name, feature_level=high) for name, (_, high) in SUPPORTED_FEATURES.items()]
-    return [*levels, _common_minimum(config)]
+    return [*levels, _cluster_min_isr(config)]
 
 
-def _common_minimum(config: BrokerConfig) -> ConfigRecord:
-    """min.insync.replicas for all brokers: who is eligible depends on it, so no broker may have a value of its own."""
+def _cluster_min_isr(config: BrokerConfig) -> ConfigRecord:
+    """Return the cluster-wide min.insync.replicas. ELR depends on it, so brokers may not override it."""
     return ConfigRecord(
         resource_type=ResourceType.BROKER,
         resource_name="",
@@ -56,20 +56,20 @@ def _common_minimum(config: BrokerConfig) -> ConfigRecord:
 
 
 class FeatureControl:
-    """Changes finalised levels, all that a request names or none."""
+    """Handler of UpdateFeatures. The updates of one request are atomic."""
 
     def __init__(self, metadata: MetadataDelta, config: BrokerConfig) -> None:
         self._metadata = metadata
         self._config = config
         self.connected: Callable[[], Mapping[int, tuple[FeatureRange, ...]]] = dict
-        """What the other running controllers support, by node id."""
+        """Returns the features that the other running controllers support, by node id."""
 
     def update_features(self, request: UpdateFeaturesRequest) -> ControllerResult[UpdateFeaturesResponse]:
         records: dict[str, FeatureLevelRecord] = {}
         preparations: list[MetadataRecord] = []
         for update in request.feature_updates:
             if (update.feature, update.max_version_level) == ("kraft.version", 1):
-                continue  # voters can always change here; `kafka-features --release-version` asks for it
+                continue  # the voter set is always dynamic here; `kafka-features --release-version` requests this
             try:
                 self._check(update)
             except Refused as refused:
@@ -82,7 +82,7 @@ class FeatureControl:
                 if update.feature == ELR_VERSION_FEATURE:
                     preparations = self._before_elr() if update.max_version_level else self._after_elr()
         results = tuple(
-            # Kafka names the error here even if there is none.
+            # Kafka sets the message to the error's name even on success.
             UpdatableFeatureResult(feature=update.feature, error_message=ErrorCode.NONE.name)
             for update in request.feature_updates
         )
@@ -92,7 +92,7 @@ class FeatureControl:
         )
 
     def _before_elr(self) -> list[MetadataRecord]:
-        """One min.insync.replicas for all brokers."""
+        """Return the records that replace per-broker values of min.insync.replicas with a cluster-wide one."""
         configs = self._metadata.configs
         records: list[MetadataRecord] = [
             ConfigRecord(resource_type=resource.type, resource_name=resource.name, name=MIN_ISR, value=None)
@@ -100,11 +100,11 @@ class FeatureControl:
             if resource.type == ResourceType.BROKER and resource.name and MIN_ISR in values
         ]
         if MIN_ISR not in self._metadata.config(ResourceType.BROKER, ""):
-            records.append(_common_minimum(self._config))
+            records.append(_cluster_min_isr(self._config))
         return records
 
     def _after_elr(self) -> list[MetadataRecord]:
-        """Nobody is remembered any more: where the ISR is empty, those who have all records are in it again."""
+        """Return the records that clear every ELR. An empty ISR is refilled from the ELR or the last known ELR."""
         return [
             PartitionChangeRecord(
                 partition_id=index,
@@ -119,18 +119,18 @@ class FeatureControl:
         ]
 
     def _check(self, update: FeatureUpdateKey) -> None:
-        # Version 0 says it with a flag, later ones with a kind.
+        # Version 0 uses `allow_downgrade`, later versions `upgrade_type`.
         kind = _SAFE_DOWNGRADE if update.allow_downgrade else update.upgrade_type
         level, now = update.max_version_level, self._metadata.features.get(update.feature, 0)
         wrong = None
         if kind not in (_UPGRADE, _SAFE_DOWNGRADE, _UNSAFE_DOWNGRADE):
-            wrong = f"there is no kind of update {kind}"
+            wrong = f"the upgrade type {kind} is unknown"
         elif level < 0:
             wrong = f"level {level} is negative"
         elif update.feature not in SUPPORTED_FEATURES and update.feature not in KEPT_LEVELS:
             wrong = "the feature does not exist here"
         elif level == now:
-            return  # also of a level that is kept and no other cluster can get: tools name all that a release has
+            return  # includes `KEPT_LEVELS`, which cannot be newly set: tools send every feature of a release
         elif update.feature == METADATA_VERSION_FEATURE and level < now:
             wrong = f"level {level} is below {now}, and metadata might be lost"
         else:
@@ -138,16 +138,16 @@ class FeatureControl:
             if not low <= level <= high:
                 wrong = f"level {level} is outside {low} to {high}"
             elif level < now and kind == _UPGRADE:
-                wrong = f"level {level} is below {now}, which needs a downgrade to be allowed"
+                wrong = f"level {level} is below {now}, and the request does not allow a downgrade"
             elif level > now and kind != _UPGRADE:
-                wrong = f"level {level} is above {now}, which is no downgrade"
+                wrong = f"level {level} is above {now}, which is not a downgrade"
             else:
-                wrong = self._who_cannot(update.feature, level)
+                wrong = self._unsupported_reason(update.feature, level)
         if wrong is not None:
             raise Refused(ErrorCode.INVALID_UPDATE_VERSION, f"{wrong}.")
 
-    def _who_cannot(self, feature: str, level: int) -> str | None:
-        """A node that does not run at a level of a feature; one that does not name the feature runs at 0 only."""
+    def _unsupported_reason(self, feature: str, level: int) -> str | None:
+        """Describe a node that does not support the level, if any. An unlisted feature is supported at level 0 only."""
         nodes: list[tuple[str, tuple[FeatureRange, ...]]] = [
             *((f"broker {broker.broker_id}", broker.features) for broker in self._metadata.brokers.values()),
             *((f"controller {node.controller_id}", node.features) for node in self._metadata.controllers.values()),
@@ -158,5 +158,5 @@ class FeatureControl:
                 ((f.min_supported_version, f.max_supported_version) for f in features if f.name == feature), (0, 0)
             )
             if not known[0] <= level <= known[1]:
-                return f"{node} runs at levels {known[0]} to {known[1]}, and {level} is none of them"
+                return f"{node} supports levels {known[0]} to {known[1]}, not {level}"
         return None

@@ -1,8 +1,9 @@
-"""AlterPartition: a leader proposes who is in sync, the controller decides.
+"""AlterPartition: a partition leader proposes a new ISR, and the controller accepts or rejects it.
 
-The leader names the epochs that it knows. Whatever changed since makes the proposal void, and the metadata that says
-so is on its way to the leader. A replica may join only as the very incarnation that the leader saw fetching, and only
-while it serves: else a broker that lost its tail in a crash could count as in sync (KIP-903).
+The request carries the epochs that the leader knows. Any later change invalidates the proposal, and the leader learns
+of that change from the metadata log. A replica may join the ISR only while its broker is live, and only with the broker
+epoch that the leader saw in its fetches. Otherwise a broker that lost its log tail in a crash could count as in sync
+(KIP-903).
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from ottla.errors import ErrorCode, KafkaError
 
 
 class IsrControl:
-    """Answers for each partition by itself. Source of checks and codes: Kafka's ReplicationControlManager."""
+    """Handler of AlterPartition, with the per-partition checks and codes of Kafka's ReplicationControlManager."""
 
     def __init__(self, metadata: MetadataDelta, cluster: ClusterControl, partitions: PartitionControl) -> None:
         self._metadata = metadata
@@ -47,36 +48,36 @@ class IsrControl:
         for wanted_topic in request.topics:
             topic_id = wanted_topic.topic_id
             topic = None if topic_id is None else self._metadata.topics.get(topic_id)
-            answers = []
+            results = []
             for wanted in wanted_topic.partitions:
                 at = (topic_id, wanted.partition_index)
                 if topic is None:
-                    answers.append(_refused(wanted, ErrorCode.UNKNOWN_TOPIC_ID))
+                    results.append(_error_result(wanted, ErrorCode.UNKNOWN_TOPIC_ID))
                     continue
                 partition = changed.get(at, topic.partitions.get(wanted.partition_index))
                 if partition is None:
-                    answers.append(_refused(wanted, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
+                    results.append(_error_result(wanted, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
                     continue
-                error = self._fault(request.broker_id, partition, wanted)
+                error = self._validate(request.broker_id, partition, wanted)
                 if error is ErrorCode.INELIGIBLE_REPLICA:
-                    # The replica may be eligible again soon, and a copy of this proposal may still be on its way, when
-                    # the leader has long stopped counting with it: a new partition epoch makes it void.
-                    void = PartitionChangeRecord(partition_id=wanted.partition_index, topic_id=topic.topic_id)
-                    records.append(void)
-                    changed[at] = partition.merge(void)
+                    # The replica may become eligible again while a duplicate of this proposal is in flight and the
+                    # leader no longer expects it to succeed. Bumping the partition epoch invalidates the duplicate.
+                    bump = PartitionChangeRecord(partition_id=wanted.partition_index, topic_id=topic.topic_id)
+                    records.append(bump)
+                    changed[at] = partition.merge(bump)
                 if error is not ErrorCode.NONE:
-                    answers.append(_refused(wanted, error))
+                    results.append(_error_result(wanted, error))
                     continue
                 change = self._change(topic, partition, wanted)
                 if change is not None:
                     records.append(change)
                     partition = changed[at] = partition.merge(change)
                     if change.leader not in (NO_LEADER_CHANGE, request.broker_id):
-                        # The new ISR completed a reassignment that takes this leader away.
-                        answers.append(_refused(wanted, ErrorCode.NEW_LEADER_ELECTED))
+                        # The new ISR completed a reassignment that removes this leader.
+                        results.append(_error_result(wanted, ErrorCode.NEW_LEADER_ELECTED))
                         continue
-                answers.append(_state(wanted.partition_index, partition))
-            topics.append(AlterPartitionResponseTopicData(topic_id=topic_id, partitions=tuple(answers)))
+                results.append(_state(wanted.partition_index, partition))
+            topics.append(AlterPartitionResponseTopicData(topic_id=topic_id, partitions=tuple(results)))
         return ControllerResult(response=AlterPartitionResponse(topics=tuple(topics)), records=records)
 
     def _change(
@@ -86,7 +87,7 @@ class IsrControl:
             topic.topic_id,
             wanted.partition_index,
             partition,
-            self._partitions.surroundings(topic, partition),
+            self._partitions.change_context(topic, partition),
             Target(
                 isr=tuple(replica.broker_id for replica in _new_isr(wanted)),
                 leader_recovery_state=wanted.leader_recovery_state,
@@ -94,11 +95,11 @@ class IsrControl:
             election=self._partitions.election(topic),
         )
 
-    def _fault(
+    def _validate(
         self, broker_id: int, partition: PartitionRegistration, wanted: AlterPartitionRequestPartitionData
     ) -> ErrorCode:
         if wanted.leader_epoch > partition.leader_epoch or wanted.partition_epoch > partition.partition_epoch:
-            return ErrorCode.NOT_CONTROLLER  # the leader knows more: another controller has taken over
+            return ErrorCode.NOT_CONTROLLER  # the leader has newer epochs: another controller has taken over
         if wanted.leader_epoch < partition.leader_epoch:
             return ErrorCode.FENCED_LEADER_EPOCH
         if broker_id != partition.leader:
@@ -130,11 +131,11 @@ class IsrControl:
 
 
 def _new_isr(wanted: AlterPartitionRequestPartitionData) -> Sequence[BrokerState]:
-    """Version 2 says no epochs."""
+    """Return the proposed ISR. Version 2 carries no broker epochs."""
     return wanted.new_isr_with_epochs or tuple(BrokerState(broker_id=broker_id) for broker_id in wanted.new_isr)
 
 
-def _refused(wanted: AlterPartitionRequestPartitionData, code: ErrorCode) -> AlterPartitionResponsePartitionData:
+def _error_result(wanted: AlterPartitionRequestPartitionData, code: ErrorCode) -> AlterPartitionResponsePartitionData:
     return AlterPartitionResponsePartitionData(partition_index=wanted.partition_index, error_code=code)
 
 

@@ -1,13 +1,13 @@
-"""The next leader, replicas and in-sync replicas of one partition, as a value computation.
+"""Computation of the next leader, replicas and in-sync replicas of one partition, without side effects.
 
-Everything that happens to a partition is one change of it: a broker leaves or returns, the leader proposes an ISR, an
-administrator moves replicas or asks for an election. `change_partition` completes a reassignment whose new replicas are
-in sync, keeps the eligible leader replicas, and finds a leader.
+Every event that affects a partition goes through `change_partition`: a broker leaves or returns, the leader proposes an
+ISR, or an administrator reassigns replicas or requests an election. The function completes a reassignment whose new
+replicas are in sync, maintains the eligible leader replicas, and elects a leader.
 
-Eligible leader replicas (ELR, KIP-966): below min.insync.replicas nothing is acknowledged to acks=all, so whoever
-leaves the ISR then has every acknowledged record and may lead without loss, unless it lost its tail in a crash. With
-them the ISR may become empty; without them the last replica stays in it, and the partition waits for that one.
-Source of the order in which leaders are tried: Kafka's PartitionChangeBuilder.
+Eligible leader replicas (ELR, KIP-966): below min.insync.replicas, no acks=all write is acknowledged. A replica that
+leaves the ISR at that point has every acknowledged record and can lead without data loss, unless it lost its log tail
+in a crash. With ELR, the ISR may become empty. Without ELR, the last replica stays in the ISR, and the partition waits
+for it. Candidates are tried in the order of Kafka's PartitionChangeBuilder.
 """
 
 from __future__ import annotations
@@ -30,25 +30,25 @@ _NO_RECOVERY_CHANGE: Final = -1
 
 
 class Election(Enum):
-    """How a leader is sought."""
+    """The type of a leader election."""
 
     PREFERRED = 0
-    """The first replica takes over if it is in sync and live, whoever leads now."""
+    """The first replica becomes the leader if it is in sync and live, even if there is a leader."""
     UNCLEAN = 1
-    """As ONLINE, and if nobody who has all records is live, any live replica."""
+    """Like ONLINE, but falls back to any live replica if no live replica has all acknowledged records."""
     ONLINE = 2
-    """A leader that is in sync and live stays, otherwise the first such replica takes over."""
+    """Keeps a leader that is in sync and live; otherwise elects the first such replica."""
 
 
 @frozen
-class Surroundings:
-    """What a change depends on beside the partition itself.
+class ChangeContext:
+    """The cluster state that a partition change depends on.
 
     Attributes:
-        can_lead: Whether a broker is live and has its replica in a log directory that is online.
-        min_isr: The topic's min.insync.replicas, at most its number of replicas.
-        has_elr: Whether eligible leader replicas are kept.
-        directory_for_new_replica: The log directory of a replica that a broker gets now.
+        can_lead: Whether a broker is live and has its replica in an online log directory.
+        min_isr: The topic's min.insync.replicas, capped at its number of replicas.
+        has_elr: Whether eligible leader replicas are enabled.
+        directory_for_new_replica: The log directory for a new replica on a broker.
     """
 
     can_lead: Callable[[int], bool]
@@ -59,7 +59,7 @@ class Surroundings:
 
 @frozen
 class Target:
-    """What shall become of a partition; None: as it is."""
+    """The desired state of a partition. A field that is None stays unchanged."""
 
     isr: tuple[int, ...] | None = None
     replicas: tuple[int, ...] | None = None
@@ -67,9 +67,9 @@ class Target:
     removing_replicas: tuple[int, ...] | None = None
     leader_recovery_state: int | None = None
     crashed: int | None = None
-    """A replica that may have lost its tail: it is not eligible any more."""
-    renews_epoch: bool = False
-    """The leader gets a new leader epoch even if it stays: it has started anew."""
+    """A replica that may have lost its log tail and so is no longer eligible."""
+    bumps_epoch: bool = False
+    """Whether to bump the leader epoch even if the leader stays the same, because it has restarted."""
 
 
 def without(replicas: Iterable[int], gone: Collection[int]) -> tuple[int, ...]:
@@ -80,12 +80,12 @@ def change_partition(
     topic_id: uuid.UUID,
     partition_id: int,
     partition: PartitionRegistration,
-    around: Surroundings,
+    context: ChangeContext,
     target: Target,
     *,
     election: Election = Election.ONLINE,
 ) -> PartitionChangeRecord | None:
-    """Return what gets a partition to a target, and gives it a leader if anybody may lead. None: it is so already."""
+    """Return the record that moves a partition to `target` and elects a leader if possible, or None for no change."""
     isr = partition.isr if target.isr is None else target.isr
     replicas = partition.replicas if target.replicas is None else target.replicas
     adding = partition.adding_replicas if target.adding_replicas is None else target.adding_replicas
@@ -96,48 +96,48 @@ def change_partition(
             replicas, isr, adding, removing = stay, stay_in_sync, (), ()
 
     eligible: tuple[int, ...] = ()
-    if around.has_elr and len(isr) < around.min_isr:
+    if context.has_elr and len(isr) < context.min_isr:
         had_all = dict.fromkeys((*partition.eligible_leader_replicas, *partition.isr))
         eligible = tuple(r for r in had_all if r in replicas and r not in isr and r != target.crashed)
 
-    leader, is_clean = _elect(partition, replicas, isr, eligible, around, election)
+    leader, is_clean = _elect(partition, replicas, isr, eligible, context, election)
     recovery = partition.leader_recovery_state if target.leader_recovery_state is None else target.leader_recovery_state
     if not is_clean:
         isr, eligible, recovery = (leader,), (), RECOVERING
     elif leader != NO_LEADER and leader not in isr:
         isr = (leader,)
-        eligible = without(eligible, isr) if around.min_isr > 1 else ()
-    elif not isr and not around.has_elr:
+        eligible = without(eligible, isr) if context.min_isr > 1 else ()
+    elif not isr and not context.has_elr:
         isr = partition.isr  # the last replica: the partition waits for it
 
     is_moved = replicas != partition.replicas
     has_lost_any = is_moved and not set(partition.replicas) <= set(replicas)
-    is_new_term = leader != partition.leader or target.renews_epoch or has_lost_any
+    is_new_term = leader != partition.leader or target.bumps_epoch or has_lost_any
     last_known = partition.last_known_elr
     if leader != NO_LEADER:
         last_known = ()
-    elif around.has_elr and partition.leader != NO_LEADER and not last_known:
+    elif context.has_elr and partition.leader != NO_LEADER and not last_known:
         last_known = (partition.leader,)
     directories = None
     if is_moved:
         known = dict(zip(partition.replicas, partition.directories, strict=False))
         directories = tuple(
-            known[replica] if replica in known else around.directory_for_new_replica(replica) for replica in replicas
+            known[replica] if replica in known else context.directory_for_new_replica(replica) for replica in replicas
         )
 
-    def news(now: V, before: V) -> V | None:
+    def if_changed(now: V, before: V) -> V | None:
         return None if now == before else now
 
-    news_of = {
-        "isr": news(isr, partition.isr),
-        "replicas": news(replicas, partition.replicas),
-        "removing_replicas": news(removing, partition.removing_replicas),
-        "adding_replicas": news(adding, partition.adding_replicas),
-        "eligible_leader_replicas": news(eligible, partition.eligible_leader_replicas),
-        "last_known_elr": news(last_known, partition.last_known_elr),
+    changes = {
+        "isr": if_changed(isr, partition.isr),
+        "replicas": if_changed(replicas, partition.replicas),
+        "removing_replicas": if_changed(removing, partition.removing_replicas),
+        "adding_replicas": if_changed(adding, partition.adding_replicas),
+        "eligible_leader_replicas": if_changed(eligible, partition.eligible_leader_replicas),
+        "last_known_elr": if_changed(last_known, partition.last_known_elr),
     }
     is_recovery_new = recovery != partition.leader_recovery_state
-    if not (is_new_term or is_recovery_new) and all(value is None for value in news_of.values()):
+    if not (is_new_term or is_recovery_new) and all(value is None for value in changes.values()):
         return None
     return PartitionChangeRecord(
         partition_id=partition_id,
@@ -145,7 +145,7 @@ def change_partition(
         leader=leader if is_new_term else NO_LEADER_CHANGE,
         leader_recovery_state=recovery if is_recovery_new else _NO_RECOVERY_CHANGE,
         directories=directories,
-        **news_of,
+        **changes,
     )
 
 
@@ -154,7 +154,7 @@ def _elect(
     replicas: tuple[int, ...],
     isr: tuple[int, ...],
     eligible: tuple[int, ...],
-    around: Surroundings,
+    context: ChangeContext,
     election: Election,
 ) -> tuple[int, bool]:
     """Return (leader or NO_LEADER, whether it has all acknowledged records)."""
@@ -163,15 +163,15 @@ def _elect(
     if election is Election.PREFERRED:
         candidates = (replicas[0], *candidates)
     for replica in candidates:
-        if replica in have_all and around.can_lead(replica):
+        if replica in have_all and context.can_lead(replica):
             return replica, True
-    if around.has_elr and not have_all and len(partition.last_known_elr) == 1:
-        # All have crashed. Whoever led last has the most, and waiting for anybody else could only lose more.
+    if context.has_elr and not have_all and len(partition.last_known_elr) == 1:
+        # All replicas crashed. The last leader has the most records, so waiting for another could only lose more.
         last = partition.last_known_elr[0]
-        if last in replicas and around.can_lead(last):
+        if last in replicas and context.can_lead(last):
             return last, False
     if election is Election.UNCLEAN:
         for replica in replicas:
-            if around.can_lead(replica):
+            if context.can_lead(replica):
                 return replica, False
     return NO_LEADER, True

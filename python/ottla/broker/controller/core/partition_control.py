@@ -1,4 +1,4 @@
-"""Who leads: what happens to partitions when brokers come and go, and elections on demand or by themselves."""
+"""Partition leadership: reactions to brokers leaving and returning, and requested or automatic elections."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ottla._protocol.messages.elect_leaders import (
 from ottla.broker.config import TOPIC_KEYS, topic_setting
 from ottla.broker.controller.core.cluster_control import ClusterControl
 from ottla.broker.controller.core.configuration_control import ConfigurationControl
-from ottla.broker.controller.core.partition_change import Election, Surroundings, Target, change_partition, without
+from ottla.broker.controller.core.partition_change import ChangeContext, Election, Target, change_partition, without
 from ottla.broker.controller.core.result import ControllerResult, Refused
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE
@@ -28,15 +28,15 @@ from ottla.errors import ErrorCode, KafkaError
 _ELECTIONS: Final = {0: Election.PREFERRED, 1: Election.UNCLEAN}
 _OFFLINE: Final = (DIRECTORY_FAILED, DIRECTORY_LOST)
 ELECTIONS_MAX: Final = 1000
-"""Leaderships that move by themselves in one batch (Kafka: MAX_ELECTIONS_PER_IMBALANCE)."""
+"""Maximum number of automatic elections in one batch (Kafka's MAX_ELECTIONS_PER_IMBALANCE)."""
 
 TargetOf = Callable[[PartitionRegistration], Target | None]
-"""What shall become of a partition; None: it is not concerned."""
+"""Returns the desired state of a partition, or None if the partition is not affected."""
 
 
 @frozen
 class _Rules:
-    """What is the same for all partitions of a topic."""
+    """The settings that all partitions of a topic share."""
 
     min_isr: int
     election: Election
@@ -44,19 +44,19 @@ class _Rules:
 
 
 class PartitionControl:
-    """Moves leadership. Each method returns the changes that its cause makes, to be committed with it."""
+    """Leader elections. Each method returns the partition changes to commit with the event that causes them."""
 
     def __init__(self, metadata: MetadataDelta, cluster: ClusterControl, configuration: ConfigurationControl) -> None:
         self._metadata = metadata
         self._cluster = cluster
         self._configuration = configuration
 
-    def surroundings(self, topic: TopicImage, partition: PartitionRegistration) -> Surroundings:
-        """What a change of this partition depends on."""
-        return self._surroundings(partition, self._rules(topic), self._live_brokers())
+    def change_context(self, topic: TopicImage, partition: PartitionRegistration) -> ChangeContext:
+        """Return the cluster state that a change of this partition depends on."""
+        return self._change_context(partition, self._rules(topic), self._live_brokers())
 
     def election(self, topic: TopicImage) -> Election:
-        """How a partition of this topic finds a leader when it loses one."""
+        """Return the type of election to hold when a partition of this topic loses its leader."""
         return self._rules(topic).election
 
     def _rules(self, topic: TopicImage) -> _Rules:
@@ -69,28 +69,25 @@ class PartitionControl:
             has_elr=self._metadata.features.get(ELR_VERSION_FEATURE, 0) > 0,
         )
 
-    def _live_brokers(self, *, comes: int | None = None, goes: int | None = None) -> dict[int, BrokerRegistration]:
-        """
-        Args:
-            comes, goes: A broker that the records of this very decision bring into service, or take out of it.
-        """
+    def _live_brokers(self, *, joining: int | None = None, leaving: int | None = None) -> dict[int, BrokerRegistration]:
+        """Return the live brokers, as they will be once the current batch adds `joining` and removes `leaving`."""
         return {
             broker_id: broker
             for broker_id, broker in self._metadata.brokers.items()
-            if broker_id != goes and (broker_id == comes or broker.is_live)
+            if broker_id != leaving and (broker_id == joining or broker.is_live)
         }
 
-    def _surroundings(
+    def _change_context(
         self, partition: PartitionRegistration, rules: _Rules, live: Mapping[int, BrokerRegistration]
-    ) -> Surroundings:
+    ) -> ChangeContext:
         def can_lead(replica: int) -> bool:
             broker = live.get(replica)
             if broker is None:
                 return False
-            # Where a lone replica is, its broker finds out by itself; nobody else could lead meanwhile.
+            # The broker locates a sole replica itself, and no other broker could lead in the meantime.
             return len(partition.replicas) == 1 or broker.has_directory(partition.directory_of(replica))
 
-        return Surroundings(
+        return ChangeContext(
             can_lead=can_lead,
             min_isr=rules.min_isr,
             has_elr=rules.has_elr,
@@ -103,10 +100,10 @@ class PartitionControl:
                 yield topic, index, partition
 
     def _changes(
-        self, target_of: TargetOf, *, comes: int | None = None, goes: int | None = None
+        self, target_of: TargetOf, *, joining: int | None = None, leaving: int | None = None
     ) -> list[PartitionChangeRecord]:
         changes = []
-        live = self._live_brokers(comes=comes, goes=goes)
+        live = self._live_brokers(joining=joining, leaving=leaving)
         for topic in self._metadata.topics.values():
             rules = None
             for index, partition in topic.partitions.items():
@@ -114,29 +111,30 @@ class PartitionControl:
                 if target is None:
                     continue
                 rules = rules or self._rules(topic)
-                around = self._surroundings(partition, rules, live)
-                change = change_partition(topic.topic_id, index, partition, around, target, election=rules.election)
+                context = self._change_context(partition, rules, live)
+                change = change_partition(topic.topic_id, index, partition, context, target, election=rules.election)
                 if change is not None:
                     changes.append(change)
         return changes
 
     def on_broker_left(self, broker_id: int) -> list[PartitionChangeRecord]:
-        """A broker is fenced, or on its way out: it leaves every ISR, and others lead where they can."""
+        """Remove a fenced or stopping broker from every ISR, and move its leaderships where possible."""
 
         def target_of(partition: PartitionRegistration) -> Target | None:
             if broker_id != partition.leader and broker_id not in partition.isr:
                 return None
             return Target(isr=without(partition.isr, (broker_id,)))
 
-        return self._changes(target_of, goes=broker_id)
+        return self._changes(target_of, leaving=broker_id)
 
     def on_broker_restarted(self, broker_id: int, *, was_clean: bool) -> list[PartitionChangeRecord]:
-        """A broker has started anew, and is fenced so far.
+        """Remove a restarted broker, which is still fenced, from every ISR.
 
-        A crash may have cost it records that it had acknowledged, so it is not eligible any more where others are. The
-        same holds for a log that had failed: the new process cannot tell where that one should end.
-        A partition of which it has the only replica stays as it is until the broker is unfenced: no other broker could
-        lead, and its start costs one change a partition rather than two.
+        After a crash it may have lost acknowledged records, so it also leaves the ELR. The same applies to a log that
+        had failed: the new process does not know that log's expected end offset.
+
+        A partition whose only replica is on this broker stays unchanged until the broker is unfenced. No other broker
+        could lead it, and a restart then costs one change per partition instead of two.
         """
 
         def target_of(partition: PartitionRegistration) -> Target | None:
@@ -146,35 +144,35 @@ class PartitionControl:
             has_all = was_clean and partition.directory_of(broker_id) != DIRECTORY_FAILED
             return Target(isr=without(partition.isr, (broker_id,)), crashed=None if has_all else broker_id)
 
-        return self._changes(target_of, goes=broker_id)
+        return self._changes(target_of, leaving=broker_id)
 
     def on_broker_returned(self, broker_id: int) -> list[PartitionChangeRecord]:
-        """A broker is unfenced: it leads where nobody did, and where it still leads it gets a new leader epoch."""
+        """Elect an unfenced broker for its leaderless partitions, and bump the leader epoch where it still leads."""
 
         def target_of(partition: PartitionRegistration) -> Target | None:
             if broker_id not in partition.replicas or partition.leader not in (NO_LEADER, broker_id):
                 return None
-            return Target(renews_epoch=partition.leader == broker_id)
+            return Target(bumps_epoch=partition.leader == broker_id)
 
-        return self._changes(target_of, comes=broker_id)
+        return self._changes(target_of, joining=broker_id)
 
     def on_directories_offline(
         self, broker_id: int, directories: Collection[uuid.UUID | None]
     ) -> list[PartitionChangeRecord]:
-        """Log directories of a broker failed: it leaves the ISR of what is in them."""
+        """Remove a broker from the ISR of the partitions in its failed log directories."""
 
         def target_of(partition: PartitionRegistration) -> Target | None:
             if len(partition.replicas) == 1 or partition.directory_of(broker_id) not in directories:
                 return None
             return Target(isr=without(partition.isr, (broker_id,))) if broker_id in partition.replicas else None
 
-        # The broker itself lives: it only cannot lead these.
-        return self._changes(target_of, goes=broker_id)
+        # The broker is still live, but cannot lead these partitions.
+        return self._changes(target_of, leaving=broker_id)
 
     def on_replica_assigned(self, broker_id: int, assignment: PartitionChangeRecord) -> PartitionChangeRecord | None:
-        """A broker reports that a replica's log has failed, has lost records, or is back.
+        """Handle a broker's report that a replica's log has failed, has lost records, or has recovered.
 
-        A log that has only failed may stay eligible: its broker reports a loss before it brings the log back shorter.
+        A log that has only failed may stay in the ELR: the broker reports any loss before it brings the log back.
         """
         topic, index = self._metadata.topics[assignment.topic_id], assignment.partition_id
         before = topic.partitions[index]
@@ -186,14 +184,16 @@ class PartitionControl:
             target = Target()
         else:
             return None
-        return change_partition(topic.topic_id, index, after, self.surroundings(topic, after), target)
+        return change_partition(topic.topic_id, index, after, self.change_context(topic, after), target)
 
     def leads_any(self, broker_id: int) -> bool:
         return any(partition.leader == broker_id for _, _, partition in self._partitions())
 
     def balance_leaders(self) -> list[PartitionChangeRecord]:
-        """Give leadership back to preferred replicas that are in sync again, and let topics that prefer any leader to
-        none have one. At most `ELECTIONS_MAX`: if there are as many, there may be more."""
+        """Elect preferred replicas that are back in sync, and leaders for leaderless partitions (unclean if enabled).
+
+        Returns at most `ELECTIONS_MAX` changes. If that many are returned, more may be pending.
+        """
         return list(islice(self._wanted_elections(), ELECTIONS_MAX))
 
     def _wanted_elections(self) -> Iterator[PartitionChangeRecord]:
@@ -202,14 +202,14 @@ class PartitionControl:
                 continue
             if partition.leader != NO_LEADER and partition.preferred_leader not in partition.isr:
                 continue
-            around = self.surroundings(topic, partition)
+            context = self.change_context(topic, partition)
             if partition.leader == NO_LEADER:
                 election = self.election(topic)
-            elif around.can_lead(partition.preferred_leader):
+            elif context.can_lead(partition.preferred_leader):
                 election = Election.PREFERRED
             else:
                 continue
-            change = change_partition(topic.topic_id, index, partition, around, Target(), election=election)
+            change = change_partition(topic.topic_id, index, partition, context, Target(), election=election)
             if change is not None:
                 yield change
 
@@ -229,9 +229,7 @@ class PartitionControl:
                 code, text = ErrorCode.NONE, None
                 try:
                     if election is None:
-                        raise Refused(
-                            ErrorCode.INVALID_REQUEST, f"There is no kind of election {request.election_type}."
-                        )
+                        raise Refused(ErrorCode.INVALID_REQUEST, f"There is no election type {request.election_type}.")
                     if (name, index) not in records:
                         records[name, index] = self._elect(name, index, election)
                 except KafkaError as refused:
@@ -250,10 +248,10 @@ class PartitionControl:
         partition = None if topic is None else topic.partitions.get(index)
         if topic is None or partition is None:
             raise Refused(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no partition {name}-{index}.")
-        if _is_content(partition, election):
-            raise Refused(ErrorCode.ELECTION_NOT_NEEDED, f"{name}-{index} has the leader that it should have.")
-        around = self.surroundings(topic, partition)
-        change = change_partition(topic.topic_id, index, partition, around, Target(), election=election)
+        if _needs_no_election(partition, election):
+            raise Refused(ErrorCode.ELECTION_NOT_NEEDED, f"{name}-{index} does not need an election.")
+        context = self.change_context(topic, partition)
+        change = change_partition(topic.topic_id, index, partition, context, Target(), election=election)
         wanted = partition.preferred_leader if election is Election.PREFERRED else None
         if change is None or change.leader < 0 or (wanted is not None and change.leader != wanted):
             code = (
@@ -265,7 +263,7 @@ class PartitionControl:
         return change
 
 
-def _is_content(partition: PartitionRegistration, election: Election) -> bool:
+def _needs_no_election(partition: PartitionRegistration, election: Election) -> bool:
     if election is Election.PREFERRED:
         return partition.leader == partition.preferred_leader
     return partition.leader != NO_LEADER

@@ -1,10 +1,10 @@
-"""On which brokers the replicas of new partitions go: striped over racks, then over the brokers of each rack.
+"""Replica placement for new partitions: striped over racks, then over the brokers of each rack.
 
-Consecutive partitions start on consecutive racks, so leaders spread over racks, and every rack hands out its brokers
-in rotation, so replicas spread over brokers. A partition's replicas take each rack once before any rack twice.
-Brokers that are fenced come last within their rack and never lead. After as many partitions as there are live
-brokers, everything is shuffled anew, so that the same brokers do not follow each other for ever. The idea is that of
-Kafka's StripedReplicaPlacer (KIP-455, KIP-631).
+Consecutive partitions start on consecutive racks, which spreads leaders over racks. Each rack assigns its brokers round
+robin, which spreads replicas over brokers. A partition uses every rack once before it uses any rack twice. Fenced
+brokers come last within their rack and never lead. After as many partitions as there are live brokers, the order is
+reshuffled, so that the same brokers are not always paired. This follows Kafka's StripedReplicaPlacer (KIP-455,
+KIP-631).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from ottla.errors import ErrorCode
 
 
 def check_replicas(replicas: Sequence[int], *, brokers: Container[int]) -> None:
-    """Check what an administrator assigns to one partition. Raises: Refused."""
+    """Validate a manual replica assignment for one partition, or raise `Refused`."""
     if not replicas:
         raise Refused(ErrorCode.INVALID_REPLICA_ASSIGNMENT, "An assignment names no broker.")
     for broker_id, count in sorted(Counter(replicas).items()):
@@ -43,7 +43,7 @@ class UsableBroker:
 
 
 class _Rotation:
-    """Brokers of one rack in one state: each round starts one broker further."""
+    """A round robin over the live or the fenced brokers of one rack. Each round starts one broker later."""
 
     __slots__ = ("_brokers", "_round", "_start", "_taken")
 
@@ -54,7 +54,7 @@ class _Rotation:
         self._taken = 0
 
     def take(self, round_: int) -> int | None:
-        """The next broker of this round; None when all have been taken."""
+        """Return the next broker of this round, or None when all have been used."""
         if not self._brokers:
             return None
         if round_ != self._round:
@@ -83,7 +83,8 @@ def place_replicas(
 ) -> list[tuple[int, ...]]:
     """Choose the replicas of new partitions, preferred leader first.
 
-    Raises: Refused with INVALID_REPLICATION_FACTOR when there are too few brokers.
+    Raises:
+        Refused: INVALID_REPLICATION_FACTOR if there are too few brokers.
     """
     by_rack: dict[str | None, list[UsableBroker]] = {}
     for broker in sorted(brokers, key=lambda broker: broker.broker_id):
@@ -96,7 +97,7 @@ def place_replicas(
             f"A replication factor of {replication_factor} needs as many brokers; {total} can take replicas.",
         )
     if not live:
-        raise Refused(ErrorCode.INVALID_REPLICATION_FACTOR, "No broker is in service, so nobody could lead.")
+        raise Refused(ErrorCode.INVALID_REPLICATION_FACTOR, "All brokers are fenced, so no leader can be chosen.")
 
     placed = []
     racks: list[_Rack] = []
@@ -121,7 +122,7 @@ def _place_one(racks: list[_Rack], *, round_: int, replication_factor: int) -> t
     while len(replicas) < replication_factor:
         for rack in order:
             if rack is leading:
-                # The leader was this rack's share of the first lap.
+                # This rack already provided the leader in the first pass.
                 leading = None
                 continue
             if len(replicas) == replication_factor:

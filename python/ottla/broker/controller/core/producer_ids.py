@@ -1,4 +1,4 @@
-"""Blocks of producer ids: each id is given out once in the life of the cluster."""
+"""Allocation of producer id blocks. An id is never reused within a cluster."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _PRODUCER_ID_MAX: Final = 2**63 - 1
 
 
 class ProducerIdControl:
-    """Hands out blocks of `BLOCK_LENGTH` ids."""
+    """Allocator of blocks of `BLOCK_LENGTH` ids."""
 
     def __init__(self, metadata: MetadataDelta, cluster: ClusterControl) -> None:
         self._metadata = metadata

@@ -1,4 +1,4 @@
-"""Quotas of clients (KIP-546): set and removed. What they do is `ottla.broker.security.core.quotas`'s."""
+"""Setting and removing client quotas (KIP-546). `ottla.broker.security.core.quotas` enforces them."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from ottla.errors import ErrorCode
 
 
 class QuotaControl:
-    """Changes quotas."""
+    """Handler of AlterClientQuotas."""
 
     def __init__(self, metadata: MetadataDelta) -> None:
         self._metadata = metadata
 
     def alter(self, request: AlterClientQuotasRequest) -> ControllerResult[AlterClientQuotasResponse]:
-        """One result an entity; those that are refused change nothing."""
+        """Apply the changes and return one result per entity. A rejected entry changes nothing."""
         known = {quota.subject(): quota.value for quota in self._metadata.held_by(ClientQuotaRecord)}
         records: list[MetadataRecord] = []
         entries = []
@@ -36,7 +36,7 @@ class QuotaControl:
             try:
                 entity = frozenset((part.entity_type, part.entity_name) for part in entry.entity)
                 if entity in seen:
-                    raise _refusal("The entity is named more than once.")
+                    raise _invalid_request("The entity is named more than once.")
                 seen.add(entity)
                 _check_entity(entry)
                 records += [
@@ -60,50 +60,50 @@ class QuotaControl:
         return ControllerResult(response=response, records=() if request.validate_only else records)
 
 
-def _refusal(why: str) -> Refused:
+def _invalid_request(why: str) -> Refused:
     return Refused(ErrorCode.INVALID_REQUEST, why)
 
 
 def _check_entity(entry: AlterClientQuotasRequestEntryData) -> None:
-    """Raises: Refused."""
+    """Raise `Refused` if the entity is invalid."""
     kinds = [part.entity_type for part in entry.entity]
     if not kinds:
-        raise _refusal("A quota is somebody's.")
+        raise _invalid_request("The quota entity is empty.")
     if len(set(kinds)) != len(kinds):
-        raise _refusal("An entity type appears more than once.")
+        raise _invalid_request("An entity type appears more than once.")
     for part in entry.entity:
         if part.entity_type not in ENTITY_TYPES:
-            raise _refusal(f"There is no entity type {part.entity_type!r}.")
+            raise _invalid_request(f"There is no entity type {part.entity_type!r}.")
         if part.entity_name == "":
-            raise _refusal(f"The {part.entity_type} has no name.")
+            raise _invalid_request(f"The {part.entity_type} has no name.")
         if part.entity_type == IP and part.entity_name is not None:
             _check_address(part.entity_name)
     if IP in kinds and len(kinds) > 1:
-        raise _refusal("Entity type 'ip' goes with no other.")
+        raise _invalid_request("Entity type 'ip' cannot be combined with another type.")
 
 
 def _check_address(text: str) -> None:
-    """Names of hosts, which Kafka looks up, are refused: what they stand for changes. Raises: Refused."""
+    """Raise `Refused` unless `text` is an IP address. Kafka also resolves host names, but their addresses change."""
     try:
         ipaddress.ip_address(text)
     except ValueError:
-        raise _refusal(f"{text!r} is no address.") from None
+        raise _invalid_request(f"{text!r} is not an IP address.") from None
 
 
 def _records(entry: AlterClientQuotasRequestEntryData) -> list[ClientQuotaRecord]:
-    """Raises: Refused."""
+    """Return the records for one entry, or raise `Refused`."""
     keys = KEYS_OF_IPS if entry.entity[0].entity_type == IP else KEYS_OF_CLIENTS
     if len({op.key for op in entry.ops}) != len(entry.ops):
-        raise _refusal("A quota is named more than once.")
+        raise _invalid_request("A quota is named more than once.")
     for op in entry.ops:
         if op.remove:
             continue
         if op.key not in keys:
-            raise _refusal(f"There is no quota {op.key!r} for this entity; there are {', '.join(keys)}.")
+            raise _invalid_request(f"There is no quota {op.key!r} for this entity; there are {', '.join(keys)}.")
         if not op.value > 0:
-            raise _refusal(f"{op.key} must be above 0.")
+            raise _invalid_request(f"{op.key} must be above 0.")
         if op.key in WHOLE_NUMBERS and (op.value % 1 or op.value > 2**63 - 1):
-            raise _refusal(f"{op.key} is a whole number.")
+            raise _invalid_request(f"{op.key} must be a whole number.")
     entity = tuple(QuotaEntity(entity_type=e.entity_type, entity_name=e.entity_name) for e in entry.entity)
     return [
         ClientQuotaRecord(entity=entity, key=op.key, value=0.0 if op.remove else op.value, remove=op.remove)

@@ -1,7 +1,7 @@
-"""Moving replicas to other brokers (KIP-455).
+"""Partition reassignment (KIP-455).
 
-A reassignment first adds the new replicas to the partition. Once all that shall stay are in sync, the change that says
-so takes the others away (`change_partition`). Until then it can be replaced by another, or cancelled.
+A reassignment first adds the new replicas to the partition. Once all target replicas are in sync, the same change
+removes the others (`change_partition`). Until then, the reassignment can be replaced or cancelled.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from ottla.errors import ErrorCode, KafkaError
 
 
 class ReassignmentControl:
-    """Answers for each partition by itself."""
+    """Handler of AlterPartitionReassignments and ListPartitionReassignments. Each partition gets its own result."""
 
     def __init__(self, metadata: MetadataDelta, partitions: PartitionControl) -> None:
         self._metadata = metadata
@@ -73,7 +73,7 @@ class ReassignmentControl:
     def _alter_one(
         self, name: str, index: int, replicas: Sequence[int] | None, *, may_change_factor: bool
     ) -> PartitionChangeRecord | None:
-        """Raises: Refused. Null takes a reassignment back."""
+        """Start a reassignment, or cancel it if `replicas` is None. Raise `Refused` if that is not possible."""
         topic = self._metadata.topic(name)
         partition = None if topic is None else topic.partitions.get(index)
         if topic is None or partition is None:
@@ -92,9 +92,9 @@ class ReassignmentControl:
     def _begin(
         self, topic: TopicImage, index: int, partition: PartitionRegistration, wanted: tuple[int, ...]
     ) -> PartitionChangeRecord | None:
-        """Who is to stay comes first, in the order that was asked for; then who goes once they are in sync.
+        """Start a reassignment: the target replicas come first, in the requested order, then the ones to remove.
 
-        What an earlier reassignment was adding still counts as added, so that a cancel leads back to the replicas from
+        Replicas that an earlier reassignment was adding still count as added, so cancelling restores the replicas from
         before both.
         """
         removing = tuple(sorted(without(partition.replicas, wanted)))
@@ -104,7 +104,7 @@ class ReassignmentControl:
             topic.topic_id,
             index,
             partition,
-            self._partitions.surroundings(topic, partition),
+            self._partitions.change_context(topic, partition),
             Target(replicas=(*wanted, *removing), adding_replicas=adding, removing_replicas=removing),
         )
 
@@ -112,7 +112,7 @@ class ReassignmentControl:
         name = f"{topic.name}-{index}"
         if not (partition.adding_replicas or partition.removing_replicas):
             raise Refused(ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, f"{name} is not being reassigned.")
-        around = self._partitions.surroundings(topic, partition)
+        context = self._partitions.change_context(topic, partition)
         replicas = without(partition.replicas, partition.adding_replicas)
         isr = without(partition.isr, partition.adding_replicas)
         recovery = None
@@ -121,15 +121,15 @@ class ReassignmentControl:
             if self._partitions.election(topic) is not Election.UNCLEAN:
                 raise Refused(
                     ErrorCode.INVALID_REPLICA_ASSIGNMENT,
-                    f"Only replicas that were added are in sync in {name}: to go back could lose records, and "
+                    f"Only replicas that were added are in sync in {name}: cancelling could lose records, and "
                     "unclean.leader.election.enable is false.",
                 )
-            isr = (next(filter(around.can_lead, replicas), replicas[0]),)
+            isr = (next(filter(context.can_lead, replicas), replicas[0]),)
             recovery = RECOVERING
         target = Target(
             isr=isr, replicas=replicas, adding_replicas=(), removing_replicas=(), leader_recovery_state=recovery
         )
-        return change_partition(topic.topic_id, index, partition, around, target)
+        return change_partition(topic.topic_id, index, partition, context, target)
 
     def list_ongoing(self, request: ListPartitionReassignmentsRequest) -> ListPartitionReassignmentsResponse:
         wanted = (

@@ -1,6 +1,6 @@
-"""Topics and their partitions: creation, deletion, growth.
+"""Creation and deletion of topics, and creation of partitions.
 
-Source of the checks and their codes: Apache Kafka 4.3.1, asked (tests/golden/admin).
+The checks and their error codes follow recorded responses of Apache Kafka 4.3.1 (tests/golden/admin).
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class _NewTopic:
 
 
 class ReplicationControl:
-    """Creates, deletes and grows topics. `collisions` is kept by `replay`."""
+    """Handler of CreateTopics, DeleteTopics and CreatePartitions."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class ReplicationControl:
         self._collisions = Counter(collision_key(name) for name in metadata.topic_ids)
 
     def before_replay(self, record: MetadataRecord) -> None:
-        """Follow a record that is about to change the metadata."""
+        """Update the index of colliding topic names for a record that is about to be replayed."""
         if isinstance(record, TopicRecord):
             self._collisions[collision_key(record.name)] += 1
         elif isinstance(record, RemoveTopicRecord):
@@ -107,7 +107,9 @@ class ReplicationControl:
     def _create_topic(self, topic: CreatableTopic) -> _NewTopic:
         check_topic_name(topic.name)
         if topic.name == METADATA_TOPIC:
-            raise Refused(ErrorCode.INVALID_REQUEST, f"{topic.name} belongs to the cluster and cannot be created.")
+            raise Refused(
+                ErrorCode.INVALID_REQUEST, f"{topic.name} is reserved for the cluster metadata and cannot be created."
+            )
         if topic.name in self._metadata.topic_ids:
             raise Refused(ErrorCode.TOPIC_ALREADY_EXISTS, f"The topic {topic.name} already exists.")
         if self._collisions[collision_key(topic.name)]:
@@ -188,7 +190,7 @@ class ReplicationControl:
         isr = tuple(replica for replica in replicas if self._cluster.is_live(replica))
         if not isr:
             code = ErrorCode.INVALID_REPLICA_ASSIGNMENT if manual else ErrorCode.INVALID_REPLICATION_FACTOR
-            raise Refused(code, f"No replica of partition {index} is in service.")
+            raise Refused(code, f"No replica of partition {index} is on a live broker.")
         return PartitionRecord(
             partition_id=index,
             topic_id=topic_id,
@@ -213,7 +215,7 @@ class ReplicationControl:
         ids = Counter(state.topic_id for state in wanted if state.name is None)
         by_name_too = {topic.topic_id for name in names if (topic := self._metadata.topic(name)) is not None}
         results = []
-        doomed: dict[uuid.UUID, TopicImage] = {}
+        to_delete: dict[uuid.UUID, TopicImage] = {}
         reported: set[str | uuid.UUID | None] = set()
         for state in wanted:
             count = ids[state.topic_id] if state.name is None else names[state.name]
@@ -227,16 +229,16 @@ class ReplicationControl:
                 results.append(_deletion_failed(state, refused.code, refused.message))
                 continue
             if topic.topic_id in (by_name_too if state.name is None else ids):
-                if state.name is None:  # one answer for both entries, and neither is carried out
+                if state.name is None:  # one result for both entries, and neither takes effect
                     twice = DeleteTopicState(name=topic.name, topic_id=topic.topic_id)
                     refused_text = "The topic is given by name and by id."
                     results.append(_deletion_failed(twice, ErrorCode.INVALID_REQUEST, refused_text))
                 continue
-            doomed[topic.topic_id] = topic
+            to_delete[topic.topic_id] = topic
             results.append(DeletableTopicResult(name=topic.name, topic_id=topic.topic_id))
         return ControllerResult(
             response=DeleteTopicsResponse(responses=tuple(results)),
-            records=[RemoveTopicRecord(topic_id=topic_id) for topic_id in doomed],
+            records=[RemoveTopicRecord(topic_id=topic_id) for topic_id in to_delete],
         )
 
     def _topic_to_delete(self, state: DeleteTopicState, *, count: int) -> TopicImage:
@@ -286,7 +288,7 @@ class ReplicationControl:
         if wanted.count <= now:
             raise Refused(
                 ErrorCode.INVALID_PARTITIONS,
-                f"The topic has {now} partitions; it can only grow, and {wanted.count} is no more.",
+                f"The topic has {now} partitions; the new count must be higher, not {wanted.count}.",
             )
         added = wanted.count - now
         if added > records_left:

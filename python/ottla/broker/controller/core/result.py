@@ -1,4 +1,4 @@
-"""What a decision of the controller consists of."""
+"""The result type of controller operations, and helpers that the operations share."""
 
 from __future__ import annotations
 
@@ -14,33 +14,36 @@ from ottla.errors import ErrorCode, KafkaError
 R = TypeVar("R")
 
 RECORDS_MAX: Final = 10_000
-"""Most records that one request may cause (Kafka: MAX_RECORDS_PER_USER_OP)."""
+"""Maximum number of records that one request may generate (Kafka's MAX_RECORDS_PER_USER_OP)."""
 
 
 @frozen
 class ControllerResult(Generic[R]):
-    """The answer to a request, and the records it rests on: they take effect together, and the answer may leave
-    only once they are committed. Without records the answer rests on everything decided before it."""
+    """A response and the records that it depends on.
+
+    The records take effect atomically, and the response may be sent only after they are committed. A response without
+    records waits until all earlier records are committed.
+    """
 
     response: R
     records: Sequence[MetadataRecord] = ()
 
 
 class Refused(KafkaError):
-    """Why one item of a request (a topic, a resource) was not done. Always says it in words."""
+    """The rejection of one item of a request, such as a topic or a resource. It always has an error message."""
 
     def __init__(self, code: ErrorCode, message: str) -> None:
         super().__init__(code, message)
 
 
 class RandomSource(Protocol):
-    """Where the controller takes chance from; `random.Random` is one."""
+    """The controller's source of randomness, such as `random.Random`."""
 
     def getrandbits(self, k: int, /) -> int: ...
 
 
 def random_topic_id(random: RandomSource) -> uuid.UUID:
-    """A random (version 4) id whose text form does not begin with a dash, which tools would take for an option."""
+    """Return a random (version 4) id. Its base64 form never starts with a dash, which tools would read as an option."""
     while True:
         topic_id = uuid.UUID(int=random.getrandbits(128), version=4)
         if base64.urlsafe_b64encode(topic_id.bytes[:3])[:1] != b"-":
@@ -48,5 +51,5 @@ def random_topic_id(random: RandomSource) -> uuid.UUID:
 
 
 def shuffled(items: Sequence[R], random: RandomSource) -> list[R]:
-    """The items in random order."""
+    """Return the items in random order."""
     return [item for _, _, item in sorted((random.getrandbits(64), index, item) for index, item in enumerate(items))]

@@ -1,7 +1,7 @@
-"""When each broker was heard, and how far it has the metadata.
+"""Broker sessions: the time of each broker's last heartbeat, and its metadata offset.
 
-This is soft state: it is in no record. A new controller gives every unfenced broker a fresh session, and hears from
-each within a heartbeat how far it is.
+This is soft state, which is not written to the log. A new controller gives every unfenced broker a new session, and
+learns the offsets from the next heartbeats.
 """
 
 from __future__ import annotations
@@ -12,21 +12,21 @@ from dataclasses import dataclass
 
 from ottla.broker.metadata.core.image import BrokerRegistration
 
-_NOWHERE = -1
+_UNKNOWN_OFFSET = -1
 
 
 @dataclass(slots=True)
 class _Session:
     heard_ms: int
     incarnation_id: uuid.UUID | None
-    """None: this controller was not told by the broker itself, so that this defends no broker id."""
-    metadata_offset: int = _NOWHERE
+    """None if this controller has not heard from the broker itself. Such a session does not reserve the broker id."""
+    metadata_offset: int = _UNKNOWN_OFFSET
     shutdown_offset: int | None = None
-    """Where the metadata says that the broker leads nothing any more, once it is on its way out."""
+    """During controlled shutdown, the metadata offset at which the broker no longer leads any partition."""
 
 
 class BrokerSessions:
-    """One a broker. A broker that is silent for the session timeout has none any more, whoever asks."""
+    """The sessions of all brokers. A session expires after the session timeout without a heartbeat."""
 
     def __init__(self, brokers: Iterable[BrokerRegistration], *, timeout_ms: int, now_ms: int) -> None:
         self._timeout_ms = timeout_ms
@@ -34,8 +34,8 @@ class BrokerSessions:
             broker.broker_id: _Session(heard_ms=now_ms, incarnation_id=None) for broker in brokers if not broker.fenced
         }
 
-    def hear(self, broker_id: int, incarnation_id: uuid.UUID | None, *, metadata_offset: int, now_ms: int) -> None:
-        """Take in a sign of life."""
+    def touch(self, broker_id: int, incarnation_id: uuid.UUID | None, *, metadata_offset: int, now_ms: int) -> None:
+        """Record a heartbeat or a registration."""
         session = self._sessions.get(broker_id)
         if session is None or session.incarnation_id not in (None, incarnation_id):
             self._sessions[broker_id] = _Session(now_ms, incarnation_id, metadata_offset)
@@ -44,24 +44,25 @@ class BrokerSessions:
         session.metadata_offset = max(session.metadata_offset, metadata_offset)
 
     def backdate(self, broker_id: int, *, heard_ms: int, left_ms_min: int) -> None:
-        """Count a fresh session from `heard_ms`, since when the broker is known to be silent.
+        """Start a new session at `heard_ms`, the time since which the broker is known to be silent.
 
-        Args: left_ms_min: How long the broker has in any case to find this controller.
+        Args:
+            left_ms_min: The minimum time that the broker still gets to find this controller.
         """
         if (session := self._sessions.get(broker_id)) is not None:
             session.heard_ms = min(session.heard_ms, max(heard_ms, session.heard_ms - self._timeout_ms + left_ms_min))
 
     def end(self, broker_id: int) -> None:
-        """The broker is gone: nobody need wait for its session to run out."""
+        """End the session of a stopped broker without waiting for it to expire."""
         self._sessions.pop(broker_id, None)
 
     def release_id(self, broker_id: int) -> None:
-        """The broker may be gone: another may take its id, but its session goes on."""
+        """Let another incarnation take the id of a broker that may be down. The session continues."""
         if broker_id in self._sessions:
             self._sessions[broker_id].incarnation_id = None
 
     def holds_id(self, broker: BrokerRegistration, *, now_ms: int) -> bool:
-        """Whether this very incarnation is known to live, so that no other may take its id."""
+        """Return whether this incarnation is known to be alive, so that no other may take its id."""
         session = self._sessions.get(broker.broker_id)
         return (
             session is not None
@@ -70,11 +71,11 @@ class BrokerSessions:
         )
 
     def stale(self, brokers: Iterable[BrokerRegistration], *, now_ms: int) -> Iterator[BrokerRegistration]:
-        """The unfenced brokers that were not heard for the session timeout."""
+        """Yield the unfenced brokers whose session has expired."""
         return (b for b in brokers if not b.fenced and now_ms - self._heard_ms(b) >= self._timeout_ms)
 
     def next_deadline_ms(self, brokers: Iterable[BrokerRegistration]) -> int | None:
-        """When the next of them goes stale if nothing is heard."""
+        """Return the time at which the next session expires unless a heartbeat arrives."""
         heard = [self._heard_ms(broker) for broker in brokers if not broker.fenced]
         return min(heard) + self._timeout_ms if heard else None
 
@@ -83,16 +84,16 @@ class BrokerSessions:
         return 0 if session is None else session.heard_ms
 
     def begin_shutdown(self, broker_id: int, *, offset: int) -> None:
-        """The broker is on its way out. Args: offset: Where the others read that it leads nothing any more."""
+        """Record the start of a controlled shutdown. From metadata `offset` on, the broker leads no partition."""
         session = self._sessions[broker_id]
         if session.shutdown_offset is None:
             session.shutdown_offset = offset
 
-    def may_go(self, broker_id: int, others: Iterable[BrokerRegistration]) -> bool:
-        """Whether all others that serve know that the broker leads nothing any more."""
+    def may_shut_down(self, broker_id: int, others: Iterable[BrokerRegistration]) -> bool:
+        """Return whether all other live brokers have seen that this broker no longer leads any partition."""
         offset = self._sessions[broker_id].shutdown_offset
         return offset is not None and all(self._offset(other) >= offset for other in others)
 
     def _offset(self, broker: BrokerRegistration) -> int:
         session = self._sessions.get(broker.broker_id)
-        return _NOWHERE if session is None else session.metadata_offset
+        return _UNKNOWN_OFFSET if session is None else session.metadata_offset

@@ -1,4 +1,4 @@
-"""Delegation tokens (KIP-48): by them somebody acts for their owner until they expire. Times are Unix ms."""
+"""Delegation tokens (KIP-48), which let a client act as their owner until they expire. Times are Unix ms."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ SECRET: Final = "delegation.token.secret.key"
 
 @frozen
 class TokenRequest:
-    """One of three requests about tokens, and whose it is.
+    """A request to create, renew or expire a token, with its sender.
 
     Attributes:
-        requester: A principal, `type:name`.
-        wall_ms: When it came.
+        requester: The sender's principal, as `type:name`.
+        wall_ms: The time at which the request arrived.
     """
 
     requester: str
@@ -42,7 +42,7 @@ class TokenRequest:
 
 @frozen
 class TokenResponse:
-    """The answer to it."""
+    """The response to a `TokenRequest`."""
 
     create: CreateDelegationTokenResponse | None = None
     renew: RenewDelegationTokenResponse | None = None
@@ -51,53 +51,53 @@ class TokenResponse:
 
 @frozen
 class ExpireTokensRequest:
-    """Time to forget tokens that are over."""
+    """An internal request to remove the expired tokens."""
 
     wall_ms: int
 
 
 @frozen
 class ExpireTokensResponse:
-    """They are forgotten."""
+    """The response to an `ExpireTokensRequest`."""
 
 
 def owner_of(request: CreateDelegationTokenRequest, requester: str) -> str:
-    """For whom a token is asked."""
+    """Return the owner of the requested token, by default the requester."""
     if request.owner_principal_type and request.owner_principal_name:
         return f"{request.owner_principal_type}:{request.owner_principal_name}"
     return requester
 
 
 class TokenControl:
-    """Makes tokens, renews them and lets them expire."""
+    """Handler that creates, renews and expires tokens."""
 
     def __init__(self, metadata: MetadataDelta, config: BrokerConfig, random: RandomSource) -> None:
         self._metadata = metadata
         self._config = config
         self._random = random
 
-    def handle(self, asked: TokenRequest) -> ControllerResult[TokenResponse]:
-        if asked.create is not None:
-            created = self._create(asked.create, asked.requester, asked.wall_ms)
+    def handle(self, request: TokenRequest) -> ControllerResult[TokenResponse]:
+        if request.create is not None:
+            created = self._create(request.create, request.requester, request.wall_ms)
             return ControllerResult(response=TokenResponse(create=created.response), records=created.records)
-        changed = self._change(asked.renew or asked.expire, asked.requester, asked.wall_ms)
-        answer: Any = changed.response
-        response = TokenResponse(renew=answer) if asked.renew is not None else TokenResponse(expire=answer)
+        changed = self._change(request.renew or request.expire, request.requester, request.wall_ms)
+        reply: Any = changed.response
+        response = TokenResponse(renew=reply) if request.renew is not None else TokenResponse(expire=reply)
         return ControllerResult(response=response, records=changed.records)
 
-    def expire(self, asked: ExpireTokensRequest) -> ControllerResult[ExpireTokensResponse]:
-        """Delete the tokens that are over."""
-        over = [t for t in self._metadata.held_by(DelegationTokenRecord) if t.expiration_timestamp < asked.wall_ms]
+    def expire(self, request: ExpireTokensRequest) -> ControllerResult[ExpireTokensResponse]:
+        """Remove the expired tokens."""
+        expired = [t for t in self._metadata.held_by(DelegationTokenRecord) if t.expiration_timestamp < request.wall_ms]
         return ControllerResult(
             response=ExpireTokensResponse(),
-            records=[RemoveDelegationTokenRecord(token_id=token.token_id) for token in over],
+            records=[RemoveDelegationTokenRecord(token_id=token.token_id) for token in expired],
         )
 
     def _create(
         self, request: CreateDelegationTokenRequest, requester: str, wall_ms: int
     ) -> ControllerResult[CreateDelegationTokenResponse]:
         owner = owner_of(request, requester)
-        answer = CreateDelegationTokenResponse(
+        reply = CreateDelegationTokenResponse(
             principal_type=split_principal(owner)[0],
             principal_name=split_principal(owner)[1],
             token_requester_principal_type=split_principal(requester)[0],
@@ -105,7 +105,7 @@ class TokenControl:
         )
         secret = self._config.text(SECRET)
         if not secret:
-            return ControllerResult(response=replace(answer, error_code=ErrorCode.DELEGATION_TOKEN_AUTH_DISABLED))
+            return ControllerResult(response=replace(reply, error_code=ErrorCode.DELEGATION_TOKEN_AUTH_DISABLED))
         lifetime_ms = self._config.integer("delegation.token.max.lifetime.ms")
         if request.max_lifetime_ms > 0:
             lifetime_ms = min(lifetime_ms, request.max_lifetime_ms)
@@ -120,15 +120,15 @@ class TokenControl:
             expiration_timestamp=min(max_timestamp, wall_ms + self._config.integer("delegation.token.expiry.time.ms")),
             token_id=base64.urlsafe_b64encode(id_bytes).rstrip(b"=").decode(),
         )
-        answer = replace(
-            answer,
+        reply = replace(
+            reply,
             issue_timestamp_ms=token.issue_timestamp,
             expiry_timestamp_ms=token.expiration_timestamp,
             max_timestamp_ms=token.max_timestamp,
             token_id=token.token_id,
             hmac=hmac_of(token.token_id, secret),
         )
-        return ControllerResult(response=answer, records=[token])
+        return ControllerResult(response=reply, records=[token])
 
     def _change(
         self, request: RenewDelegationTokenRequest | ExpireDelegationTokenRequest | None, requester: str, wall_ms: int
@@ -146,10 +146,10 @@ class TokenControl:
             return ControllerResult(
                 response=response(error_code=ErrorCode.DELEGATION_TOKEN_NOT_FOUND, expiry_timestamp_ms=0)
             )
-        is_over = min(token.max_timestamp, token.expiration_timestamp) < wall_ms
+        is_expired = min(token.max_timestamp, token.expiration_timestamp) < wall_ms
         is_allowed = requester in (token.owner, *token.renewers)
         if isinstance(request, RenewDelegationTokenRequest):
-            if is_over:
+            if is_expired:
                 return ControllerResult(
                     response=response(error_code=ErrorCode.DELEGATION_TOKEN_EXPIRED, expiry_timestamp_ms=0)
                 )
@@ -169,7 +169,7 @@ class TokenControl:
             if more_ms < 0:
                 records: list[MetadataRecord] = [RemoveDelegationTokenRecord(token_id=token.token_id)]
                 return ControllerResult(response=response(expiry_timestamp_ms=wall_ms), records=records)
-            if is_over:
+            if is_expired:
                 return ControllerResult(
                     response=response(error_code=ErrorCode.DELEGATION_TOKEN_EXPIRED, expiry_timestamp_ms=0)
                 )
@@ -179,7 +179,7 @@ class TokenControl:
         )
 
     def _token(self, given: bytes, secret: str) -> DelegationTokenRecord | None:
-        """The token of an HMAC."""
+        """Return the token that has this HMAC."""
         found = None
         for token in self._metadata.held_by(DelegationTokenRecord):
             if hmac.compare_digest(hmac_of(token.token_id, secret), given):

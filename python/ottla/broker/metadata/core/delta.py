@@ -1,8 +1,8 @@
-"""How an image changes: records are replayed into a delta, and the delta makes the next image.
+"""Metadata deltas: records are replayed into a delta, which then builds the next image.
 
-A delta reads as the metadata after what it has replayed, so the active controller decides on one directly. It copies
-what it touches (a topic, the list of topics), never the whole image. A record that contradicts the metadata is a
-fault of the log or of this software: it raises, and nothing may go on from there.
+A delta can be read like the metadata with its records applied, so the active controller works on one directly. It
+copies only what it changes (a topic, the topic map), never the whole image. A record that contradicts the metadata
+means a corrupt log or a bug: replaying it raises an exception, and processing must stop.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from ottla.broker.metadata.core.held_records import (
     AccessControlEntryRecord,
     ClientQuotaRecord,
     DelegationTokenRecord,
-    HeldRecord,
+    KeyedRecord,
     RemoveAccessControlEntryRecord,
     RemoveDelegationTokenRecord,
     RemoveUserScramCredentialRecord,
@@ -64,11 +64,11 @@ TOPIC_RESOURCE: Final = 2
 
 
 class InconsistentMetadata(Exception):
-    """A record contradicts the metadata before it."""
+    """A record contradicts the metadata that precedes it."""
 
 
 class _CopyOnWrite(Generic[K, V]):
-    """A mapping that is copied at its first change."""
+    """A mapping that is copied on its first modification."""
 
     __slots__ = ("_owned", "now")
 
@@ -90,14 +90,14 @@ class _CopyOnWrite(Generic[K, V]):
 
 
 class MetadataDelta:
-    """The metadata after the records replayed since `base`, and what they changed.
+    """The metadata with the records since `base` applied, and a summary of the changes.
 
     Attributes:
         base: The image that the delta started from.
-        changed_partitions: Topic id to the indexes of partitions made or changed, removed topics left out.
-        removed_topics: Topics of `base` that are gone.
-        changed_configs: Resources with a key set or removed; a removed topic's are among them.
-        changed_brokers: Brokers that came, changed or went.
+        changed_partitions: Indexes of the created or changed partitions, by topic id, without removed topics.
+        removed_topics: Topics of `base` that were removed.
+        changed_configs: Resources with a key set or removed, including removed topics.
+        changed_brokers: Brokers that were registered, changed or unregistered.
     """
 
     def __init__(self, base: MetadataImage = EMPTY_IMAGE) -> None:
@@ -109,7 +109,7 @@ class MetadataDelta:
         self._topics = _CopyOnWrite(base.topics)
         self._topic_ids = _CopyOnWrite(base.topic_ids)
         self._partitions: dict[uuid.UUID, dict[int, PartitionRegistration]] = {}
-        """Partitions of the topics touched, which the topic's image shows through a read-only view."""
+        """Partitions of the modified topics. Each topic's image exposes them through a read-only view."""
         self._brokers = _CopyOnWrite(base.brokers)
         self._controllers = _CopyOnWrite(base.controllers)
         self._configs = _CopyOnWrite(base.configs)
@@ -120,7 +120,7 @@ class MetadataDelta:
         self._transaction: list[MetadataRecord] | None = None
 
     def image(self, *, offset: int, epoch: int) -> MetadataImage:
-        """The metadata after everything replayed, which ends at `offset`. The delta must not be fed any further."""
+        """Build the image whose last record is at `offset`. No more records may be replayed afterwards."""
         if self._transaction is not None:
             raise InconsistentMetadata("the records end within a metadata transaction")
         return MetadataImage(
@@ -139,7 +139,7 @@ class MetadataDelta:
 
     @property
     def is_in_transaction(self) -> bool:
-        """Whether the records end within a metadata transaction: no image can be made yet."""
+        """Whether a metadata transaction is open, so that no image can be built yet."""
         return self._transaction is not None
 
     @property
@@ -167,17 +167,17 @@ class MetadataDelta:
         return self._features.now
 
     @property
-    def held(self) -> Mapping[str, Mapping[Hashable, HeldRecord]]:
+    def held(self) -> Mapping[str, Mapping[Hashable, KeyedRecord]]:
         return {kind: records.now for kind, records in self._held.items()}
 
     def held_by(self, kind: type[HeldT]) -> Iterable[HeldT]:
-        """ACLs, quotas, credentials or tokens."""
+        """Return the ACLs, quotas, credentials or tokens, depending on `kind`."""
         records = self._held.get(kind.__holds__)
         return cast("Iterable[HeldT]", () if records is None else records.now.values())
 
     @property
     def metadata_version(self) -> int:
-        """The level at which records are written."""
+        """The metadata.version at which records are written."""
         return self._features.now.get(METADATA_VERSION_FEATURE, METADATA_VERSION)
 
     @property
@@ -189,7 +189,7 @@ class MetadataDelta:
         return None if topic_id is None else self._topics.now[topic_id]
 
     def config(self, resource_type: int, resource_name: str) -> Mapping[str, str]:
-        """What is set on a resource; empty if nothing is."""
+        """Return the dynamic configuration of a resource, which may be empty."""
         return self._configs.now.get(ConfigResource(resource_type, resource_name), {})
 
     def replay_all(self, records: Iterable[MetadataRecord]) -> MetadataDelta:
@@ -198,7 +198,7 @@ class MetadataDelta:
         return self
 
     def replay(self, record: MetadataRecord) -> None:
-        """Apply one record. Raises InconsistentMetadata."""
+        """Apply one record, or raise `InconsistentMetadata`."""
         if self._transaction is None:
             _REPLAY[type(record)](self, record)
         elif isinstance(record, EndTransactionRecord):
@@ -326,7 +326,7 @@ class MetadataDelta:
             raise InconsistentMetadata(f"controller {record.controller_id} is not registered")
         del self._controllers.own()[record.controller_id]
 
-    def _replay_held(self, record: HeldRecord) -> None:
+    def _replay_held(self, record: KeyedRecord) -> None:
         records = self._held.setdefault(record.__holds__, _CopyOnWrite({})).own()
         if record.removes:
             records.pop(record.subject(), None)

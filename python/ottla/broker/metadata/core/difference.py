@@ -1,7 +1,7 @@
-"""From one image to another without the log between them.
+"""The difference between two metadata images, expressed as records.
 
-A node that was away for long gets a snapshot instead of the records that it has missed. What follows the metadata there
-wants to know what changed, so the difference is told as records again.
+A node that has fallen far behind gets a snapshot instead of the records that it missed. Its metadata listeners still
+need to know what changed, so the difference is converted back into records.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from ottla.broker.metadata.core.held_records import (
     AccessControlEntryRecord,
     ClientQuotaRecord,
     DelegationTokenRecord,
-    HeldRecord,
+    KeyedRecord,
     RemoveAccessControlEntryRecord,
     RemoveDelegationTokenRecord,
     RemoveUserScramCredentialRecord,
@@ -35,7 +35,7 @@ TOPIC_RESOURCE: Final = 2
 
 
 def records_between(before: MetadataImage, after: MetadataImage) -> Iterator[MetadataRecord]:
-    """Yield records that make the one image of the other, offsets aside."""
+    """Yield the records that turn `before` into `after`, apart from the offset."""
     for name in before.features.keys() - after.features.keys():
         yield FeatureLevelRecord(name=name, feature_level=0)
     for name, level in after.features.items():
@@ -78,7 +78,7 @@ def _nodes(before: MetadataImage, after: MetadataImage) -> Iterator[MetadataReco
 
 
 def _configs(before: MetadataImage, after: MetadataImage, removed_topics: set[str]) -> Iterator[MetadataRecord]:
-    """A removed topic took its configuration with it, also where there is a topic of that name again."""
+    """Yield the configuration changes. Removing a topic clears its configuration, even if its name is reused."""
     for resource in before.configs.keys() | after.configs.keys():
         is_gone = resource.type == TOPIC_RESOURCE and resource.name in removed_topics
         old: Mapping[str, str] = {} if is_gone else before.configs.get(resource, {})
@@ -90,7 +90,7 @@ def _configs(before: MetadataImage, after: MetadataImage, removed_topics: set[st
                 )
 
 
-_REMOVALS: Final[Mapping[type[HeldRecord], Callable[[Any], HeldRecord]]] = {
+_REMOVALS: Final[Mapping[type[KeyedRecord], Callable[[Any], KeyedRecord]]] = {
     AccessControlEntryRecord: lambda held: RemoveAccessControlEntryRecord(id=held.id),
     ClientQuotaRecord: lambda held: ClientQuotaRecord(entity=held.entity, key=held.key, value=held.value, remove=True),
     DelegationTokenRecord: lambda held: RemoveDelegationTokenRecord(token_id=held.token_id),

@@ -1,4 +1,4 @@
-"""The features that clusters of this software can finalise (KIP-584)."""
+"""The features that a cluster can finalize (KIP-584)."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ from typing import Final
 from ottla.broker.metadata.core.records import METADATA_VERSION, METADATA_VERSION_FEATURE
 
 METADATA_VERSION_MIN: Final = 7
-"""Kafka 4 reads no older metadata: 3.3-IV3."""
+"""3.3-IV3, the oldest metadata version that Kafka 4 reads."""
 
 TRANSACTION_VERSION_FEATURE: Final = "transaction.version"
-"""By which rules transactions go (KIP-890): 1 writes flexible records, 2 raises the epoch with each transaction."""
+"""The transaction protocol (KIP-890): level 1 writes flexible records, level 2 bumps the epoch in every transaction."""
 
 GROUP_VERSION_FEATURE: Final = "group.version"
-"""Whether there are consumer groups (KIP-848)."""
+"""Enables the consumer group protocol of KIP-848."""
 
 SHARE_VERSION_FEATURE: Final = "share.version"
-"""Whether there are share groups (KIP-932), and from 2 on dead-letter topics for them (KIP-1191)."""
+"""Enables share groups (KIP-932) and, from level 2, their dead-letter topics (KIP-1191)."""
 
 ELR_VERSION_FEATURE: Final = "eligible.leader.replicas.version"
-"""Whether the controller remembers who has every acknowledged record without being in sync (KIP-966)."""
+"""Enables tracking of replicas outside the ISR that have every acknowledged record (KIP-966)."""
 
 STREAMS_VERSION_FEATURE: Final = "streams.version"
-"""Whether there are streams groups (KIP-1071)."""
+"""Enables streams groups (KIP-1071)."""
 
 SUPPORTED_FEATURES: Final[Mapping[str, tuple[int, int]]] = {
     METADATA_VERSION_FEATURE: (METADATA_VERSION_MIN, METADATA_VERSION),
@@ -33,19 +33,20 @@ SUPPORTED_FEATURES: Final[Mapping[str, tuple[int, int]]] = {
     ELR_VERSION_FEATURE: (0, 1),
     STREAMS_VERSION_FEATURE: (0, 1),
 }
-"""Lowest and highest level of each feature that works here; a new cluster has the highest."""
+"""The lowest and highest implemented level of each feature. A new cluster starts at the highest."""
 
 KEPT_LEVELS: Final[Mapping[str, int]] = {}
-"""The levels of Apache Kafka 4.4 above those that work here. A cluster that has them already is served and keeps them;
-what they promise beyond `SUPPORTED_FEATURES` is not there."""
+"""Levels of Apache Kafka 4.4 above the implemented ones. A cluster that already has such a level can be opened and
+keeps it, but the functionality beyond `SUPPORTED_FEATURES` is missing.
+"""
 
 
 def openable_levels() -> dict[str, tuple[int, int]]:
-    """Lowest and highest level at which a cluster can be that is served here."""
+    """Return the lowest and highest level of each feature at which an existing cluster can be opened."""
     ranges = {name: SUPPORTED_FEATURES.get(name, (0, 0)) for name in (*SUPPORTED_FEATURES, *KEPT_LEVELS)}
     return {name: (low, max(high, KEPT_LEVELS.get(name, 0))) for name, (low, high) in ranges.items()}
 
 
 def kept_features(levels: Mapping[str, int]) -> dict[str, int]:
-    """Those of a cluster's finalised levels that promise more than what works here."""
+    """Return those of a cluster's finalized levels that exceed the implemented ones."""
     return {name: level for name, level in levels.items() if level > SUPPORTED_FEATURES.get(name, (0, 0))[1]}

@@ -1,6 +1,6 @@
-"""Records that are kept as they are, by what each is about: quotas, credentials, ACLs, delegation tokens.
+"""Records that the image stores unchanged, by key: quotas, credentials, ACLs and delegation tokens.
 
-Who serves them (`ottla.broker.security.core`) reads them in the image.
+`ottla.broker.security.core` reads them from the image.
 """
 
 import uuid
@@ -12,33 +12,33 @@ from ottla._common.frozen import frozen
 from ottla.broker.metadata.core.layout import Flexible, MetadataRecord, of
 
 
-class HeldRecord(MetadataRecord):
-    """See the module."""
+class KeyedRecord(MetadataRecord):
+    """A record that the image stores unchanged, under the key that `subject` returns."""
 
     __slots__ = ()
     __holds__: ClassVar[str]
-    """What such records are, in words."""
+    """The name of the collection that stores records of this type."""
 
     def subject(self) -> Hashable:
-        """What the record is about, among those with the same `__holds__`: a later one takes its place."""
+        """Return the record's key in its collection. A later record with the same key replaces this one."""
         raise NotImplementedError
 
     @property
     def removes(self) -> bool:
-        """Whether there is nothing to keep any more about the subject."""
+        """Whether the record removes its key from the collection."""
         return False
 
 
 @frozen
 class QuotaEntity(Flexible):
-    """A user, a client id or an address; a null name stands for all that have no quota of their own."""
+    """A user, client id or IP address. A name of None is the default entity."""
 
     entity_type: str = of("string")
     entity_name: str | None = of("string")
 
 
 @frozen
-class ClientQuotaRecord(HeldRecord):
+class ClientQuotaRecord(KeyedRecord):
     """One quota of one combination of entities (KIP-546)."""
 
     __api_key__: ClassVar[int] = 14
@@ -57,8 +57,8 @@ class ClientQuotaRecord(HeldRecord):
 
 
 @frozen
-class UserScramCredentialRecord(HeldRecord):
-    """What a user's password is checked with (KIP-554)."""
+class UserScramCredentialRecord(KeyedRecord):
+    """A user's SCRAM credential (KIP-554)."""
 
     __api_key__: ClassVar[int] = 11
     __holds__: ClassVar[str] = "SCRAM credentials"
@@ -74,8 +74,8 @@ class UserScramCredentialRecord(HeldRecord):
 
 
 @frozen
-class RemoveUserScramCredentialRecord(HeldRecord):
-    """A user has no such credential any more."""
+class RemoveUserScramCredentialRecord(KeyedRecord):
+    """The removal of a SCRAM credential."""
 
     __api_key__: ClassVar[int] = 22
     __holds__: ClassVar[str] = UserScramCredentialRecord.__holds__
@@ -91,7 +91,7 @@ class RemoveUserScramCredentialRecord(HeldRecord):
 
 
 @frozen
-class AccessControlEntryRecord(HeldRecord):
+class AccessControlEntryRecord(KeyedRecord):
     """An ACL."""
 
     __api_key__: ClassVar[int] = 18
@@ -115,8 +115,8 @@ class AccessControlEntryRecord(HeldRecord):
 
 
 @frozen
-class RemoveAccessControlEntryRecord(HeldRecord):
-    """An ACL is gone."""
+class RemoveAccessControlEntryRecord(KeyedRecord):
+    """The removal of an ACL."""
 
     __api_key__: ClassVar[int] = 19
     __holds__: ClassVar[str] = AccessControlEntryRecord.__holds__
@@ -131,7 +131,7 @@ class RemoveAccessControlEntryRecord(HeldRecord):
 
 
 @frozen
-class DelegationTokenRecord(HeldRecord):
+class DelegationTokenRecord(KeyedRecord):
     """A delegation token (KIP-48)."""
 
     __api_key__: ClassVar[int] = 10
@@ -149,8 +149,8 @@ class DelegationTokenRecord(HeldRecord):
 
 
 @frozen
-class RemoveDelegationTokenRecord(HeldRecord):
-    """A delegation token is gone."""
+class RemoveDelegationTokenRecord(KeyedRecord):
+    """The removal of a delegation token."""
 
     __api_key__: ClassVar[int] = 26
     __holds__: ClassVar[str] = DelegationTokenRecord.__holds__

@@ -1,7 +1,7 @@
-"""The cluster's metadata at one point of its log: immutable, shared freely, replaced as a whole.
+"""The cluster metadata at one offset of the log: immutable, freely shared, and replaced as a whole.
 
-An image is the sum of the records before it. `MetadataImage.records` writes it down again as the shortest list of
-records that builds it: that is what a snapshot holds. A new image comes from `ottla.broker.metadata.core.delta`.
+An image is the result of replaying all records up to that offset. `MetadataImage.records` returns the shortest list of
+records that rebuilds it, which is the content of a snapshot. `ottla.broker.metadata.core.delta` builds new images.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from types import MappingProxyType
 from typing import Final, NamedTuple, TypeVar, cast
 
 from ottla._common.frozen import frozen
-from ottla.broker.metadata.core.held_records import HeldRecord
+from ottla.broker.metadata.core.held_records import KeyedRecord
 from ottla.broker.metadata.core.records import (
     DIRECTORY_FAILED,
     DIRECTORY_LOST,
@@ -39,17 +39,19 @@ from ottla.broker.metadata.core.records import (
 
 K = TypeVar("K")
 V = TypeVar("V")
-HeldT = TypeVar("HeldT", bound=HeldRecord)
+HeldT = TypeVar("HeldT", bound=KeyedRecord)
 
 
 def read_only(mapping: Mapping[K, V]) -> Mapping[K, V]:
-    """A read-only view."""
+    """Return a read-only view."""
     return MappingProxyType(mapping)
 
 
 class ConfigResource(NamedTuple):
-    """What a configuration belongs to: `type` is 2 topic, 4 broker (empty name: all brokers), 16 client metrics,
-    32 group."""
+    """A resource that has a configuration.
+
+    `type` is 2 for a topic, 4 for a broker (empty name: all brokers), 16 for client metrics and 32 for a group.
+    """
 
     type: int
     name: str
@@ -57,9 +59,9 @@ class ConfigResource(NamedTuple):
 
 @frozen
 class PartitionRegistration:
-    """One partition: who holds it, who leads it, and how often that changed.
+    """The replicas, leader and epochs of one partition.
 
-    `leader_epoch` rises with every leader that is set, `partition_epoch` with every change.
+    `leader_epoch` increases whenever a change sets the leader, `partition_epoch` with every change.
     """
 
     replicas: tuple[int, ...]
@@ -80,7 +82,7 @@ class PartitionRegistration:
         return self.replicas[0]
 
     def directory_of(self, broker_id: int) -> uuid.UUID:
-        """The log directory in which a broker has its replica, or one of the reserved ids (`DIRECTORY_UNASSIGNED`)."""
+        """Return the log directory of a broker's replica, or a reserved id such as `DIRECTORY_UNASSIGNED`."""
         for replica, directory in zip(self.replicas, self.directories, strict=False):
             if replica == broker_id:
                 return directory or DIRECTORY_MIGRATING
@@ -103,7 +105,7 @@ class PartitionRegistration:
         )
 
     def merge(self, change: PartitionChangeRecord) -> PartitionRegistration:
-        """The partition after a change. Replicas that are new and come without a directory are unassigned."""
+        """Return the partition with a change applied. New replicas without a directory are unassigned."""
         replicas = self.replicas if change.replicas is None else change.replicas
         directories = self.directories
         if change.directories is not None:
@@ -111,24 +113,24 @@ class PartitionRegistration:
         elif change.replicas is not None:
             known = dict(zip(self.replicas, self.directories, strict=False))
             directories = tuple(known.get(replica, DIRECTORY_UNASSIGNED) for replica in replicas)
-        led = change.leader != NO_LEADER_CHANGE
+        sets_leader = change.leader != NO_LEADER_CHANGE
         recovery = change.leader_recovery_state
 
-        def or_own(changed: tuple[int, ...] | None, own: tuple[int, ...]) -> tuple[int, ...]:
-            return own if changed is None else changed
+        def or_current(changed: tuple[int, ...] | None, current: tuple[int, ...]) -> tuple[int, ...]:
+            return current if changed is None else changed
 
         return PartitionRegistration(
             replicas=replicas,
-            isr=or_own(change.isr, self.isr),
-            leader=change.leader if led else self.leader,
-            leader_epoch=self.leader_epoch + led,
+            isr=or_current(change.isr, self.isr),
+            leader=change.leader if sets_leader else self.leader,
+            leader_epoch=self.leader_epoch + sets_leader,
             partition_epoch=self.partition_epoch + 1,
-            removing_replicas=or_own(change.removing_replicas, self.removing_replicas),
-            adding_replicas=or_own(change.adding_replicas, self.adding_replicas),
+            removing_replicas=or_current(change.removing_replicas, self.removing_replicas),
+            adding_replicas=or_current(change.adding_replicas, self.adding_replicas),
             directories=directories,
             leader_recovery_state=self.leader_recovery_state if recovery == -1 else recovery,
-            eligible_leader_replicas=or_own(change.eligible_leader_replicas, self.eligible_leader_replicas),
-            last_known_elr=or_own(change.last_known_elr, self.last_known_elr),
+            eligible_leader_replicas=or_current(change.eligible_leader_replicas, self.eligible_leader_replicas),
+            last_known_elr=or_current(change.last_known_elr, self.last_known_elr),
         )
 
     def record(self, topic_id: uuid.UUID, partition_id: int) -> PartitionRecord:
@@ -151,7 +153,7 @@ class PartitionRegistration:
 
 @frozen
 class TopicImage:
-    """A topic; partitions by index, which run from 0 without gaps."""
+    """A topic and its partitions, whose indexes run from 0 without gaps."""
 
     name: str
     topic_id: uuid.UUID
@@ -165,7 +167,7 @@ class TopicImage:
 
 @frozen
 class BrokerRegistration:
-    """A broker that registered. `broker_epoch` is the offset of that registration; fenced means not in service."""
+    """A registered broker. `broker_epoch` is the offset of its registration. A fenced broker is out of service."""
 
     broker_id: int
     broker_epoch: int
@@ -184,11 +186,11 @@ class BrokerRegistration:
         return not self.fenced and not self.in_controlled_shutdown
 
     def endpoint(self, listener_name: str) -> Endpoint | None:
-        """Where other nodes reach the broker: at this listener, or at its first one if it lacks that."""
+        """Return the broker's endpoint for this listener, falling back to its first endpoint."""
         return next((e for e in self.end_points if e.name == listener_name), next(iter(self.end_points), None))
 
     def has_directory(self, directory: uuid.UUID) -> bool:
-        """Whether a replica in this log directory is in reach. One that no directory is known of yet counts as such."""
+        """Return whether a log directory is online. An unassigned or migrating directory counts as online."""
         if directory in (DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING):
             return True
         return directory not in (DIRECTORY_FAILED, DIRECTORY_LOST) and (not self.log_dirs or directory in self.log_dirs)
@@ -233,12 +235,12 @@ class BrokerRegistration:
 
 
 _EMPTY: Final[Mapping[str, str]] = read_only({})
-_NOTHING_HELD: Final[Mapping[Hashable, HeldRecord]] = read_only({})
+_NO_RECORDS: Final[Mapping[Hashable, KeyedRecord]] = read_only({})
 
 
 @frozen
 class MetadataImage:
-    """Everything that is known of the cluster below `offset` + 1; `offset` and `epoch` are the last record's."""
+    """The cluster metadata up to and including `offset`. `offset` and `epoch` are those of the last record."""
 
     offset: int = -1
     epoch: int = -1
@@ -250,21 +252,21 @@ class MetadataImage:
     features: Mapping[str, int] = field(default_factory=lambda: read_only({}))
     next_producer_id: int = 0
     cluster_id: str | None = None
-    """As the nodes agreed on it; None where there was always one controller only."""
-    held: Mapping[str, Mapping[Hashable, HeldRecord]] = field(default_factory=lambda: read_only({}))
-    """ACLs, quotas, credentials and tokens, by what they are and what each is about."""
+    """The id that the nodes agreed on, or None if the cluster has only ever had one controller."""
+    held: Mapping[str, Mapping[Hashable, KeyedRecord]] = field(default_factory=lambda: read_only({}))
+    """ACLs, quotas, credentials and tokens, by collection and key."""
 
-    def held_of(self, kind: type[HeldRecord]) -> Mapping[Hashable, HeldRecord]:
-        """Records of one kind, by what they are about: the same mapping as in the image before where none changed."""
-        return self.held.get(kind.__holds__, _NOTHING_HELD)
+    def held_of(self, kind: type[KeyedRecord]) -> Mapping[Hashable, KeyedRecord]:
+        """Return one collection by key. If it is unchanged, this is the same object as in the previous image."""
+        return self.held.get(kind.__holds__, _NO_RECORDS)
 
     def held_by(self, kind: type[HeldT]) -> Iterable[HeldT]:
-        """The same records by their type."""
+        """Return the records of one collection, typed as `kind`."""
         return cast("Iterable[HeldT]", self.held_of(kind).values())
 
     @property
     def metadata_version(self) -> int:
-        """The level at which records are written."""
+        """The metadata.version at which records are written."""
         return self.features.get(METADATA_VERSION_FEATURE, METADATA_VERSION)
 
     def topic(self, name: str) -> TopicImage | None:
@@ -276,17 +278,19 @@ class MetadataImage:
         return None if topic is None else topic.partitions.get(index)
 
     def is_online(self, partition: PartitionRegistration, replica: int) -> bool:
-        """Whether a replica's broker is unfenced and still has the log directory of that replica."""
+        """Return whether a replica's broker is unfenced and its log directory is online."""
         broker = self.brokers.get(replica)
         return broker is not None and not broker.fenced and broker.has_directory(partition.directory_of(replica))
 
     def config(self, resource_type: int, resource_name: str) -> Mapping[str, str]:
-        """What was set on a resource; empty if nothing was."""
+        """Return the dynamic configuration of a resource, which may be empty."""
         return self.configs.get(ConfigResource(resource_type, resource_name), _EMPTY)
 
     def records(self) -> Iterator[MetadataRecord]:
-        """The records that build this image from nothing: a snapshot's content. Features come first, so that a reader
-        knows the versions of what follows."""
+        """Yield the records that rebuild this image: the content of a snapshot.
+
+        Features come first, so that a reader knows the versions of the records that follow.
+        """
         for name in sorted(self.features, key=lambda name: (name != METADATA_VERSION_FEATURE, name)):
             yield FeatureLevelRecord(name=name, feature_level=self.features[name])
         yield from (self.controllers[controller_id] for controller_id in sorted(self.controllers))

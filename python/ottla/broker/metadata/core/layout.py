@@ -1,4 +1,4 @@
-"""How a record of the metadata log says what it looks like in bytes."""
+"""Base classes and field declarations that define the encoding of metadata records."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def of(kafka_type: str, default: Any = MISSING, *, tag: int | None = None, since
 
 
 class Flexible:
-    """What the codec reads a class's encoding from; the fields are the subclass's."""
+    """Base class that makes the codec use the flexible encoding. Subclasses declare the fields."""
 
     __slots__ = ()
     __flexible__: ClassVar[bool] = True
@@ -26,4 +26,4 @@ class MetadataRecord(Flexible):
     __slots__ = ()
     __api_key__: ClassVar[int]
     __highest__: ClassVar[int] = 0
-    """The newest version; all from 0 on can be read."""
+    """The highest version. All versions from 0 up can be read."""

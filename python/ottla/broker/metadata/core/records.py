@@ -1,12 +1,13 @@
 """The records of the metadata log (`__cluster_metadata-0`), byte for byte as Apache Kafka writes them.
 
-The value of a log record is a frame: the frame version, the record's key and its version, each an unsigned varint,
-then the fields in the flexible encoding (KIP-482). Each class below holds the newest layout of its record; a field
-says since which version there is one. Records are written in the version that Kafka writes at the cluster's
-metadata.version, so that the Kafka that wrote a log can read it again. A null directory id stands for the all-zero one.
+The value of a log record is a frame: the frame version, the record's API key and its version, each an unsigned varint,
+then the fields in the flexible encoding (KIP-482). Each class has the latest layout of its record, and each field
+declares the version that introduced it. Records are written in the version that Kafka writes at the cluster's
+metadata.version, so that the Kafka release that wrote a log can read it again. A directory id of None is the all-zero
+id.
 
-All kinds of Apache Kafka 4.4 are here, also those of functions that are not served yet: see `held_records`.
-Source of keys and layouts: the schemas in Apache Kafka 4.4.0; KIP-631 for the meaning.
+All record types of Apache Kafka 4.4 are supported; some are defined in `held_records`. Keys and layouts follow the
+schemas of Apache Kafka 4.4.0. See KIP-631 for their meaning.
 """
 
 import uuid
@@ -35,20 +36,20 @@ METADATA_VERSION: Final = 33
 _FRAME_VERSION: Final = 1
 
 NO_LEADER: Final = -1
-"""Leader of a partition that nobody leads."""
+"""The leader id of a leaderless partition."""
 NO_LEADER_CHANGE: Final = -2
-"""In a PartitionChangeRecord: leader and leader epoch stay as they are."""
+"""In a PartitionChangeRecord, leaves the leader and the leader epoch unchanged."""
 
 DIRECTORY_MIGRATING: Final = uuid.UUID(int=0)
 DIRECTORY_UNASSIGNED: Final = uuid.UUID(int=1)
 DIRECTORY_LOST: Final = uuid.UUID(int=2)
-"""Ids that are no directory's."""
+"""Reserved ids, which no real directory has."""
 DIRECTORY_FAILED: Final = uuid.UUID(int=3)
-"""Ottla's own, among the ids that Kafka reserves: the replica's log is offline, and is not known to lack records."""
+"""An Ottla extension in Kafka's reserved range: the replica's log is offline, but not known to have lost records."""
 
 
 class MalformedRecord(Exception):
-    """A value in the metadata log that is no record of this version of the software."""
+    """A value in the metadata log that this release cannot decode."""
 
 
 @frozen
@@ -63,7 +64,7 @@ class Endpoint(Flexible):
 
 @frozen
 class FeatureRange(Flexible):
-    """The levels of one feature that a broker or controller can run at."""
+    """The levels of one feature that a broker or controller supports."""
 
     name: str = of("string")
     min_supported_version: int = of("int16")
@@ -72,7 +73,7 @@ class FeatureRange(Flexible):
 
 @frozen
 class RegisterBrokerRecord(MetadataRecord):
-    """A broker has started. Its epoch is the offset of this record."""
+    """The registration of a broker at startup. Its epoch is the offset of this record."""
 
     __api_key__: ClassVar = 0
     __highest__: ClassVar = 4
@@ -91,7 +92,7 @@ class RegisterBrokerRecord(MetadataRecord):
 
 @frozen
 class UnregisterBrokerRecord(MetadataRecord):
-    """A broker is gone for good."""
+    """The permanent removal of a broker."""
 
     __api_key__: ClassVar = 1
     broker_id: int = of("int32")
@@ -100,7 +101,7 @@ class UnregisterBrokerRecord(MetadataRecord):
 
 @frozen
 class TopicRecord(MetadataRecord):
-    """A topic exists; its partitions follow."""
+    """The creation of a topic. The records of its partitions follow."""
 
     __api_key__: ClassVar = 2
     name: str = of("string")
@@ -109,7 +110,7 @@ class TopicRecord(MetadataRecord):
 
 @frozen
 class PartitionRecord(MetadataRecord):
-    """A partition in full: at its creation, and in snapshots."""
+    """The full state of a partition, written at its creation and in snapshots."""
 
     __api_key__: ClassVar = 3
     __highest__: ClassVar = 2
@@ -141,7 +142,7 @@ class ConfigRecord(MetadataRecord):
 
 @frozen
 class PartitionChangeRecord(MetadataRecord):
-    """What changed in a partition. A set `leader` raises the leader epoch, even if it names the same broker."""
+    """A change to a partition. Setting `leader` bumps the leader epoch, even if the broker is the same."""
 
     __api_key__: ClassVar = 5
     __highest__: ClassVar = 2
@@ -160,7 +161,7 @@ class PartitionChangeRecord(MetadataRecord):
 
 @frozen
 class FenceBrokerRecord(MetadataRecord):
-    """A broker was fenced; Kafka writes a BrokerRegistrationChangeRecord since 3.3."""
+    """The fencing of a broker. Since 3.3, Kafka writes a BrokerRegistrationChangeRecord instead."""
 
     __api_key__: ClassVar = 7
     broker_id: int = of("int32")
@@ -169,7 +170,7 @@ class FenceBrokerRecord(MetadataRecord):
 
 @frozen
 class UnfenceBrokerRecord(MetadataRecord):
-    """A broker was unfenced; Kafka writes a BrokerRegistrationChangeRecord since 3.3."""
+    """The unfencing of a broker. Since 3.3, Kafka writes a BrokerRegistrationChangeRecord instead."""
 
     __api_key__: ClassVar = 8
     broker_id: int = of("int32")
@@ -178,7 +179,7 @@ class UnfenceBrokerRecord(MetadataRecord):
 
 @frozen
 class RemoveTopicRecord(MetadataRecord):
-    """A topic and its partitions are gone."""
+    """The deletion of a topic and its partitions."""
 
     __api_key__: ClassVar = 9
     topic_id: uuid.UUID = of("uuid")
@@ -186,7 +187,7 @@ class RemoveTopicRecord(MetadataRecord):
 
 @frozen
 class FeatureLevelRecord(MetadataRecord):
-    """A feature is finalised at a level; 0 removes it."""
+    """The finalized level of a feature. Level 0 removes the feature."""
 
     __api_key__: ClassVar = 12
     name: str = of("string")
@@ -195,7 +196,7 @@ class FeatureLevelRecord(MetadataRecord):
 
 @frozen
 class ProducerIdsRecord(MetadataRecord):
-    """A block of producer ids was given to a broker; `next_producer_id` is the first that was not."""
+    """The allocation of a block of producer ids to a broker. `next_producer_id` is the first unallocated id."""
 
     __api_key__: ClassVar = 15
     broker_id: int = of("int32")
@@ -205,7 +206,11 @@ class ProducerIdsRecord(MetadataRecord):
 
 @frozen
 class BrokerRegistrationChangeRecord(MetadataRecord):
-    """A broker was fenced (1), unfenced (-1), or began its controlled shutdown (1); 0 is no change."""
+    """A change to a broker's registration.
+
+    `fenced` is 1 to fence and -1 to unfence. `in_controlled_shutdown` is 1 to begin a controlled shutdown. 0 means no
+    change.
+    """
 
     __api_key__: ClassVar = 17
     __highest__: ClassVar = 3
@@ -219,8 +224,10 @@ class BrokerRegistrationChangeRecord(MetadataRecord):
 
 @frozen
 class NoOpRecord(MetadataRecord):
-    """Nothing; moves the end of the log. The first controller of a cluster says with one which id the cluster has: in a
-    tagged field of our own, which Kafka skips."""
+    """A record that only advances the end of the log.
+
+    The first controller of a cluster also uses one to record the cluster id, in a custom tagged field that Kafka skips.
+    """
 
     __api_key__: ClassVar = 20
     cluster_id: str | None = of("string", None, tag=10_000)
@@ -228,7 +235,7 @@ class NoOpRecord(MetadataRecord):
 
 @frozen
 class ZkMigrationStateRecord(MetadataRecord):
-    """How far a cluster had got on its way from ZooKeeper; to Kafka 4 it says nothing any more."""
+    """The state of a migration from ZooKeeper. Kafka 4 ignores it."""
 
     __api_key__: ClassVar = 21
     zk_migration_state: int = of("int8")
@@ -236,7 +243,7 @@ class ZkMigrationStateRecord(MetadataRecord):
 
 @frozen
 class BeginTransactionRecord(MetadataRecord):
-    """The records up to the end of the metadata transaction take effect together (KIP-868)."""
+    """The start of a metadata transaction, whose records take effect atomically (KIP-868)."""
 
     __api_key__: ClassVar = 23
     name: str | None = of("string", None, tag=0)
@@ -244,14 +251,14 @@ class BeginTransactionRecord(MetadataRecord):
 
 @frozen
 class EndTransactionRecord(MetadataRecord):
-    """The metadata transaction takes effect."""
+    """The commit of a metadata transaction."""
 
     __api_key__: ClassVar = 24
 
 
 @frozen
 class AbortTransactionRecord(MetadataRecord):
-    """The metadata transaction never happened."""
+    """The abort of a metadata transaction, which discards its records."""
 
     __api_key__: ClassVar = 25
     reason: str | None = of("string", None, tag=0)
@@ -259,7 +266,7 @@ class AbortTransactionRecord(MetadataRecord):
 
 @frozen
 class RegisterControllerRecord(MetadataRecord):
-    """A controller has started."""
+    """The registration of a controller at startup."""
 
     __api_key__: ClassVar = 27
     controller_id: int = of("int32")
@@ -271,7 +278,7 @@ class RegisterControllerRecord(MetadataRecord):
 
 @frozen
 class ClearElrRecord(MetadataRecord):
-    """The eligible leader replicas of one topic, or of all (empty name), are forgotten."""
+    """A record that clears the eligible leader replicas of one topic, or of all topics if the name is empty."""
 
     __api_key__: ClassVar = 28
     topic_name: str = of("string")
@@ -279,7 +286,7 @@ class ClearElrRecord(MetadataRecord):
 
 @frozen
 class UnregisterControllerRecord(MetadataRecord):
-    """A controller is gone for good (KIP-1155)."""
+    """The permanent removal of a controller (KIP-1155)."""
 
     __api_key__: ClassVar = 29
     controller_id: int = of("int32")
@@ -324,17 +331,18 @@ _VERSIONS: Final[Mapping[type[MetadataRecord], tuple[tuple[int, int], ...]]] = {
     PartitionChangeRecord: ((23, 2), (17, 1), (0, 0)),
     BrokerRegistrationChangeRecord: ((30, 3), (17, 2), (0, 1)),
 }
-"""From which metadata.version on a record is written in which version, the newest first; others have one version.
-Source: MetadataVersion of Apache Kafka 4.4.0, asked."""
+"""Pairs of (lowest metadata.version, record version), newest first. Other record types have only one version.
+The values were obtained from MetadataVersion of Apache Kafka 4.4.0.
+"""
 
 
 def versionof(record: MetadataRecord, metadata_version: int = METADATA_VERSION) -> int:
-    """The version that a record is written in. What a cluster at that level does not know is left out."""
+    """Return the version to write a record in. Fields that are unknown at this metadata.version are omitted."""
     levels = _VERSIONS.get(type(record), ())
     version = next((version for level, version in levels if metadata_version >= level), 0)
     if not isinstance(record, BrokerRegistrationChangeRecord):
         return version
-    # the lowest that holds what it says
+    # Use the lowest version that can represent the record.
     needed = (
         3
         if record.cordoned_log_dirs is not None
@@ -346,15 +354,19 @@ def versionof(record: MetadataRecord, metadata_version: int = METADATA_VERSION) 
 
 
 def encode_record(record: MetadataRecord, metadata_version: int = METADATA_VERSION) -> bytes:
-    """Return the value that this record has in the log of a cluster at that level."""
+    """Encode a record as a log value for a cluster at this metadata.version."""
     cls, version = type(record), versionof(record, metadata_version)
     return version_codec(cls, version).encode(record, bytes((_FRAME_VERSION, cls.__api_key__, version)))
 
 
 def decode_record(value: bytes) -> MetadataRecord:
-    """Return the record in a value of the log. Raises MalformedRecord (also for a kind or version unknown here)."""
+    """Decode a value of the metadata log.
+
+    Raises:
+        MalformedRecord: The value is invalid, or has an unknown record type or version.
+    """
     if len(value) < 3 or value[0] != _FRAME_VERSION or max(value[1], value[2]) > 0x7F:
-        raise MalformedRecord(f"no metadata record: frame {value[:3].hex()!r}, expected version {_FRAME_VERSION}")
+        raise MalformedRecord(f"not a metadata record: frame {value[:3].hex()!r}, expected version {_FRAME_VERSION}")
     cls = RECORD_TYPES.get(value[1])
     if cls is None:
         raise MalformedRecord(f"metadata record of unknown kind {value[1]}: a later version of Kafka wrote it")

@@ -1,1 +1,1 @@
-"""Replication as seen by one broker: which role it has in each partition, and what changed since. Pure."""
+"""Sans-I/O replication logic: a broker's role in each partition."""

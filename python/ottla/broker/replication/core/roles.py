@@ -1,7 +1,7 @@
-"""The role of one broker in each partition, as one pure function of the metadata.
+"""A broker's role in each partition, as a pure function of the metadata.
 
-A broker leads a partition, follows its leader, or has nothing of it. The publisher compares that role with what is
-there, so a retry, a slow disk or a late start needs no other path than a change of leadership.
+A broker is the leader of a partition, a follower, or has no replica. The publisher reconciles the local state with that
+role, so retries, slow disks and late startup use the same code path as a leadership change.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from ottla.broker.metadata.core.image import PartitionRegistration
 from ottla.broker.metadata.core.records import NO_LEADER
 
 Replica: TypeAlias = tuple[uuid.UUID, int]
-"""Topic id and partition: a topic that is made again under its name is another one."""
+"""Topic id and partition index. A topic that is re-created with the same name has a different id."""
 
 
 @frozen
 class Leader:
-    """This broker leads: it takes writes, and proposes who is in sync.
+    """The leader role: the broker accepts writes and proposes ISR changes.
 
-    `adding_replicas` are fetching but do not count for the replication factor yet; `is_recovering`: it was elected
-    uncleanly (KIP-704), and says with its next AlterPartition that it has dealt with that.
+    `adding_replicas` fetch but do not count towards the replication factor yet. `is_recovering` means that the leader
+    was elected uncleanly (KIP-704); it reports its recovery in its next AlterPartition request.
     """
 
     leader_epoch: int
@@ -35,7 +35,7 @@ class Leader:
 
 @frozen
 class Follower:
-    """This broker copies what `leader_id` has. Where nobody leads that is -1: it keeps its log and waits."""
+    """The follower role: the broker replicates from `leader_id`. If that is -1, it keeps its log and waits."""
 
     leader_id: int
     leader_epoch: int
@@ -46,10 +46,11 @@ Role: TypeAlias = Leader | Follower
 
 
 def role_of(partition: PartitionRegistration, node_id: int, *, has_registered: bool = True) -> Role | None:
-    """What a broker is to one partition; None: it has no replica.
+    """Return a broker's role in one partition, or None if it has no replica.
 
-    has_registered: False while the metadata does not have this start of the broker yet, and so speaks of its last run.
-        It may have lost records since then that others have, so it leads nothing of which there are others.
+    Args:
+        has_registered: False while the metadata still describes the broker's previous incarnation. The broker may have
+            lost records since then, so it does not lead any partition that has other replicas.
     """
     if node_id not in partition.replicas:
         return None

@@ -1,8 +1,8 @@
-"""How a request is checked before its handler sees it, and the forms that most rules have; `rules` is the table.
+"""Authorization of a request before it reaches its handler, and the common rule types. `rules` has the table.
 
-A rule is given a request and returns what may be done of it: all, a part (the refused entries are put into the
-response), or nothing. It may look at the response, too, to leave out what the client may not know of, and to say what
-he is allowed to do where he asks for that.
+A rule takes a request and returns the part that is allowed: all, some entries, or nothing. Denied entries are added to
+the response as errors. A rule can also process the response, to remove resources that the client may not see and to
+fill in the authorized operations if the client requested them.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from ottla._auth.acl import CLUSTER_NAME, SUPPORTED_OPERATIONS, Operation, Resou
 from ottla._protocol.codec import response_class
 from ottla._protocol.versions import ApiKey
 from ottla.broker.security.core.authorizer import Authorizer, Decision
-from ottla.broker.security.core.rejections import refused, refused_entries
+from ottla.broker.security.core.rejections import refused, rejected_entries
 from ottla.errors import ErrorCode
 
 TOPIC, GROUP, CLUSTER = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.CLUSTER
 TRANSACTIONAL_ID = ResourceType.TRANSACTIONAL_ID
 
-NOT_ASKED_FOR: Final = -(2**31)
-"""Authorised operations that the client did not ask for."""
+NOT_REQUESTED: Final = -(2**31)
+"""The value of an authorized-operations field that the client did not request."""
 
 ERROR_OF: Final[Mapping[ResourceType, ErrorCode]] = {
     ResourceType.TOPIC: ErrorCode.TOPIC_AUTHORIZATION_FAILED,
@@ -36,7 +36,7 @@ ERROR_OF: Final[Mapping[ResourceType, ErrorCode]] = {
 
 
 class Denial(NamedTuple):
-    """Something that a client asked for and may not do."""
+    """An operation that a client requested and was denied."""
 
     operation: Operation
     resource_type: ResourceType
@@ -46,12 +46,12 @@ class Denial(NamedTuple):
 
 @dataclass(slots=True, kw_only=True)
 class Asked:
-    """A request that is checked: which, whose, and by which ACLs.
+    """The context for authorizing one request: its API, its sender and the authorizer.
 
     Attributes:
-        topic_name: The name of a topic's id; None: there is no such topic.
-        exists: Whether there is a topic of that name.
-        denials: What was refused so far.
+        topic_name: Returns the name for a topic id, or None if there is no such topic.
+        exists: Returns whether a topic of that name exists.
+        denials: The operations denied so far.
     """
 
     api: ApiKey
@@ -62,13 +62,15 @@ class Asked:
     topic_name: Callable[[uuid.UUID], str | None]
     exists: Callable[[str], bool]
     creates_topics: bool = False
-    """The broker creates topics that clients ask for."""
+    """Whether automatic topic creation is enabled."""
     denials: list[Denial] = field(default_factory=list)
 
     def allows(self, operation: Operation, kind: ResourceType, name: str, *, is_asked: bool = True) -> bool:
-        """
+        """Return whether the client may perform an operation on a resource.
+
         Args:
-            is_asked: Whether the client asked for this very thing; False: it is looked at to know what to show him.
+            is_asked: Whether the client requested this operation, so that a denial is recorded. False for a check that
+                only filters the response.
         """
         decision = self.authorizer.decide(self.principal, self.host, operation, kind, name)
         if is_asked and not decision.is_allowed:
@@ -76,20 +78,20 @@ class Asked:
         return decision.is_allowed
 
     def operations(self, kind: ResourceType, name: str) -> int:
-        """Everything that the client may do to a resource, a bit for each operation."""
+        """Return the client's authorized operations on a resource, as a bit field."""
         allowed = (o for o in SUPPORTED_OPERATIONS[kind] if self.allows(o, kind, name, is_asked=False))
         return sum(1 << operation for operation in allowed)
 
     def refuse(self, request: Any, code: ErrorCode, *, in_full: bool = False) -> Any:
-        """The response that refuses the whole request."""
+        """Return the response that rejects the whole request."""
         return refused(self.api, self.version, request, code, _text_of(code), in_full=in_full)
 
     def nothing(self) -> Any:
-        """The response to a request of which nothing is left."""
+        """Return an empty response, for a request with no allowed entries."""
         return response_class(self.api)()
 
-    def refuse_entries(self, into: str, entries: Iterable[Any], code: ErrorCode) -> tuple[Any, ...]:
-        return refused_entries(self.api, self.version, into, entries, code, _text_of(code))
+    def reject_entries(self, into: str, entries: Iterable[Any], code: ErrorCode) -> tuple[Any, ...]:
+        return rejected_entries(self.api, self.version, into, entries, code, _text_of(code))
 
 
 def _text_of(code: ErrorCode) -> str:
@@ -101,49 +103,49 @@ def unchanged(response: Any) -> Any:
 
 
 class Verdict(NamedTuple):
-    """What may be done of a request."""
+    """The result of authorizing a request."""
 
     request: Any
-    """For the handler; None: it is not called."""
+    """The allowed part of the request, or None to skip the handler."""
     finish: Callable[[Any], Any] = unchanged
-    """Makes the response out of the handler's, or out of None."""
+    """Builds the final response from the handler's response, or from None if the handler was skipped."""
 
 
 Rule = Callable[[Asked, Any], Verdict]
 
 
-def answer(response: Any) -> Verdict:
-    """Nothing may be done."""
+def respond(response: Any) -> Verdict:
+    """Return a verdict that skips the handler and sends `response`."""
     return Verdict(None, lambda _: response)
 
 
-# The forms that most rules have
+# Common rule types
 
 
-def anybody(_asked: Asked, request: Any) -> Verdict:
-    """Everybody may ask, or the handler itself knows who may."""
+def anybody(_context: Asked, request: Any) -> Verdict:
+    """Allow every client. The handler may do its own authorization."""
     return Verdict(request)
 
 
 def cluster(*operations: Operation, in_full: bool = False) -> Rule:
-    """One of these operations on the cluster is needed for anything."""
+    """Return a rule that requires one of these operations on the cluster."""
 
-    def check(asked: Asked, request: Any) -> Verdict:
+    def check(context: Asked, request: Any) -> Verdict:
         last = operations[-1]
-        if any(asked.allows(o, CLUSTER, CLUSTER_NAME, is_asked=o is last) for o in operations):
+        if any(context.allows(o, CLUSTER, CLUSTER_NAME, is_asked=o is last) for o in operations):
             return Verdict(request)
-        return answer(asked.refuse(request, ErrorCode.CLUSTER_AUTHORIZATION_FAILED, in_full=in_full))
+        return respond(context.refuse(request, ErrorCode.CLUSTER_AUTHORIZATION_FAILED, in_full=in_full))
 
     return check
 
 
 def whole(operation: Operation, kind: ResourceType, name: str) -> Rule:
-    """The request is about one resource, which it names in this field."""
+    """Return a rule for a request about one resource, whose name is in the field `name`."""
 
-    def check(asked: Asked, request: Any) -> Verdict:
-        if asked.allows(operation, kind, getattr(request, name) or ""):
+    def check(context: Asked, request: Any) -> Verdict:
+        if context.allows(operation, kind, getattr(request, name) or ""):
             return Verdict(request)
-        return answer(asked.refuse(request, ERROR_OF[kind]))
+        return respond(context.refuse(request, ERROR_OF[kind]))
 
     return check
 
@@ -151,58 +153,59 @@ def whole(operation: Operation, kind: ResourceType, name: str) -> Rule:
 def each(
     operation: Operation, kind: ResourceType, entries: str, *, into: str | None = None, name: str | None = None
 ) -> Rule:
-    """Each entry of a request is about one resource.
+    """Return a rule for a request in which each entry is about one resource.
 
     Args:
-        entries: The request's field.
-        into: That of the response, where it has another name.
-        name: The entry's field that names the resource; None: the entry is the name. Topics may be named by `topic_id`.
+        entries: The request field that holds the entries.
+        into: The corresponding response field, if its name differs.
+        name: The entry field that holds the resource name, or None if the entry is the name. Topics may also be
+            identified by `topic_id`.
     """
 
-    def check(asked: Asked, request: Any) -> Verdict:
+    def check(context: Asked, request: Any) -> Verdict:
         wanted: Sequence[Any] = getattr(request, entries) or ()
         allowed: dict[str, bool] = {}
         kept: list[Any] = []
         denied: list[Any] = []
         for entry in wanted:
-            of = entry if name is None else name_in(asked, entry, name)
+            of = entry if name is None else name_in(context, entry, name)
             if of is not None and of not in allowed:
-                allowed[of] = asked.allows(operation, kind, of)
-            # Of an id without topic the handler says that there is none.
+                allowed[of] = context.allows(operation, kind, of)
+            # An unknown topic id goes to the handler, which reports it as unknown.
             (kept if of is None or allowed[of] else denied).append(entry)
         if not denied:
             return Verdict(request)
         array = into or entries
-        refusals = asked.refuse_entries(array, denied, ERROR_OF[kind])
+        rejections = context.reject_entries(array, denied, ERROR_OF[kind])
         if not kept:
-            return answer(replace(asked.nothing(), **{array: refusals}))
+            return respond(replace(context.nothing(), **{array: rejections}))
 
         def finish(response: Any) -> Any:
-            return replace(response, **{array: (*(getattr(response, array) or ()), *refusals)})
+            return replace(response, **{array: (*(getattr(response, array) or ()), *rejections)})
 
         return Verdict(replace(request, **{entries: tuple(kept)}), finish)
 
     return check
 
 
-def name_in(asked: Asked, entry: Any, name: str) -> str | None:
+def name_in(context: Asked, entry: Any, name: str) -> str | None:
     topic_id = getattr(entry, "topic_id", None)
     found: str | None = getattr(entry, name, None)
-    return asked.topic_name(topic_id) if topic_id is not None else found or ""
+    return context.topic_name(topic_id) if topic_id is not None else found or ""
 
 
 def both(*rules: Rule) -> Rule:
-    """All of these, the first one first."""
+    """Return a rule that applies all of `rules` in order."""
 
-    def check(asked: Asked, request: Any) -> Verdict:
+    def check(context: Asked, request: Any) -> Verdict:
         finishes: list[Callable[[Any], Any]] = []
         for rule in rules:
-            request, finish = rule(asked, request)
+            request, finish = rule(context, request)
             if request is None:
                 response = finish(None)
                 for earlier in reversed(finishes):
                     response = earlier(response)
-                return answer(response)
+                return respond(response)
             if finish is not unchanged:
                 finishes.append(finish)
 
@@ -217,18 +220,18 @@ def both(*rules: Rule) -> Rule:
 
 
 def described(rule: Rule, kind: ResourceType, array: str, *, name: str, operations: str) -> Rule:
-    """Like `rule`; and each resource that is described says what the client may do to it, if that was asked for."""
+    """Extend `rule` to fill in the authorized operations of each described resource, if the client requested them."""
 
-    def check(asked: Asked, request: Any) -> Verdict:
-        request, finish = rule(asked, request)
+    def check(context: Asked, request: Any) -> Verdict:
+        request, finish = rule(context, request)
 
         def show(response: Any) -> Any:
             entries = getattr(response, array)
-            if request is not None and any(getattr(e, operations) != NOT_ASKED_FOR for e in entries):
+            if request is not None and any(getattr(e, operations) != NOT_REQUESTED for e in entries):
                 entries = tuple(
                     e
-                    if getattr(e, operations) == NOT_ASKED_FOR
-                    else replace(e, **{operations: asked.operations(kind, getattr(e, name) or "")})
+                    if getattr(e, operations) == NOT_REQUESTED
+                    else replace(e, **{operations: context.operations(kind, getattr(e, name) or "")})
                     for e in entries
                 )
                 response = replace(response, **{array: entries})
@@ -240,12 +243,12 @@ def described(rule: Rule, kind: ResourceType, array: str, *, name: str, operatio
 
 
 def shown(operation: Operation, kind: ResourceType, array: str, name: str) -> Rule:
-    """Everybody may ask, and sees only the resources on which he is allowed this operation."""
+    """Return a rule that allows every client, but lists only the resources on which `operation` is allowed."""
 
-    def check(asked: Asked, request: Any) -> Verdict:
+    def check(context: Asked, request: Any) -> Verdict:
         def finish(response: Any) -> Any:
             entries = getattr(response, array) or ()
-            seen = tuple(e for e in entries if asked.allows(operation, kind, getattr(e, name), is_asked=False))
+            seen = tuple(e for e in entries if context.allows(operation, kind, getattr(e, name), is_asked=False))
             return response if len(seen) == len(entries) else replace(response, **{array: seen})
 
         return Verdict(request, finish)
@@ -254,7 +257,7 @@ def shown(operation: Operation, kind: ResourceType, array: str, name: str) -> Ru
 
 
 def topics_of_group(group: Any) -> set[str]:
-    """The topics that the description of a consumer, share or streams group reveals."""
+    """Return the topics that the description of a consumer, share or streams group reveals."""
     names: set[str] = set()
     if hasattr(group, "topology"):
         for part in (group.topology and group.topology.subtopologies) or ():

@@ -1,4 +1,4 @@
-"""PLAIN (RFC 4616): name and password in one message."""
+"""Server side of SASL/PLAIN (RFC 4616): user name and password in one message."""
 
 from __future__ import annotations
 
@@ -14,36 +14,36 @@ _USER_OPTION: Final = "user_"
 
 
 def users_of(options: Mapping[str, str]) -> dict[str, str]:
-    """Passwords by name, out of the options of Kafka's PlainLoginModule: `user_alice="..."`."""
+    """Return the passwords by user name from the options of Kafka's PlainLoginModule: `user_alice="..."`."""
     return {
         name.removeprefix(_USER_OPTION): password for name, password in options.items() if name.startswith(_USER_OPTION)
     }
 
 
 class PlainServer:
-    """The server's side of one exchange."""
+    """The server side of one exchange."""
 
     def __init__(self, passwords: Mapping[str, str]) -> None:
         self._passwords = passwords
         self.name = ""
-        """Whom the client is, once `is_complete`."""
+        """The authenticated user, once `is_complete` is set."""
         self.is_complete = False
 
     def respond(self, message: bytes) -> bytes:
-        """Take the client's message. Raises: AuthenticationFailed."""
+        """Process the client's message, or raise `AuthenticationFailed`."""
         parts = message.split(b"\0")
         if len(parts) != 3 or not parts[1] or not parts[2]:
-            raise AuthenticationFailed("a PLAIN message has three parts, and a name and a password in them")
+            raise AuthenticationFailed("a PLAIN message must have three parts, including a user name and a password")
         try:
             act_as, self.name = parts[0].decode(), parts[1].decode()
         except UnicodeDecodeError:
-            raise AuthenticationFailed("a PLAIN message is no text") from None
-        # Digests have one length, so the time tells neither whether the name exists nor how long its password is.
+            raise AuthenticationFailed("the PLAIN message is not valid UTF-8") from None
+        # Digests have a fixed length, so the timing reveals neither whether the user exists nor the password's length.
         known = self._passwords.get(self.name)
         is_right = hmac.compare_digest(sha256((known or "").encode()).digest(), sha256(parts[2]).digest())
         if known is None or not is_right:
             raise AuthenticationFailed(f"the password of {self.name!r} is wrong, or there is no such user")
         if act_as not in ("", self.name):
-            raise AuthenticationFailed(f"{self.name!r} asks to act as somebody else")
+            raise AuthenticationFailed(f"{self.name!r} requested a different authorization id")
         self.is_complete = True
         return b""

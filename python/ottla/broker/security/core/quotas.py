@@ -1,10 +1,9 @@
-"""Quotas: how much a client may ask for, and how long it is kept waiting when it asks for more.
+"""Client quotas: which quota applies to a client, and how long the client is throttled when it exceeds it.
 
-A quota belongs to a user, to a client id, to both, or to all that have none of their own; the most particular one
-counts. Whoever shares it is counted together. What goes beyond it is served, and the client then waits until its mean
-over the last seconds is back at the quota: the answer says for how long, and meanwhile nothing is read from it.
-
-Source: Kafka's `ClientQuotaManager` (KIP-13, KIP-55, KIP-124, KIP-219, KIP-599).
+A quota is set for a user, a client id, both, or their defaults; the most specific one applies. Clients that share a
+quota are metered together. A request that exceeds the quota is still served. The client is then throttled until its
+average rate is back at the quota: the response carries the throttle time, and the connection is muted for that long.
+See Kafka's `ClientQuotaManager` (KIP-13, KIP-55, KIP-124, KIP-219, KIP-599).
 """
 
 from __future__ import annotations
@@ -33,11 +32,11 @@ WHOLE_NUMBERS: Final = (PRODUCER_BYTE_RATE, CONSUMER_BYTE_RATE, CONNECTION_CREAT
 
 _DEFAULT: Final = None
 _ABSENT: Final = ""
-"""No name: entities have one, or None for all others."""
+"""Marks an entity type that is not part of the quota. Real entities have a name, or None for the default."""
 
 
 class Sharer(NamedTuple):
-    """Who is counted together: an empty name stands for everybody's."""
+    """The clients that share one quota and are metered together. An empty name matches all."""
 
     key: str
     user: str
@@ -45,16 +44,16 @@ class Sharer(NamedTuple):
 
 
 class RecentSharers(Generic[T]):
-    """A value for each sharer, in bounded memory: clients choose their own ids, and may never repeat one."""
+    """An LRU cache with a value per quota group. It is bounded because clients may use a new client id every time."""
 
     def __init__(self, bytes_max: int = 32 << 20) -> None:
         self.values: OrderedDict[Sharer, T] = OrderedDict()
-        """The most recently used last."""
+        """The entries, most recently used last."""
         self._bytes_max = bytes_max
         self._bytes = 0
 
     def get(self, sharer: Sharer, make: Callable[[], T]) -> T:
-        """Return the sharer's value, a new one if it has none."""
+        """Return the group's value, creating it if necessary."""
         if sharer not in self.values:
             self.values[sharer] = make()
             self._bytes += _size(sharer)
@@ -62,7 +61,7 @@ class RecentSharers(Generic[T]):
         return self.values[sharer]
 
     def trim(self) -> bool:
-        """If the bound is passed, forget the least recently used half and return True."""
+        """If the size limit is exceeded, evict the least recently used half and return True."""
         if self._bytes <= self._bytes_max:
             return False
         while self._bytes > self._bytes_max // 2:
@@ -71,12 +70,12 @@ class RecentSharers(Generic[T]):
 
 
 def _size(sharer: Sharer) -> int:
-    """Roughly the bytes of a sharer and its meter."""
+    """Estimate the size in bytes of a quota group and its meter."""
     return 600 + len(sharer.user) + len(sharer.client_id)
 
 
 class Quotas:
-    """What is set for whom."""
+    """The configured quotas, by entity."""
 
     def __init__(self, records: Iterable[ClientQuotaRecord] = ()) -> None:
         self._values: dict[tuple[str, str | None, str | None], float] = {}
@@ -92,7 +91,7 @@ class Quotas:
         return bool(self._values)
 
     def find(self, key: str, user: str, client_id: str) -> tuple[Sharer, float] | None:
-        """The quota that counts for a client, and with whom it is shared; None: it has none."""
+        """Return the group that a client is metered in and its quota, or None if no quota applies."""
         for of_user, of_client in (
             (user, client_id),
             (user, _DEFAULT),
@@ -109,42 +108,42 @@ class Quotas:
         return None
 
     def connections_per_second(self, address: str) -> float | None:
-        """How many connections an address may open in a second."""
+        """Return the connection creation rate limit of an IP address."""
         return self._of_addresses.get(address, self._of_addresses.get(None))
 
 
 class Meter:
-    """The mean of something over the last seconds, and how long to wait until it is back at a limit."""
+    """A rate averaged over a sliding window, used to compute throttle times."""
 
     __slots__ = ("_samples", "_total", "_window_ms", "_windows_max")
 
     def __init__(self, *, windows: int, window_ms: int) -> None:
-        """Args: windows, window_ms: As many windows of such a length are looked at (`quota.window.num`)."""
+        """Create a meter that keeps `windows` samples (`quota.window.num`) of `window_ms` each."""
         self._window_ms = window_ms
         self._windows_max = windows
         self._samples: deque[list[float]] = deque()
-        """(begin in ms, amount) of each window in which there was something."""
+        """[start in ms, amount] of each window that recorded anything."""
         self._total = 0.0
 
     def record(self, amount: float, now_ms: int) -> None:
-        """Count something."""
-        self._forget(now_ms)
+        """Add an amount to the current window."""
+        self._expire_samples(now_ms)
         if not self._samples or now_ms - self._samples[-1][0] >= self._window_ms:
             self._samples.append([now_ms, 0.0])
         self._samples[-1][1] += amount
         self._total += amount
 
     def wait_ms(self, limit: float, now_ms: int) -> int:
-        """How long to wait until the mean a second is at `limit` again; 0: it is."""
-        self._forget(now_ms)
+        """Return the throttle time that brings the average rate per second back to `limit`, or 0."""
+        self._expire_samples(now_ms)
         if not self._samples:
             return 0
-        # The mean is taken over all windows but the current one at least, so that a burst at the start is none.
+        # Average over at least all windows but the current one, so that an initial burst does not inflate the rate.
         span_ms = max(now_ms - self._samples[0][0], (self._windows_max - 1) * self._window_ms)
         excess = self._total * 1000 / span_ms - limit
         return 0 if excess <= 0 else max(1, round(excess / limit * span_ms))
 
-    def _forget(self, now_ms: int) -> None:
+    def _expire_samples(self, now_ms: int) -> None:
         while self._samples and now_ms - self._samples[0][0] >= self._windows_max * self._window_ms:
             self._total -= self._samples.popleft()[1]
         if not self._samples:

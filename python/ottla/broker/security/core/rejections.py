@@ -1,8 +1,8 @@
-"""The response that says of all that was asked for, or of a part of it, that it is refused.
+"""Error responses that reject a whole request or some of its entries.
 
-Responses repeat what a request names and put an error code beside it, each API under its own names. Instead of some
-fifty functions there is one that goes by the schemas: a field of the response that names something takes it from the
-request, an error code is the error, and an array has an entry for each entry of its counterpart in the request.
+A response echoes the identifiers in the request and adds an error code to each, with field names that differ by API.
+Instead of about fifty functions, one function works from the schemas: identifying fields are copied from the request,
+error code fields get the error, and each array gets one entry per entry of the corresponding request array.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _NAMES: Final[Mapping[str, tuple[str, ...]]] = {
     "entity_name": ("entity_name",),
     "user": ("name",),
 }
-"""Fields of responses that name something, and what a request calls it."""
+"""The identifying fields of responses, with their possible names in requests."""
 _ARRAYS: Final[Mapping[str, tuple[str, ...]]] = {
     "coordinators": ("coordinator_keys",),
     "entity": ("entity",),
@@ -53,44 +53,44 @@ _ARRAYS: Final[Mapping[str, tuple[str, ...]]] = {
     "topics": ("topics",),
     "transaction_states": ("transactional_ids",),
 }
-"""Arrays of responses, and their counterparts in requests."""
+"""The arrays of responses, with their possible names in requests."""
 
 
 _UNKNOWN: Final[Mapping[str, int]] = {"low_watermark": -1, "start_offset": -1, "transaction_start_time_ms": 0}
-"""What stands for no value in refused entries, where it is not the field's default."""
+"""The "unknown" values for rejected entries, where they differ from the field's default."""
 
 
 def refused(
     api: ApiKey, version: int, request: Any, code: ErrorCode, message: str | None = None, *, in_full: bool = False
 ) -> Any:
-    """The response to a request that is refused as a whole.
+    """Build the response that rejects a whole request.
 
     Args:
-        message: Said where the response has a place for it.
-        in_full: Each entry has the error, too, where the response has one for the whole.
+        message: The error message, for responses that have a field for it.
+        in_full: Set the error in each entry too, even if the response has a top-level error code.
     """
     shape = message_shape(api, version, "response")
     names = {field.name for field in shape.fields}
     if "error_code" in names and not in_full:
-        said = {"error_message": message} if message and "error_message" in names else {}
-        return response_class(api)(error_code=code, **said)
-    if api is ApiKey.ALTER_REPLICA_LOG_DIRS:  # the request goes by directory, the response by topic
+        extra = {"error_message": message} if message and "error_message" in names else {}
+        return response_class(api)(error_code=code, **extra)
+    if api is ApiKey.ALTER_REPLICA_LOG_DIRS:  # the request is grouped by directory, the response by topic
         topics = (topic for directory in request.dirs for topic in directory.topics)
-        return response_class(api)(results=refused_entries(api, version, "results", topics, code))
+        return response_class(api)(results=rejected_entries(api, version, "results", topics, code))
     return _entry(shape, request, code, message)
 
 
-def refused_entries(
-    api: ApiKey, version: int, into: str, asked: Iterable[Any], code: ErrorCode, message: str | None = None
+def rejected_entries(
+    api: ApiKey, version: int, into: str, requested: Iterable[Any], code: ErrorCode, message: str | None = None
 ) -> tuple[Any, ...]:
-    """What the array `into` of a response says of entries of a request that are refused."""
+    """Build the entries of the response array `into` for rejected request entries."""
     for field in message_shape(api, version, "response").fields:
         if field.name == into and field.struct is not None:
-            return tuple(_entry(field.struct, entry, code, message) for entry in asked)
+            return tuple(_entry(field.struct, entry, code, message) for entry in requested)
     return ()
 
 
-def _entry(shape: StructShape, asked: Any, code: ErrorCode, message: str | None) -> Any:
+def _entry(shape: StructShape, requested: Any, code: ErrorCode, message: str | None) -> Any:
     values: dict[str, Any] = {}
     is_named = False
     for field in shape.fields:
@@ -101,18 +101,18 @@ def _entry(shape: StructShape, asked: Any, code: ErrorCode, message: str | None)
         elif field.name in _UNKNOWN:
             values[field.name] = _UNKNOWN[field.name]
         elif field.struct is not None and field.is_array:
-            entries = _first(asked, _ARRAYS.get(field.name, ()))
+            entries = _first(requested, _ARRAYS.get(field.name, ()))
             if entries is not None:
                 values[field.name] = tuple(_entry(field.struct, entry, code, message) for entry in entries)
         elif field.name in _NAMES:
-            if isinstance(asked, (str, int)):
-                # An entry that is nothing but a name.
-                if not is_named and isinstance(asked, str) != field.name.startswith("partition"):
-                    values[field.name], is_named = asked, True
-            elif (name := _first(asked, _NAMES[field.name])) is not None:
+            if isinstance(requested, (str, int)):
+                # The request entry is a bare name or index.
+                if not is_named and isinstance(requested, str) != field.name.startswith("partition"):
+                    values[field.name], is_named = requested, True
+            elif (name := _first(requested, _NAMES[field.name])) is not None:
                 values[field.name] = name
     return shape.target(**values)
 
 
-def _first(asked: Any, names: Iterable[str]) -> Any:
-    return next((found for name in names if (found := getattr(asked, name, None)) is not None), None)
+def _first(requested: Any, names: Iterable[str]) -> Any:
+    return next((found for name in names if (found := getattr(requested, name, None)) is not None), None)

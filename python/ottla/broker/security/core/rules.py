@@ -1,8 +1,8 @@
-"""What each API asks of whom: one table, `RULES`, by which every request is checked before its handler sees it.
+"""The permissions that each API requires. Every request is checked against `RULES` before it reaches its handler.
 
-An API that is not in the table is for brokers among themselves, and takes CLUSTER_ACTION. Produce and Fetch are checked
-in the data plane by the same ACLs. Source: Kafka's `KafkaApis` and `ControllerApis`, and an Apache Kafka that was asked
-(tests/golden/authorization).
+An API that is not in the table is an inter-broker API and requires CLUSTER_ACTION. Produce and Fetch are checked in the
+data plane, against the same ACLs. The rules follow Kafka's `KafkaApis` and `ControllerApis`, and recorded responses of
+Apache Kafka (tests/golden/authorization).
 """
 
 from __future__ import annotations
@@ -16,51 +16,51 @@ from ottla._protocol.schema import message_shape
 from ottla._protocol.versions import ApiKey
 from ottla.broker.security.core.authorization import (
     ERROR_OF,
-    NOT_ASKED_FOR,
+    NOT_REQUESTED,
     Asked,
     Rule,
     Verdict,
-    answer,
     anybody,
     both,
     cluster,
     described,
     each,
     name_in,
+    respond,
     shown,
     topics_of_group,
     unchanged,
     whole,
 )
-from ottla.broker.security.core.rejections import refused_entries
+from ottla.broker.security.core.rejections import rejected_entries
 from ottla.errors import ErrorCode
 
 TOPIC, GROUP, CLUSTER = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.CLUSTER
 TRANSACTIONAL_ID = ResourceType.TRANSACTIONAL_ID
 
-# The rules that have a form of their own
+# API-specific rules
 
 
-def metadata(asked: Asked, request: Any) -> Verdict:
-    """Topics by DESCRIBE; those that do not exist are made only for who may create them."""
+def metadata(context: Asked, request: Any) -> Verdict:
+    """Require DESCRIBE on each topic, and CREATE to auto-create one that does not exist."""
     topics = request.topics
-    is_all = topics is None or (asked.version == 0 and not topics)
+    is_all = topics is None or (context.version == 0 and not topics)
     kept: list[Any] = []
     denied: list[Any] = []
     if not is_all:
         for topic in topics:
-            name = asked.topic_name(topic.topic_id) if topic.topic_id is not None else topic.name
+            name = context.topic_name(topic.topic_id) if topic.topic_id is not None else topic.name
             if name is None:
                 kept.append(topic)
-            elif not asked.allows(Operation.DESCRIBE, TOPIC, name):
-                # An id may be told to anybody, the name that it stands for may not.
+            elif not context.allows(Operation.DESCRIBE, TOPIC, name):
+                # Echo the topic id, but do not reveal the topic's name.
                 denied.append(replace(topic, name=None if topic.topic_id is not None else name))
             elif (
                 request.allow_auto_topic_creation
-                and asked.creates_topics
-                and not asked.exists(name)
-                and not asked.allows(Operation.CREATE, CLUSTER, CLUSTER_NAME, is_asked=False)
-                and not asked.allows(Operation.CREATE, TOPIC, name)
+                and context.creates_topics
+                and not context.exists(name)
+                and not context.allows(Operation.CREATE, CLUSTER, CLUSTER_NAME, is_asked=False)
+                and not context.allows(Operation.CREATE, TOPIC, name)
             ):
                 denied.append(topic)
             else:
@@ -68,73 +68,73 @@ def metadata(asked: Asked, request: Any) -> Verdict:
         request = replace(request, topics=tuple(kept)) if denied else request
 
     def finish(response: Any) -> Any:
-        # Version 0 means all by no topic: those were not asked for where all that were are refused.
-        found = [t for t in response.topics if kept or (is_all and _may_describe(asked, t.name))]
+        # In version 0, an empty list means all topics. Do not return those if every requested topic was denied.
+        found = [t for t in response.topics if kept or (is_all and _may_describe(context, t.name))]
         if request.include_topic_authorized_operations:
             found = [
-                t if t.name is None else replace(t, topic_authorized_operations=asked.operations(TOPIC, t.name))
+                t if t.name is None else replace(t, topic_authorized_operations=context.operations(TOPIC, t.name))
                 for t in found
             ]
-        refusals = tuple(
-            replace(t, topic_authorized_operations=NOT_ASKED_FOR)
-            for t in asked.refuse_entries("topics", denied, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+        rejections = tuple(
+            replace(t, topic_authorized_operations=NOT_REQUESTED)
+            for t in context.reject_entries("topics", denied, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
         )
-        response = replace(response, topics=(*found, *refusals))
-        return _with_cluster_operations(asked, response, is_wanted=request.include_cluster_authorized_operations)
+        response = replace(response, topics=(*found, *rejections))
+        return _with_cluster_operations(context, response, is_wanted=request.include_cluster_authorized_operations)
 
     return Verdict(request, finish)
 
 
-def _may_describe(asked: Asked, topic: str | None) -> bool:
-    return topic is None or asked.allows(Operation.DESCRIBE, TOPIC, topic, is_asked=False)
+def _may_describe(context: Asked, topic: str | None) -> bool:
+    return topic is None or context.allows(Operation.DESCRIBE, TOPIC, topic, is_asked=False)
 
 
-def _with_cluster_operations(asked: Asked, response: Any, *, is_wanted: bool) -> Any:
+def _with_cluster_operations(context: Asked, response: Any, *, is_wanted: bool) -> Any:
     if not is_wanted:
         return response
-    may_know = asked.allows(Operation.DESCRIBE, CLUSTER, CLUSTER_NAME)
-    return replace(response, cluster_authorized_operations=asked.operations(CLUSTER, CLUSTER_NAME) if may_know else 0)
+    may_know = context.allows(Operation.DESCRIBE, CLUSTER, CLUSTER_NAME)
+    return replace(response, cluster_authorized_operations=context.operations(CLUSTER, CLUSTER_NAME) if may_know else 0)
 
 
-def describe_cluster(asked: Asked, request: Any) -> Verdict:
+def describe_cluster(context: Asked, request: Any) -> Verdict:
     def finish(response: Any) -> Any:
         is_wanted = request.include_cluster_authorized_operations and response.error_code is ErrorCode.NONE
-        return _with_cluster_operations(asked, response, is_wanted=is_wanted)
+        return _with_cluster_operations(context, response, is_wanted=is_wanted)
 
     return Verdict(request, finish)
 
 
-def describe_topic_partitions(asked: Asked, request: Any) -> Verdict:
+def describe_topic_partitions(context: Asked, request: Any) -> Verdict:
     def finish(response: Any) -> Any:
         topics = tuple(
-            replace(t, topic_authorized_operations=asked.operations(TOPIC, t.name))
+            replace(t, topic_authorized_operations=context.operations(TOPIC, t.name))
             for t in response.topics
-            if request.topics or _may_describe(asked, t.name)
+            if request.topics or _may_describe(context, t.name)
         )
         return replace(response, topics=topics)
 
-    request, add_refused = each(Operation.DESCRIBE, TOPIC, "topics", name="name")(asked, request)
+    request, add_refused = each(Operation.DESCRIBE, TOPIC, "topics", name="name")(context, request)
     return Verdict(request, add_refused if request is None else lambda response: add_refused(finish(response)))
 
 
-def offset_fetch(asked: Asked, request: Any) -> Verdict:
-    """Groups by DESCRIBE, and of their topics those that may be described."""
-    if not any(f.name == "groups" for f in message_shape(asked.api, asked.version, "request").fields):
-        return _offsets_of_one_group(asked, request)
+def offset_fetch(context: Asked, request: Any) -> Verdict:
+    """Require DESCRIBE on each group and on each of its topics."""
+    if not any(f.name == "groups" for f in message_shape(context.api, context.version, "request").fields):
+        return _offsets_of_one_group(context, request)
     kept: list[Any] = []
     denied: list[Any] = []
-    refusals: dict[str, list[Any]] = {}
+    rejections: dict[str, list[Any]] = {}
     for group in request.groups:
-        if not asked.allows(Operation.DESCRIBE, GROUP, group.group_id):
+        if not context.allows(Operation.DESCRIBE, GROUP, group.group_id):
             denied.append(replace(group, topics=()))
             continue
         topics = []
         for topic in group.topics or ():
-            name = name_in(asked, topic, "name")
-            if name is None or asked.allows(Operation.DESCRIBE, TOPIC, name):
+            name = name_in(context, topic, "name")
+            if name is None or context.allows(Operation.DESCRIBE, TOPIC, name):
                 topics.append(topic)
             else:
-                refusals.setdefault(group.group_id, []).append(topic)
+                rejections.setdefault(group.group_id, []).append(topic)
         kept.append(group if group.topics is None else replace(group, topics=tuple(topics)))
 
     def finish(response: Any) -> Any:
@@ -142,23 +142,23 @@ def offset_fetch(asked: Asked, request: Any) -> Verdict:
         for group, of in zip(response.groups if response is not None else (), kept, strict=True):
             topics = group.topics
             if of.topics is None:
-                topics = tuple(t for t in topics if _may_describe(asked, t.name))
-            elif group.error_code is ErrorCode.NONE and of.group_id in refusals:
-                topics = (*topics, *_offsets_refused(asked, refusals[of.group_id]))
+                topics = tuple(t for t in topics if _may_describe(context, t.name))
+            elif group.error_code is ErrorCode.NONE and of.group_id in rejections:
+                topics = (*topics, *_offsets_refused(context, rejections[of.group_id]))
             groups.append(replace(group, topics=topics))
-        refused_groups = asked.refuse_entries("groups", denied, ErrorCode.GROUP_AUTHORIZATION_FAILED)
+        refused_groups = context.reject_entries("groups", denied, ErrorCode.GROUP_AUTHORIZATION_FAILED)
         if response is None:
-            response = asked.nothing()
+            response = context.nothing()
         return replace(response, groups=(*groups, *refused_groups))
 
     return Verdict(replace(request, groups=tuple(kept)) if kept else None, finish)
 
 
-def _offsets_refused(asked: Asked, topics: Sequence[Any]) -> tuple[Any, ...]:
-    groups = next(f for f in message_shape(asked.api, asked.version, "response").fields if f.name == "groups")
+def _offsets_refused(context: Asked, topics: Sequence[Any]) -> tuple[Any, ...]:
+    groups = next(f for f in message_shape(context.api, context.version, "response").fields if f.name == "groups")
     assert groups.struct is not None
     code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
-    one = refused_entries(asked.api, asked.version, "groups", [_Group("", tuple(topics))], code)[0]
+    one = rejected_entries(context.api, context.version, "groups", [_Group("", tuple(topics))], code)[0]
     return tuple(
         replace(t, partitions=tuple(replace(p, committed_offset=-1, metadata="") for p in t.partitions))
         for t in one.topics
@@ -166,29 +166,29 @@ def _offsets_refused(asked: Asked, topics: Sequence[Any]) -> tuple[Any, ...]:
 
 
 class _Group(NamedTuple):
-    """What a refusal needs to know of a group."""
+    """The fields of a group that its error response needs."""
 
     group_id: str
     topics: tuple[Any, ...]
 
 
-def _offsets_of_one_group(asked: Asked, request: Any) -> Verdict:
-    """Before version 8 there is one group in a request."""
-    if not asked.allows(Operation.DESCRIBE, GROUP, request.group_id):
-        response = asked.refuse(request, ErrorCode.GROUP_AUTHORIZATION_FAILED)
-        return answer(_without_offsets(response))
+def _offsets_of_one_group(context: Asked, request: Any) -> Verdict:
+    """Authorize an OffsetFetch request before version 8, which has only one group."""
+    if not context.allows(Operation.DESCRIBE, GROUP, request.group_id):
+        response = context.refuse(request, ErrorCode.GROUP_AUTHORIZATION_FAILED)
+        return respond(_without_offsets(response))
     if request.topics is not None:
-        request, finish = each(Operation.DESCRIBE, TOPIC, "topics", name="name")(asked, request)
+        request, finish = each(Operation.DESCRIBE, TOPIC, "topics", name="name")(context, request)
         return Verdict(request, lambda response: _without_offsets(finish(response)))
 
     def seen(response: Any) -> Any:
-        return replace(response, topics=tuple(t for t in response.topics if _may_describe(asked, t.name)))
+        return replace(response, topics=tuple(t for t in response.topics if _may_describe(context, t.name)))
 
     return Verdict(request, seen)
 
 
 def _without_offsets(response: Any) -> Any:
-    """Where there is an authorization error there is no offset."""
+    """Clear the offsets of partitions that have an authorization error."""
 
     def bare(partition: Any) -> Any:
         if partition.error_code not in (ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.GROUP_AUTHORIZATION_FAILED):
@@ -201,20 +201,20 @@ def _without_offsets(response: Any) -> Any:
 
 
 _COORDINATED: Final = {0: GROUP, 1: TRANSACTIONAL_ID}
-"""By the type of the key; 2 are share partitions, which brokers ask for."""
+"""Resource types by coordinator key type. Type 2 is for share partitions, which only brokers look up."""
 
 
-def find_coordinator(asked: Asked, request: Any) -> Verdict:
+def find_coordinator(context: Asked, request: Any) -> Verdict:
     kind = _COORDINATED.get(request.key_type)
     if request.key_type == 2:
-        return cluster(Operation.CLUSTER_ACTION)(asked, request)
+        return cluster(Operation.CLUSTER_ACTION)(context, request)
     if kind is None:
         return Verdict(request)
-    if asked.version < 4:
-        if asked.allows(Operation.DESCRIBE, kind, request.key):
+    if context.version < 4:
+        if context.allows(Operation.DESCRIBE, kind, request.key):
             return Verdict(request)
-        return answer(replace(asked.refuse(request, ERROR_OF[kind]), node_id=-1, port=-1))
-    request, finish = each(Operation.DESCRIBE, kind, "coordinator_keys", into="coordinators")(asked, request)
+        return respond(replace(context.refuse(request, ERROR_OF[kind]), node_id=-1, port=-1))
+    request, finish = each(Operation.DESCRIBE, kind, "coordinator_keys", into="coordinators")(context, request)
 
     def finish_all(response: Any) -> Any:
         response = finish(response)
@@ -228,18 +228,18 @@ def find_coordinator(asked: Asked, request: Any) -> Verdict:
     return Verdict(request, finish_all)
 
 
-def create_topics(asked: Asked, request: Any) -> Verdict:
-    """Topics that may be created, by the cluster's or their own ACLs; their configuration for who may see it."""
-    if asked.allows(Operation.CREATE, CLUSTER, CLUSTER_NAME, is_asked=False):
+def create_topics(context: Asked, request: Any) -> Verdict:
+    """Require CREATE on the cluster or the topic. Return a topic's configuration only with DESCRIBE_CONFIGS."""
+    if context.allows(Operation.CREATE, CLUSTER, CLUSTER_NAME, is_asked=False):
         finish: Callable[[Any], Any] = unchanged
     else:
-        request, finish = each(Operation.CREATE, TOPIC, "topics", name="name")(asked, request)
+        request, finish = each(Operation.CREATE, TOPIC, "topics", name="name")(context, request)
         if request is None:
             return Verdict(None, finish)
 
     def hide(response: Any) -> Any:
         def shown_to(topic: Any) -> Any:
-            if topic.error_code is not ErrorCode.NONE or asked.allows(
+            if topic.error_code is not ErrorCode.NONE or context.allows(
                 Operation.DESCRIBE_CONFIGS, TOPIC, topic.name, is_asked=False
             ):
                 return topic
@@ -256,70 +256,72 @@ def create_topics(asked: Asked, request: Any) -> Verdict:
     return Verdict(request, hide)
 
 
-def delete_topics(asked: Asked, request: Any) -> Verdict:
-    """By DELETE on the cluster or the topic. Without DESCRIBE a client does not learn whether the topic exists.
+def delete_topics(context: Asked, request: Any) -> Verdict:
+    """Require DELETE on the cluster or the topic. Without DESCRIBE, a client does not learn whether the topic exists.
 
-    Only permitted topics go on to the controller: it may already have a topic that is still unknown here.
+    Only authorized topics are forwarded to the controller, which may already have a topic that is still unknown here.
     """
-    if asked.allows(Operation.DELETE, CLUSTER, CLUSTER_NAME, is_asked=False):
+    if context.allows(Operation.DELETE, CLUSTER, CLUSTER_NAME, is_asked=False):
         return Verdict(request)
-    entries = "topics" if asked.version >= 6 else "topic_names"
+    entries = "topics" if context.version >= 6 else "topic_names"
     kept: list[Any] = []
-    refusals: list[Any] = []
+    rejections: list[Any] = []
     for topic in getattr(request, entries):
         given, topic_id = (topic, None) if isinstance(topic, str) else (topic.name, topic.topic_id)
-        name = given if topic_id is None else asked.topic_name(topic_id)
+        name = given if topic_id is None else context.topic_name(topic_id)
         if (given is None) == (topic_id is None):
-            kept.append(topic)  # the controller refuses an entry with both a name and an id, or with neither
+            kept.append(topic)  # the controller rejects an entry with both a name and an id, or with neither
         elif name is None:
-            refusals += refused_entries(asked.api, asked.version, "responses", [topic], ErrorCode.UNKNOWN_TOPIC_ID)
-        elif asked.allows(Operation.DELETE, TOPIC, name):
+            rejections += rejected_entries(
+                context.api, context.version, "responses", [topic], ErrorCode.UNKNOWN_TOPIC_ID
+            )
+        elif context.allows(Operation.DELETE, TOPIC, name):
             kept.append(topic)
-        elif not asked.exists(name) and _may_describe(asked, name):
+        elif not context.exists(name) and _may_describe(context, name):
             code, text = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic named {name}."
-            refusals += refused_entries(asked.api, asked.version, "responses", [topic], code, text)
+            rejections += rejected_entries(context.api, context.version, "responses", [topic], code, text)
         else:
-            told = replace(topic, name=name) if given is None and _may_describe(asked, name) else topic
-            refusals += asked.refuse_entries("responses", [told], ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-    return _with_refusals(asked, tuple(refusals), replace(request, **{entries: tuple(kept)}) if kept else None)
+            revealed = replace(topic, name=name) if given is None and _may_describe(context, name) else topic
+            rejections += context.reject_entries("responses", [revealed], ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+    return _with_rejections(context, tuple(rejections), replace(request, **{entries: tuple(kept)}) if kept else None)
 
 
-def _with_refusals(asked: Asked, refusals: tuple[Any, ...], request: Any) -> Verdict:
+def _with_rejections(context: Asked, rejections: tuple[Any, ...], request: Any) -> Verdict:
     def finish(response: Any) -> Any:
-        response = asked.nothing() if response is None else response
-        return replace(response, responses=(*response.responses, *refusals))
+        response = context.nothing() if response is None else response
+        return replace(response, responses=(*response.responses, *rejections))
 
     return Verdict(request, finish)
 
 
-def sync_group(asked: Asked, request: Any) -> Verdict:
-    """By the group, unless the request lacks what it must say: its answer is the same for everybody."""
-    if asked.version >= 5 and (request.protocol_type is None or request.protocol_name is None):
+def sync_group(context: Asked, request: Any) -> Verdict:
+    """Require READ on the group, unless the protocol type or name is missing: that fails alike for every client."""
+    if context.version >= 5 and (request.protocol_type is None or request.protocol_name is None):
         return Verdict(request)
-    return whole(Operation.READ, GROUP, "group_id")(asked, request)
+    return whole(Operation.READ, GROUP, "group_id")(context, request)
 
 
-def init_producer_id(asked: Asked, request: Any) -> Verdict:
-    """A transactional id that one may write; else whoever may write to any topic may be idempotent."""
+def init_producer_id(context: Asked, request: Any) -> Verdict:
+    """Require WRITE on the transactional id. An idempotent producer needs WRITE on any topic, or IDEMPOTENT_WRITE."""
     if request.transactional_id is not None:
         rule = whole(Operation.WRITE, TRANSACTIONAL_ID, "transactional_id")
-    elif asked.authorizer.allows_any(asked.principal, asked.host, Operation.WRITE, TOPIC):
+    elif context.authorizer.allows_any(context.principal, context.host, Operation.WRITE, TOPIC):
         return Verdict(request)
     else:
         rule = cluster(Operation.IDEMPOTENT_WRITE)
-    request, finish = rule(asked, request)
+    request, finish = rule(context, request)
     if request is None:
-        return answer(replace(finish(None), producer_id=-1, producer_epoch=-1))
+        return respond(replace(finish(None), producer_id=-1, producer_epoch=-1))
     return Verdict(request, finish)
 
 
-def add_partitions_to_txn(asked: Asked, request: Any) -> Verdict:
-    """From clients: all partitions, or none. Brokers add and verify for others from version 4 on."""
-    if asked.version >= 4:
-        return cluster(Operation.CLUSTER_ACTION)(asked, request)
-    if not asked.allows(Operation.WRITE, TRANSACTIONAL_ID, request.v3_and_below_transactional_id):
-        return answer(asked.refuse(request, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED))
-    denied = {t.name for t in request.v3_and_below_topics if not asked.allows(Operation.WRITE, TOPIC, t.name)}
+def add_partitions_to_txn(context: Asked, request: Any) -> Verdict:
+    """Authorize all of a client's partitions or none. Version 4 and later are for brokers only."""
+    if context.version >= 4:
+        return cluster(Operation.CLUSTER_ACTION)(context, request)
+    if not context.allows(Operation.WRITE, TRANSACTIONAL_ID, request.v3_and_below_transactional_id):
+        return respond(context.refuse(request, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED))
+    denied = {t.name for t in request.v3_and_below_topics if not context.allows(Operation.WRITE, TOPIC, t.name)}
     if not denied:
         return Verdict(request)
     results: list[Any] = []
@@ -327,35 +329,35 @@ def add_partitions_to_txn(asked: Asked, request: Any) -> Verdict:
         code = ErrorCode.OPERATION_NOT_ATTEMPTED
         if topic.name in denied:
             code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
-        elif not asked.exists(topic.name):
+        elif not context.exists(topic.name):
             code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-        results += asked.refuse_entries("results_by_topic_v3_and_below", [topic], code)
-    return answer(replace(asked.nothing(), results_by_topic_v3_and_below=tuple(results)))
+        results += context.reject_entries("results_by_topic_v3_and_below", [topic], code)
+    return respond(replace(context.nothing(), results_by_topic_v3_and_below=tuple(results)))
 
 
 _CONFIGURED: Final = {2: TOPIC, 4: CLUSTER, 8: CLUSTER, 16: CLUSTER, 32: GROUP}
-"""What the configuration of each type of resource belongs to: brokers', their loggers' and clients' to the cluster."""
+"""ACL resource types by config resource type. Brokers, broker loggers and client metrics belong to the cluster."""
 
 
 def configs(operation: Operation, into: str) -> Rule:
-    """Each resource whose configuration is read or changed."""
+    """Return a rule that requires `operation` on each resource whose configuration is read or changed."""
 
-    def check(asked: Asked, request: Any) -> Verdict:
+    def check(context: Asked, request: Any) -> Verdict:
         kept: list[Any] = []
-        refusals: list[Any] = []
+        rejections: list[Any] = []
         for resource in request.resources:
             kind = _CONFIGURED.get(resource.resource_type)
             name = CLUSTER_NAME if kind is CLUSTER else resource.resource_name
-            if kind is None or asked.allows(operation, kind, name):
+            if kind is None or context.allows(operation, kind, name):
                 kept.append(resource)
             else:
-                refusals += asked.refuse_entries(into, [resource], ERROR_OF[kind])
-        if not refusals:
+                rejections += context.reject_entries(into, [resource], ERROR_OF[kind])
+        if not rejections:
             return Verdict(request)
 
         def finish(response: Any) -> Any:
-            response = asked.nothing() if response is None else response
-            return replace(response, **{into: (*getattr(response, into), *refusals)})
+            response = context.nothing() if response is None else response
+            return replace(response, **{into: (*getattr(response, into), *rejections)})
 
         return Verdict(replace(request, resources=tuple(kept)) if kept else None, finish)
 
@@ -363,32 +365,32 @@ def configs(operation: Operation, into: str) -> Rule:
 
 
 def subscribed(rule: Rule) -> Rule:
-    """Like `rule`, for a member that may describe all topics that it subscribes to by name."""
+    """Extend `rule` to require DESCRIBE on every topic that the member subscribes to by name."""
 
-    def check(asked: Asked, request: Any) -> Verdict:
-        request, finish = rule(asked, request)
+    def check(context: Asked, request: Any) -> Verdict:
+        request, finish = rule(context, request)
         if request is not None:
             for name in request.subscribed_topic_names or ():
-                if not asked.allows(Operation.DESCRIBE, TOPIC, name):
-                    return answer(asked.refuse(request, ErrorCode.TOPIC_AUTHORIZATION_FAILED))
+                if not context.allows(Operation.DESCRIBE, TOPIC, name):
+                    return respond(context.refuse(request, ErrorCode.TOPIC_AUTHORIZATION_FAILED))
         return Verdict(request, finish)
 
     return check
 
 
 def subscriptions_shown(rule: Rule) -> Rule:
-    """Like `rule`; a group whose members use topics that the client may not describe is not shown."""
+    """Extend `rule` to hide groups whose members use topics that the client may not describe."""
 
-    def check(asked: Asked, request: Any) -> Verdict:
-        request, finish = rule(asked, request)
+    def check(context: Asked, request: Any) -> Verdict:
+        request, finish = rule(context, request)
 
         def hide(response: Any) -> Any:
             groups = []
             for group in response.groups:
-                if all(_may_describe(asked, name) for name in topics_of_group(group)):
+                if all(_may_describe(context, name) for name in topics_of_group(group)):
                     groups.append(group)
                 else:
-                    denied = asked.refuse_entries("groups", [group], ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+                    denied = context.reject_entries("groups", [group], ErrorCode.TOPIC_AUTHORIZATION_FAILED)
                     groups += (replace(g, error_message=USES_OTHER_TOPICS) for g in denied)
             return finish(replace(response, groups=tuple(groups)))
 
@@ -400,14 +402,14 @@ def subscriptions_shown(rule: Rule) -> Rule:
 USES_OTHER_TOPICS: Final = "The group uses topics that the client is not allowed to describe."
 
 
-def describe_transactions(asked: Asked, request: Any) -> Verdict:
+def describe_transactions(context: Asked, request: Any) -> Verdict:
     request, finish = each(Operation.DESCRIBE, TRANSACTIONAL_ID, "transactional_ids", into="transaction_states")(
-        asked, request
+        context, request
     )
 
     def hide(response: Any) -> Any:
         states = tuple(
-            replace(state, topics=tuple(t for t in state.topics if _may_describe(asked, t.topic)))
+            replace(state, topics=tuple(t for t in state.topics if _may_describe(context, t.topic)))
             for state in response.transaction_states
         )
         return finish(replace(response, transaction_states=states))
@@ -415,48 +417,48 @@ def describe_transactions(asked: Asked, request: Any) -> Verdict:
     return Verdict(request, finish if request is None else hide)
 
 
-def list_groups(asked: Asked, request: Any) -> Verdict:
-    if asked.allows(Operation.DESCRIBE, CLUSTER, CLUSTER_NAME, is_asked=False):
+def list_groups(context: Asked, request: Any) -> Verdict:
+    if context.allows(Operation.DESCRIBE, CLUSTER, CLUSTER_NAME, is_asked=False):
         return Verdict(request)
-    return shown(Operation.DESCRIBE, GROUP, "groups", "group_id")(asked, request)
+    return shown(Operation.DESCRIBE, GROUP, "groups", "group_id")(context, request)
 
 
-def offset_for_leader_epoch(asked: Asked, request: Any) -> Verdict:
-    """Followers ask as the cluster, consumers as who may describe the topic."""
-    if asked.allows(Operation.CLUSTER_ACTION, CLUSTER, CLUSTER_NAME, is_asked=False):
+def offset_for_leader_epoch(context: Asked, request: Any) -> Verdict:
+    """Require CLUSTER_ACTION (followers) or DESCRIBE on each topic (consumers)."""
+    if context.allows(Operation.CLUSTER_ACTION, CLUSTER, CLUSTER_NAME, is_asked=False):
         return Verdict(request)
-    return each(Operation.DESCRIBE, TOPIC, "topics", name="topic")(asked, request)
+    return each(Operation.DESCRIBE, TOPIC, "topics", name="topic")(context, request)
 
 
-def share_group_offsets(asked: Asked, request: Any) -> Verdict:
-    """Groups by DESCRIBE, and of their topics those that may be described."""
-    request, finish = each(Operation.DESCRIBE, GROUP, "groups", name="group_id")(asked, request)
+def share_group_offsets(context: Asked, request: Any) -> Verdict:
+    """Require DESCRIBE on each group and on each of its topics."""
+    request, finish = each(Operation.DESCRIBE, GROUP, "groups", name="group_id")(context, request)
 
     def hide(response: Any) -> Any:
-        refusals = asked.refuse_entries("groups", request.groups, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-        named = {group.group_id: group.topics for group in refusals}
+        rejections = context.reject_entries("groups", request.groups, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+        named = {group.group_id: group.topics for group in rejections}
         groups = []
         for group in response.groups:
-            shown = [t for t in group.topics if _may_describe(asked, t.topic_name)]
-            shown += [t for t in named[group.group_id] if not asked.allows(Operation.DESCRIBE, TOPIC, t.topic_name)]
+            shown = [t for t in group.topics if _may_describe(context, t.topic_name)]
+            shown += [t for t in named[group.group_id] if not context.allows(Operation.DESCRIBE, TOPIC, t.topic_name)]
             groups.append(replace(group, topics=tuple(shown)))
         return finish(replace(response, groups=tuple(groups)))
 
     return Verdict(request, finish if request is None else hide)
 
 
-def share_records(asked: Asked, request: Any) -> Verdict:
-    """Topics by READ, also those that the member's session knows of from before."""
-    request, finish = each(Operation.READ, TOPIC, "topics", into="responses", name="name")(asked, request)
+def share_records(context: Asked, request: Any) -> Verdict:
+    """Require READ on each topic, including topics that are already in the member's share session."""
+    request, finish = each(Operation.READ, TOPIC, "topics", into="responses", name="name")(context, request)
 
     def hide(response: Any) -> Any:
         topics: list[Any] = []
         for topic in response.responses:
-            name = asked.topic_name(topic.topic_id)
-            if name is None or asked.allows(Operation.READ, TOPIC, name):
+            name = context.topic_name(topic.topic_id)
+            if name is None or context.allows(Operation.READ, TOPIC, name):
                 topics.append(topic)
             else:
-                topics += asked.refuse_entries("responses", [topic], ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+                topics += context.reject_entries("responses", [topic], ErrorCode.TOPIC_AUTHORIZATION_FAILED)
         return finish(replace(response, responses=tuple(topics)))
 
     return Verdict(request, finish if request is None else hide)
@@ -465,23 +467,23 @@ def share_records(asked: Asked, request: Any) -> Verdict:
 _read_group: Final = whole(Operation.READ, GROUP, "group_id")
 
 
-def streams_heartbeat(asked: Asked, request: Any) -> Verdict:
-    """By the group; the topics of a topology must be describable, and those that are to be made creatable."""
-    request, finish = _read_group(asked, request)
+def streams_heartbeat(context: Asked, request: Any) -> Verdict:
+    """Require READ on the group, DESCRIBE on the topology's topics, and CREATE on its missing internal topics."""
+    request, finish = _read_group(context, request)
     if request is None or request.topology is None:
         return Verdict(request, finish)
-    own: set[str] = set()
+    internal: set[str] = set()
     named: set[str] = set()
     for part in request.topology.subtopologies:
-        own |= {topic.name for topic in (*part.state_changelog_topics, *part.repartition_source_topics)}
+        internal |= {topic.name for topic in (*part.state_changelog_topics, *part.repartition_source_topics)}
         named |= {*part.source_topics, *part.repartition_sink_topics}
-    creates = asked.allows(Operation.CREATE, CLUSTER, CLUSTER_NAME, is_asked=False)
-    for name in sorted(named | own):
-        is_new = name in own and not creates and not asked.exists(name)
-        if not asked.allows(Operation.DESCRIBE, TOPIC, name) or (
-            is_new and not asked.allows(Operation.CREATE, TOPIC, name)
+    creates = context.allows(Operation.CREATE, CLUSTER, CLUSTER_NAME, is_asked=False)
+    for name in sorted(named | internal):
+        is_new = name in internal and not creates and not context.exists(name)
+        if not context.allows(Operation.DESCRIBE, TOPIC, name) or (
+            is_new and not context.allows(Operation.CREATE, TOPIC, name)
         ):
-            return answer(asked.refuse(request, ErrorCode.TOPIC_AUTHORIZATION_FAILED))
+            return respond(context.refuse(request, ErrorCode.TOPIC_AUTHORIZATION_FAILED))
     return Verdict(request, finish)
 
 
@@ -494,7 +496,7 @@ _describe_consumers: Final = described(
     name="group_id",
     operations="authorized_operations",
 )
-FOR_BROKERS: Final = cluster(Operation.CLUSTER_ACTION)
+BROKERS_ONLY: Final = cluster(Operation.CLUSTER_ACTION)
 
 RULES: Final[Mapping[ApiKey, Rule]] = {
     ApiKey.LIST_OFFSETS: each(Operation.DESCRIBE, TOPIC, "topics", name="name"),
@@ -562,11 +564,11 @@ RULES: Final[Mapping[ApiKey, Rule]] = {
     ApiKey.SHARE_ACKNOWLEDGE: both(_read_group, share_records),
     ApiKey.ADD_RAFT_VOTER: cluster(Operation.ALTER),
     ApiKey.REMOVE_RAFT_VOTER: cluster(Operation.ALTER),
-    ApiKey.INITIALIZE_SHARE_GROUP_STATE: FOR_BROKERS,
-    ApiKey.READ_SHARE_GROUP_STATE: FOR_BROKERS,
-    ApiKey.WRITE_SHARE_GROUP_STATE: FOR_BROKERS,
-    ApiKey.DELETE_SHARE_GROUP_STATE: FOR_BROKERS,
-    ApiKey.READ_SHARE_GROUP_STATE_SUMMARY: FOR_BROKERS,
+    ApiKey.INITIALIZE_SHARE_GROUP_STATE: BROKERS_ONLY,
+    ApiKey.READ_SHARE_GROUP_STATE: BROKERS_ONLY,
+    ApiKey.WRITE_SHARE_GROUP_STATE: BROKERS_ONLY,
+    ApiKey.DELETE_SHARE_GROUP_STATE: BROKERS_ONLY,
+    ApiKey.READ_SHARE_GROUP_STATE_SUMMARY: BROKERS_ONLY,
     ApiKey.STREAMS_GROUP_HEARTBEAT: streams_heartbeat,
     ApiKey.STREAMS_GROUP_DESCRIBE: subscriptions_shown(_describe_consumers),
     ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: share_group_offsets,
@@ -583,5 +585,5 @@ RULES: Final[Mapping[ApiKey, Rule]] = {
 
 
 def rule_of(api: ApiKey) -> Rule:
-    """The rule of an API; what is not in the table is for brokers among themselves."""
-    return RULES.get(api, FOR_BROKERS)
+    """Return the rule of an API. An API that is not in the table is for brokers only."""
+    return RULES.get(api, BROKERS_ONLY)

@@ -1,1 +1,1 @@
-"""What the leader of a partition does for share groups (KIP-932): who has which records, and what became of them."""
+"""Sans-I/O share group logic of a partition leader (KIP-932): record acquisition and delivery state."""

@@ -1,4 +1,4 @@
-"""What members say of records that they have acquired."""
+"""Acknowledgements that members send for acquired records."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ottla.errors import ErrorCode, KafkaError
 
 
 class AcknowledgeType(IntEnum):
-    """By the numbers of the protocol (Kafka: `AcknowledgeType`; 0 is `ShareFetchRequest`'s own)."""
+    """The acknowledgement types, with their protocol values (Kafka's `AcknowledgeType`, plus 0 for a gap)."""
 
     GAP = 0
     """There is no record at this offset."""
@@ -26,14 +26,14 @@ _TYPES: Final = tuple(AcknowledgeType)
 
 
 class Acknowledgement(NamedTuple):
-    """What is said of a range of offsets, both ends included: one type for all, or one for each."""
+    """The acknowledgement of an inclusive offset range, with one type for all offsets or one for each."""
 
     first_offset: int
     last_offset: int
     types: Sequence[int]
 
     def parts(self) -> Iterator[tuple[int, int, AcknowledgeType]]:
-        """(first offset, last offset, type) of neighbours of which the same is said."""
+        """Yield (first offset, last offset, type) for each range of consecutive offsets with the same type."""
         types = self.types
         if len(types) == 1:
             yield self.first_offset, self.last_offset, _TYPES[types[0]]
@@ -46,7 +46,7 @@ class Acknowledgement(NamedTuple):
         yield self.first_offset + begin, self.last_offset, _TYPES[types[begin]]
 
     def counts(self, start_offset: int) -> Iterator[tuple[AcknowledgeType, int]]:
-        """(type, of how many records it is said) from an offset on."""
+        """Yield (type, number of records) for the offsets from `start_offset` on."""
         if len(self.types) == 1:
             yield _TYPES[self.types[0]], max(0, self.last_offset - max(self.first_offset, start_offset) + 1)
             return
@@ -55,11 +55,13 @@ class Acknowledgement(NamedTuple):
 
 
 def check_acknowledgements(acknowledgements: Sequence[Acknowledgement], *, may_renew: bool) -> None:
-    """See whether they make sense by themselves (Kafka: `KafkaApis.validateAcknowledgementBatches`).
+    """Validate the form of acknowledgements, like Kafka's `KafkaApis.validateAcknowledgementBatches`.
 
     Args:
-        may_renew: The request says that it renews.
-    Raises: KafkaError (INVALID_REQUEST).
+        may_renew: Whether the request declares that it renews locks.
+
+    Raises:
+        KafkaError: INVALID_REQUEST.
     """
     type_max = TYPE_MAX if may_renew else AcknowledgeType.REJECT
     before = -1

@@ -1,9 +1,7 @@
-"""The record that a dead-letter topic gets for each one that a share group gives up (KIP-1191).
+"""The dead-letter records that a share group writes for records that it could not deliver (KIP-1191).
 
-Its headers say where the other one is, and why it was given up. Key and value are the other one's if the group is
-configured so; its headers and its timestamp never are.
-
-Source: records that Apache Kafka 4.4.0 wrote.
+Their headers identify the original record and the cause. Key and value are copied if the group is configured to do so;
+the original headers and timestamp never are. The format follows records written by Apache Kafka 4.4.0.
 """
 
 from __future__ import annotations
@@ -19,35 +17,35 @@ DeadLetter: TypeAlias = tuple[bytes | None, bytes | None, int, tuple[tuple[str, 
 """Key, value, timestamp in Unix ms, headers."""
 
 _REJECTED: Final = "Offset rejected by client."
-_DELIVERED_IN_VAIN: Final = "Offset delivery count exceeded the threshold."
-_NOTHING: Final[Content] = (None, None)
+_LIMIT_EXCEEDED: Final = "Offset delivery count exceeded the threshold."
+_NO_CONTENT: Final[Content] = (None, None)
 
 
 class Source(NamedTuple):
-    """Whose records were given up by whom."""
+    """The partition that the original records are in, and the group that consumed them."""
 
     topic: str
     partition: int
     group_id: str
 
     def target(self, partition_count: int) -> int:
-        """The partition of the dead-letter topic that gets their dead letters."""
+        """Return the partition of the dead-letter topic to write to."""
         return self.partition % partition_count
 
     def letters(self, run: Run, contents: Mapping[int, Content], *, wall_ms: int) -> list[DeadLetter]:
-        """One for each record of a run.
+        """Build a dead-letter record for each record of a run.
 
         Args:
-            contents: Keys and values by offset; of offsets that are not there both are null.
+            contents: Keys and values by offset. For a missing offset, both are null.
         """
-        why = _REJECTED if run.is_rejected else _DELIVERED_IN_VAIN
+        why = _REJECTED if run.is_rejected else _LIMIT_EXCEEDED
         return [
-            (*contents.get(offset, _NOTHING), wall_ms, self._headers(offset, run.delivery_count, why))
+            (*contents.get(offset, _NO_CONTENT), wall_ms, self._headers(offset, run.delivery_count, why))
             for offset in range(run.first_offset, run.last_offset + 1)
         ]
 
     def _headers(self, offset: int, delivery_count: int, why: str) -> tuple[tuple[str, bytes], ...]:
-        told = {
+        headers = {
             "topic": self.topic,
             "partition": self.partition,
             "offset": offset,
@@ -55,4 +53,4 @@ class Source(NamedTuple):
             "delivery.count": delivery_count,
             "message": why,
         }
-        return tuple((f"__dlq.errors.{name}", str(value).encode()) for name, value in told.items())
+        return tuple((f"__dlq.errors.{name}", str(value).encode()) for name, value in headers.items())

@@ -1,15 +1,16 @@
-"""One partition as one share group reads it: which records are whose, until when, and what became of the others.
+"""A share partition: which member has acquired which records until when, and the delivery state of the others.
 
-A pure machine of the partition's leader. Members *acquire* records that nobody has, for the time of a lock, and
-acknowledge them. What is to outlive the leader is a `StateWrite` for the share coordinator; one is under way at a time,
-and takes everything along that was decided since the last. A record that was acknowledged stays its member's until the
-write with it is through, and again if the write fails: nobody is told of a state that may be lost.
+This sans-I/O state machine runs on the partition leader. Members *acquire* available records for the duration of a
+lock, and acknowledge them. State that must survive the leader goes to the share coordinator as a `StateWrite`. One
+write
+is in flight at a time, and it includes every change since the previous one. An acknowledged record stays acquired by
+its member until that write succeeds, and remains so if it fails: no client sees a state that could be lost.
 
-Records that were delivered in vain come in smaller and smaller parts and in the end alone, so that one that kills
-whoever reads it does not take its neighbours along.
+Records whose delivery keeps failing are redelivered in smaller and smaller groups, and finally one at a time, so that a
+poison record does not cause its neighbours to be archived.
 
-Source: Kafka's `SharePartition` (KIP-932, KIP-1206, KIP-1222). It keeps batches of a request where this keeps runs of
-records in the same state, and lets its start offset follow one write later.
+See Kafka's `SharePartition` (KIP-932, KIP-1206, KIP-1222). Kafka tracks the batches of each request, whereas this
+module tracks runs of records in the same state. Kafka also persists a new start offset one write later.
 """
 
 from __future__ import annotations
@@ -23,23 +24,23 @@ from ottla.broker.share.core.records import Change, RecordState, Run, Runs
 from ottla.errors import ErrorCode, KafkaError
 
 THROTTLED_COUNT_MIN: Final = 2
-"""Fewer deliveries than this never make records suspicious."""
+"""The lowest delivery count at which redelivery is throttled."""
 DELIVERY_COUNT_MAX: Final = 2**15 - 1
 WHOLE_BATCH_MAX: Final = 10_000
-"""Larger batches are given out in parts: what becomes of each record must fit into one record of the coordinator."""
+"""Larger batches are acquired in parts, so that the state of all their records fits into one coordinator record."""
 RETRY_MS: Final = 1_000
-"""How long a lock that has ended is left to its member after the share coordinator could not be told."""
+"""How long a member keeps an expired lock after a write to the share coordinator has failed."""
 
 
 class ShareSettings(NamedTuple):
-    """What is configured for the group, by Kafka's names without `group.share.`."""
+    """The group's settings, with Kafka's names minus the prefix `group.share.`."""
 
     record_lock_duration_ms: int = 30_000
     delivery_count_limit: int = 5
     partition_max_record_locks: int = 2_000
     renew_acknowledge_enable: bool = True
     has_dead_letters: bool = False
-    """Records that the group gives up are kept until each has a record in its dead-letter topic."""
+    """Whether rejected and undeliverable records are held until they are written to the dead-letter topic."""
 
 
 class FetchedBatch(NamedTuple):
@@ -51,7 +52,7 @@ class FetchedBatch(NamedTuple):
 
 
 class Acquired(NamedTuple):
-    """Records that are a member's now; both ends included."""
+    """An inclusive range of offsets that a member has acquired."""
 
     first_offset: int
     last_offset: int
@@ -59,12 +60,12 @@ class Acquired(NamedTuple):
 
     @property
     def size(self) -> int:
-        """How many offsets."""
+        """The number of offsets."""
         return self.last_offset - self.first_offset + 1
 
 
 class KeptBatch(NamedTuple):
-    """Records with the state that the share coordinator keeps; both ends included."""
+    """An inclusive range of offsets, with the state that the share coordinator persists for it."""
 
     first_offset: int
     last_offset: int
@@ -73,36 +74,37 @@ class KeptBatch(NamedTuple):
 
 
 class StateWrite(NamedTuple):
-    """What the share coordinator shall keep."""
+    """A state update for the share coordinator to persist."""
 
     number: int
     start_offset: int
     delivery_complete_count: int
-    """Records from the start offset on that are done with."""
+    """The number of completed (acknowledged or archived) records from the start offset on."""
     batches: tuple[KeptBatch, ...]
 
 
 class SharePartition:
-    """The records of a partition between those that all are done with and those that nobody has seen."""
+    """The in-flight records of a partition: those between the completed ones and the ones never delivered."""
 
     def __init__(
         self, settings: ShareSettings, start_offset: int, kept: Sequence[KeptBatch] = (), *, is_start_new: bool = False
     ) -> None:
-        """
+        """Create a share partition from its persisted state.
+
         Args:
-            start_offset: Everything before it is done with.
-            kept: What the share coordinator knows of records from there on: in order, none overlapping.
-            is_start_new: The share coordinator does not know the start offset yet, and is to be told.
+            start_offset: All records before this offset are completed.
+            kept: The persisted state from the start offset on, in order and without overlaps.
+            is_start_new: Whether the start offset still has to be written to the share coordinator.
         """
         self.settings = settings
         self._runs = Runs(start_offset)
         for batch in kept:
             if batch.first_offset > self._runs.end_offset:
-                # What it was not told of was not done: nobody need have seen it.
+                # Offsets without persisted state are available and count as never delivered.
                 gap = Run(self._runs.end_offset, batch.first_offset - 1, RecordState.AVAILABLE)
                 self._runs.put(gap)
             size = batch.last_offset - batch.first_offset + 1
-            # Why it was given up is not kept: one that could have come again was rejected.
+            # The cause is not persisted. A record below the delivery limit must have been rejected.
             is_rejected = batch.state is RecordState.ARCHIVING and batch.delivery_count < settings.delivery_count_limit
             self._runs.put(
                 Run(
@@ -117,11 +119,11 @@ class SharePartition:
         self._deadline_ms: int | None = None
         self._write_number = 1
         self._has_changes = is_start_new
-        self._is_kept_known = True
-        """What the share coordinator keeps is what it was told; else the last write may have been kept or not."""
+        self._is_persisted_state_known = True
+        """False after a failed write, which the share coordinator may or may not have persisted."""
         self.is_writing = False
-        """A write is under way."""
-        self._tidy()
+        """Whether a write is in flight."""
+        self._trim()
 
     @property
     def start_offset(self) -> int:
@@ -129,34 +131,35 @@ class SharePartition:
 
     @property
     def end_offset(self) -> int:
-        """Nobody has had what lies from here on."""
+        """The offset from which on no record has been delivered."""
         return self._runs.end_offset
 
     def runs(self) -> Iterator[Run]:
-        """All records between start and end, in order."""
+        """Iterate over the runs between the start and end offsets, in order."""
         return iter(self._runs)
 
     @property
     def _fresh_end(self) -> int:
-        """Records from there on are not given out before earlier ones are done with: who keeps one record for long does
-        not make everything behind it be remembered.
+        """The offset from which on new records are not delivered until earlier ones are completed.
+
+        This bounds the state to track when a member holds one record for a long time.
         """
         return self.start_offset + self.settings.partition_max_record_locks
 
-    def _tidy(self) -> None:
-        """Begin behind what is done with, and end before what nobody has had."""
+    def _trim(self) -> None:
+        """Advance the start offset past completed records, and drop never-delivered records at the end."""
         start = self.start_offset
         for run in self._runs:
             if not run.state.is_final:
                 break
             start = run.last_offset + 1
         self._runs.forget_before(start)
-        self._runs.forget_fresh_end()
+        self._runs.trim_undelivered()
 
     # Acquiring
 
     def next_fetch_offset(self) -> int | None:
-        """Where there may be records to acquire; None: nowhere for the moment."""
+        """Return the first offset at which there may be records to acquire, or None if none can be acquired now."""
         for run in self._runs:
             if run.is_free and (not run.is_fresh or run.first_offset < self._fresh_end):
                 return run.first_offset
@@ -173,23 +176,24 @@ class SharePartition:
         is_limit_strict: bool,
         now_ms: int,
     ) -> list[Acquired]:
-        """Give a member records of batches that were read from an offset on.
+        """Acquire records for a member from the batches that were read at `fetch_offset`.
 
         Args:
-            batches: In order, the first with the offset or behind it: what lies between is not in the log any more.
-            max_records: At most so many; more where a batch would be cut, unless `is_limit_strict` (KIP-1206).
-            batch_size: A range of the answer ends with the batch in which it reaches this size.
+            batches: In order, starting at or after `fetch_offset`. Offsets in gaps are no longer in the log.
+            max_records: The maximum number of records. It is exceeded to complete a batch, unless `is_limit_strict` is
+                set (KIP-1206).
+            batch_size: Each returned range ends with the batch in which it reaches this size.
         """
         if not batches or max_records <= 0:
             return []
-        self._pass_over_absent(fetch_offset, batches)
+        self._archive_gaps(fetch_offset, batches)
         taken: list[Acquired] = []
         left = max_records
         for run in self._runs.between(max(fetch_offset, self.start_offset), batches[-1].last_offset):
             if not run.is_free:
                 continue
             limit = left
-            part = self._suspicious_part(run)
+            part = self._throttled_size(run)
             if part is not None:
                 if taken:
                     break
@@ -208,18 +212,18 @@ class SharePartition:
                 taken.append(self._take(run._replace(first_offset=first, last_offset=end), member_id, now_ms))
             if left <= 0 or part is not None:
                 break
-        self._tidy()
+        self._trim()
         return taken
 
     def pass_over(self, first_offset: int, end_offset: int) -> None:
-        """Be done with offsets at which the log has no records."""
+        """Archive a range of offsets at which the log has no records."""
         if end_offset > first_offset:
             nothing = FetchedBatch(end_offset - 1, end_offset - 1, is_aborted=True)
-            self._pass_over_absent(first_offset, (nothing,))
-            self._tidy()
+            self._archive_gaps(first_offset, (nothing,))
+            self._trim()
 
-    def _pass_over_absent(self, fetch_offset: int, batches: Sequence[FetchedBatch]) -> None:
-        """Make room for what was read, and be done with offsets at which nobody will ever see a record."""
+    def _archive_gaps(self, fetch_offset: int, batches: Sequence[FetchedBatch]) -> None:
+        """Extend the runs to cover the batches, and archive the offsets of gaps and aborted batches."""
         at = max(fetch_offset, self.start_offset)
         if self.end_offset <= batches[-1].last_offset:
             self._runs.put(Run(self.end_offset, batches[-1].last_offset, RecordState.AVAILABLE))
@@ -236,8 +240,8 @@ class SharePartition:
             if run.is_free:
                 self._runs.put(Run(run.first_offset, run.last_offset, RecordState.ARCHIVED, run.delivery_count))
 
-    def _suspicious_part(self, run: Run) -> int | None:
-        """How many records may be taken at once of a run that was delivered in vain too often; None: it was not."""
+    def _throttled_size(self, run: Run) -> int | None:
+        """Return how many records of a repeatedly redelivered run may be acquired at once, or None for no limit."""
         limit = self.settings.delivery_count_limit
         tolerated = max(THROTTLED_COUNT_MIN, (limit + 1) // 2)
         if run.delivery_count < tolerated:
@@ -265,25 +269,30 @@ class SharePartition:
         self._deadline_ms = deadline_ms if self._deadline_ms is None else min(self._deadline_ms, deadline_ms)
         return deadline_ms
 
-    # What becomes of the acquired
+    # Acknowledging and releasing
 
     def acknowledge(self, member_id: str, acknowledgements: Sequence[Acknowledgement], now_ms: int) -> int | None:
-        """Take what a member says of its records: all of it or nothing. What lies before the start is passed over.
+        """Apply a member's acknowledgements atomically. Offsets before the start offset are ignored.
 
         Args:
-            acknowledgements: As `check_acknowledgements` lets them pass.
-        Returns: the number of the write that the answer has to wait for; None: of none.
-        Raises: KafkaError (INVALID_REQUEST: nobody has had such offsets; INVALID_RECORD_STATE: not the member's).
+            acknowledgements: Already validated by `check_acknowledgements`.
+
+        Returns:
+            The number of the write that the response must wait for, or None.
+
+        Raises:
+            KafkaError: INVALID_REQUEST if an offset was never acquired, INVALID_RECORD_STATE if the member does not
+                hold it.
         """
         renewed: list[Run] = []
         changed: list[tuple[Run, int, int, RecordState]] = []
-        # The first that makes no sense decides on the error.
-        for run, first, last, kind in self._runs.within(self._said(acknowledgements)):
+        # The first invalid acknowledgement determines the error.
+        for run, first, last, kind in self._runs.within(self._acknowledged_ranges(acknowledgements)):
             if not run.is_held_by(member_id):
-                raise KafkaError(ErrorCode.INVALID_RECORD_STATE, "The member does not have these records.")
+                raise KafkaError(ErrorCode.INVALID_RECORD_STATE, "The member has not acquired these records.")
             if kind is AcknowledgeType.RENEW:
                 if not self.settings.renew_acknowledge_enable:
-                    raise KafkaError(ErrorCode.INVALID_RECORD_STATE, "Locks are not renewed for this group.")
+                    raise KafkaError(ErrorCode.INVALID_RECORD_STATE, "Lock renewal is disabled for this group.")
                 renewed.append(run.cut(first, last))
             elif kind is AcknowledgeType.ACCEPT:
                 changed.append((run, first, last, RecordState.ACKNOWLEDGED))
@@ -298,17 +307,19 @@ class SharePartition:
             self._runs.put_all([run._replace(deadline_ms=deadline_ms) for run in renewed])
         return self._change(changed)
 
-    def _said(self, acknowledgements: Sequence[Acknowledgement]) -> Iterator[tuple[int, int, AcknowledgeType]]:
-        """(first offset, last offset, type) from the start on. Raises: KafkaError, as `acknowledge`."""
+    def _acknowledged_ranges(
+        self, acknowledgements: Sequence[Acknowledgement]
+    ) -> Iterator[tuple[int, int, AcknowledgeType]]:
+        """Yield (first offset, last offset, type) from the start offset on. Errors are as for `acknowledge`."""
         start, end = self.start_offset, self.end_offset
-        # What was said last: a record whose lock is renewed is still the member's, so the next one may name it again.
-        last_said: tuple[int, int, AcknowledgeType] | None = None
+        # Hold back the last range: a renewed record stays acquired, so the next acknowledgement may include it again.
+        previous: tuple[int, int, AcknowledgeType] | None = None
         for one in acknowledgements:
             if one.last_offset < start:
                 continue
             is_twice = False
-            if last_said is not None:
-                begun, ended, kind = last_said
+            if previous is not None:
+                begun, ended, kind = previous
                 is_twice = one.first_offset <= ended and kind is not AcknowledgeType.RENEW
                 yield begun, min(ended, one.first_offset - 1), kind
             if start == end:
@@ -319,12 +330,12 @@ class SharePartition:
                 raise KafkaError(ErrorCode.INVALID_RECORD_STATE, "An offset is acknowledged twice.")
             *parts, (first, last, kind) = one.parts()
             yield from ((max(first, start), last, kind) for first, last, kind in parts)
-            last_said = max(first, start), last, kind
-        if last_said is not None:
-            yield last_said
+            previous = max(first, start), last, kind
+        if previous is not None:
+            yield previous
 
     def release(self, member_id: str) -> int | None:
-        """Let others have what a member has; returns the number of the write that says so."""
+        """Release all of a member's records, and return the number of the write that persists this."""
         return self._release([run for run in self._runs if run.is_held_by(member_id)])
 
     def _release(self, runs: Sequence[Run]) -> int | None:
@@ -338,17 +349,17 @@ class SharePartition:
     # Dead letters
 
     def dead_letters(self) -> list[Run]:
-        """The records that were given up and have none yet; that they were given up is kept."""
+        """Return the runs that are persisted as ARCHIVING and still need dead-letter records."""
         return [run for run in self._runs if run.state is RecordState.ARCHIVING and run.change is None]
 
     def on_dead_letters(self, written: Sequence[Run]) -> None:
-        """These records, which waited for dead letters, have them, or need none. Those between them may wait still."""
+        """Archive runs whose dead-letter records are written or not needed. Runs between them may still be waiting."""
         runs = [run for one in written for run in self._runs.between(one.first_offset, one.last_offset)]
         waiting = [run for run in runs if run.state is RecordState.ARCHIVING and run.change is None]
         self._change([(run, run.first_offset, run.last_offset, RecordState.ARCHIVED) for run in waiting])
 
     def _change(self, decided: Sequence[tuple[Run, int, int, RecordState]]) -> int | None:
-        """Let offsets of runs, in order, come into states; returns the number of the write that says so."""
+        """Schedule state changes for ascending offset ranges, and return the number of the write that persists them."""
         if not decided:
             return None
         number = self._write_number
@@ -358,35 +369,35 @@ class SharePartition:
         return number
 
     def forget_before(self, log_start_offset: int) -> None:
-        """The log begins there now."""
+        """Drop the state of records before the new log start offset."""
         self._runs.forget_before(log_start_offset)
-        self._tidy()
+        self._trim()
 
-    # Time
+    # Timers
 
     def next_deadline_ms(self) -> int | None:
-        """When `on_tick` may have something to do."""
+        """Return the earliest time at which `on_tick` may have work."""
         return self._deadline_ms
 
     def on_tick(self, now_ms: int) -> None:
-        """Release the records whose locks have ended."""
+        """Release the records whose locks have expired."""
         if self._deadline_ms is None or now_ms < self._deadline_ms:
             return
-        self._has_changes |= not self._is_kept_known
+        self._has_changes |= not self._is_persisted_state_known
         held = [run for run in self._runs if run.state is RecordState.ACQUIRED and run.change is None]
         self._release([run for run in held if run.deadline_ms <= now_ms])
         self._deadline_ms = min((run.deadline_ms for run in held if run.deadline_ms > now_ms), default=None)
 
-    # What the share coordinator is told
+    # Writes to the share coordinator
 
     def next_write(self) -> StateWrite | None:
-        """What is to be kept now; None: nothing, or the write before is not through."""
+        """Return the next write, or None if there are no changes or a write is in flight."""
         if self.is_writing or not self._has_changes:
             return None
         number = self._write_number
         self._write_number += 1
         self._has_changes, self.is_writing = False, True
-        is_whole, self._is_kept_known = not self._is_kept_known, True
+        is_whole, self._is_persisted_state_known = not self._is_persisted_state_known, True
         start = self.start_offset
         done = 0
         batches: list[KeptBatch] = []
@@ -397,16 +408,16 @@ class SharePartition:
                 continue
             done += run.size * is_done
             if is_whole or (run.change is not None and run.change.write == number):
-                batches += _kept(run)
+                batches += _persisted_state(run)
         return StateWrite(number, start, done, tuple(_merged(batches)))
 
     def on_written(self, write: StateWrite, *, is_kept: bool, now_ms: int) -> None:
-        """The share coordinator has kept a write, or has not: then all is as before."""
+        """Apply the changes of a successful write, or roll back those of a failed one."""
         self.is_writing = False
         retry_ms = now_ms + RETRY_MS
         if not is_kept:
-            # It may have been kept all the same, and what it made the share coordinator forget may count again.
-            self._is_kept_known = False
+            # The write may have been persisted anyway, and the state that it discarded may be needed again.
+            self._is_persisted_state_known = False
             self._deadline_ms = retry_ms if self._deadline_ms is None else min(retry_ms, self._deadline_ms)
 
         def settled(run: Run) -> Run:
@@ -416,16 +427,16 @@ class SharePartition:
                 state = run.change.state
                 is_rejected = run.is_rejected and state is RecordState.ARCHIVING
                 return run._replace(state=state, member_id="", deadline_ms=0, is_rejected=is_rejected, change=None)
-            if run.state is RecordState.ARCHIVING:  # its dead letter is written: only to be said again
+            if run.state is RecordState.ARCHIVING:  # its dead-letter record is written: only retry the state write
                 return run._replace(change=run.change._replace(write=self._write_number))
             return run._replace(deadline_ms=max(run.deadline_ms, retry_ms), is_rejected=False, change=None)
 
         self._runs.rewrite(settled)
-        self._tidy()
+        self._trim()
 
 
 def _end_of_batch(batches: Sequence[FetchedBatch], offset: int) -> int:
-    """The last offset of the batch that holds an offset; the offset itself between batches."""
+    """Return the last offset of the batch that contains `offset`, or `offset` itself if it is in a gap."""
     index = bisect_left(batches, offset, key=lambda batch: batch.last_offset)
     return batches[index].last_offset if index < len(batches) and batches[index].base_offset <= offset else offset
 
@@ -433,7 +444,7 @@ def _end_of_batch(batches: Sequence[FetchedBatch], offset: int) -> int:
 def _ranges(
     batches: Sequence[FetchedBatch], first_offset: int, last_offset: int, batch_size: int
 ) -> Iterator[tuple[int, int]]:
-    """Cut a range of offsets where a batch begins and at least so many records lie before it."""
+    """Split an offset range at batch boundaries, starting a new part once one has `batch_size` offsets."""
     first = first_offset
     for batch in batches:
         if batch.base_offset > last_offset:
@@ -444,20 +455,20 @@ def _ranges(
     yield first, last_offset
 
 
-def _kept(run: Run) -> Iterator[KeptBatch]:
-    """What the share coordinator is to know of a run; of records that nobody has had, nothing."""
+def _persisted_state(run: Run) -> Iterator[KeptBatch]:
+    """Yield the state to persist for a run. Records that were never delivered have none."""
     if run.change is not None:
         yield KeptBatch(run.first_offset, run.last_offset, run.change.state, run.delivery_count)
     elif run.state is not RecordState.ACQUIRED:
         if not run.is_fresh:
             yield KeptBatch(run.first_offset, run.last_offset, run.state, run.delivery_count)
     elif run.delivery_count > 1:
-        # Were it delivered anew after a restart, it would be this time again.
+        # After a restart, the redelivery gets the same count as the current delivery.
         yield KeptBatch(run.first_offset, run.last_offset, RecordState.AVAILABLE, run.delivery_count - 1)
 
 
 def _merged(batches: Sequence[KeptBatch]) -> Iterator[KeptBatch]:
-    """Neighbours in the same state as one."""
+    """Merge adjacent batches that have the same state."""
     open_batch: KeptBatch | None = None
     for batch in batches:
         if open_batch is not None and open_batch.last_offset + 1 == batch.first_offset and open_batch[2:] == batch[2:]:

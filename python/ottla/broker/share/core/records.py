@@ -1,4 +1,4 @@
-"""Runs of neighbouring records in the same state, one after the other without a gap."""
+"""The delivery state of records, stored as a gapless sequence of runs of adjacent records in the same state."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ T = TypeVar("T")
 
 
 class RecordState(IntEnum):
-    """What a share group has done with a record, by the numbers that the share coordinator keeps."""
+    """The delivery state of a record, with the values that the share coordinator persists."""
 
     AVAILABLE = 0
     ACQUIRED = 1
-    """Never kept: after a restart it is available."""
+    """Never persisted: after a restart, the record is available."""
     ACKNOWLEDGED = 2
     ARCHIVING = 3
-    """Given up, and on its way to the group's dead-letter topic (KIP-1191)."""
+    """Waiting to be written to the group's dead-letter topic (KIP-1191)."""
     ARCHIVED = 4
-    """Given up: rejected, or delivered as often as a record may be."""
+    """No longer delivered: rejected, or at the delivery count limit."""
 
     @property
     def is_final(self) -> bool:
@@ -28,33 +28,33 @@ class RecordState(IntEnum):
 
 
 class Change(NamedTuple):
-    """A state that counts when the share coordinator has it."""
+    """A pending state change, which takes effect once the share coordinator has persisted it."""
 
     write: int
-    """Which write takes it there."""
+    """The number of the write that persists it."""
     state: RecordState
 
 
 class Run(NamedTuple):
-    """Records from one offset to another, both included."""
+    """An inclusive range of offsets whose records are in the same state."""
 
     first_offset: int
     last_offset: int
     state: RecordState
     delivery_count: int = 0
     batch_size: int = 0
-    """Of how many records the acquisition was in which they came first; 0: they never came."""
+    """The size of the range in which the records were first acquired, or 0 if they never were."""
     member_id: str = ""
-    """Who has acquired them."""
+    """The member that has acquired the records."""
     deadline_ms: int = 0
-    """When the lock of the acquired ends, in monotonic milliseconds."""
+    """When the acquisition lock expires, in monotonic milliseconds."""
     is_rejected: bool = False
-    """A member did not want them, which their dead letters say."""
+    """Whether a member rejected the records. Their dead-letter records report this."""
     change: Change | None = None
 
     @property
     def size(self) -> int:
-        """How many offsets."""
+        """The number of offsets."""
         return self.last_offset - self.first_offset + 1
 
     @property
@@ -63,27 +63,27 @@ class Run(NamedTuple):
 
     @property
     def is_fresh(self) -> bool:
-        """Free, and never delivered."""
+        """Whether the records are available and were never delivered."""
         return self.is_free and self.delivery_count == 0
 
     def cut(self, first_offset: int, last_offset: int) -> Run:
-        """The same of other offsets."""
+        """Return a run with the same state and different offsets."""
         return Run(first_offset, last_offset, *self[2:])
 
     def is_held_by(self, member_id: str) -> bool:
         return self.state is RecordState.ACQUIRED and self.change is None and self.member_id == member_id
 
     def ends_by(self, write: int) -> bool:
-        """Whether the records are done with once that write is through."""
+        """Return whether the records are completed once that write has succeeded."""
         change = self.change
         return self.state.is_final or (change is not None and change.write <= write and change.state.is_final)
 
 
 class Runs:
-    """Runs from `start_offset` to `end_offset` (not included), as few as can be."""
+    """The fewest runs that cover the offsets from `start_offset` to `end_offset` (exclusive)."""
 
     def __init__(self, start_offset: int, runs: Sequence[Run] = ()) -> None:
-        """Args: runs: Without gaps, from the start offset on."""
+        """Create the sequence. `runs` must begin at `start_offset` and have no gaps."""
         self.start_offset = start_offset
         self._runs: list[Run] = list(runs)
 
@@ -98,7 +98,7 @@ class Runs:
         return len(self._runs)
 
     def between(self, first_offset: int, last_offset: int) -> list[Run]:
-        """The runs that have offsets of a range, cut to it."""
+        """Return the runs that overlap an inclusive range, clipped to that range."""
         found = []
         for i in range(self._index(first_offset), len(self._runs)):
             run = self._runs[i]
@@ -109,17 +109,17 @@ class Runs:
         return found
 
     def put(self, run: Run) -> None:
-        """Let the records of a run be as it says; it may begin at the end, and end behind it."""
+        """Overwrite the state of a run's offsets. The run may begin at the end offset or extend past it."""
         assert self.start_offset <= run.first_offset <= self.end_offset
         begin = self._index(run.first_offset)
         end = self._index(run.last_offset)
         rest: list[Run] = []
         if end < len(self._runs):
-            behind = self._runs[end]
-            if behind.first_offset <= run.last_offset:
+            last_run = self._runs[end]
+            if last_run.first_offset <= run.last_offset:
                 end += 1
-                if behind.last_offset > run.last_offset:
-                    rest.append(behind._replace(first_offset=run.last_offset + 1))
+                if last_run.last_offset > run.last_offset:
+                    rest.append(last_run._replace(first_offset=run.last_offset + 1))
         if begin < len(self._runs) and self._runs[begin].first_offset < run.first_offset:
             rest.insert(0, self._runs[begin]._replace(last_offset=run.first_offset - 1))
             rest.insert(1, run)
@@ -130,27 +130,28 @@ class Runs:
         self._runs[begin - len(before) : end + len(after)] = _joined(before + rest + after)
 
     def within(self, ranges: Iterable[tuple[int, int, T]]) -> Iterator[tuple[Run, int, int, T]]:
-        """As `between`, of many ranges that ascend and do not overlap, with what is said of each.
+        """Like `between`, for many ascending, non-overlapping ranges that each carry a value.
 
-        Yields: the run as it is, the first and the last offset that a range has of it, and what is said.
+        Yields:
+            The unclipped run, the first and last offset of its overlap with a range, and that range's value.
         """
         runs, i = self._runs, -1
-        for first, last, said in ranges:
+        for first, last, value in ranges:
             if first > last:
                 continue
-            # Mostly it is this run or the next.
+            # Usually the range starts in this run or the next.
             if i < 0 or (i + 1 < len(runs) and runs[i + 1].last_offset < first):
                 i = self._index(first)
             elif i < len(runs) and runs[i].last_offset < first:
                 i += 1
             while i < len(runs) and (run := runs[i]).first_offset <= last:
-                yield run, max(run.first_offset, first), min(run.last_offset, last), said
+                yield run, max(run.first_offset, first), min(run.last_offset, last), value
                 if run.last_offset > last:
                     break
                 i += 1
 
     def put_all(self, runs: Sequence[Run]) -> None:
-        """`put` many that are in order, do not overlap, and lie between start and end."""
+        """Like `put`, for many ascending, non-overlapping runs between the start and end offsets."""
         if not runs:
             return
         begin, end = self._index(runs[0].first_offset), self._index(runs[-1].last_offset) + 1
@@ -170,11 +171,11 @@ class Runs:
         self._runs[max(0, begin - 1) : end + 1] = _joined(merged)
 
     def rewrite(self, rewritten: Callable[[Run], Run]) -> None:
-        """Let each run be what a function makes of it; its offsets stay."""
+        """Replace each run with the result of a function, which must not change the offsets."""
         self._runs = _joined([rewritten(run) for run in self._runs])
 
     def forget_before(self, offset: int) -> None:
-        """Begin at an offset, which may be behind the end."""
+        """Advance the start offset, possibly past the end offset."""
         if offset <= self.start_offset:
             return
         cut = self._index(offset)
@@ -183,18 +184,18 @@ class Runs:
             self._runs[0] = self._runs[0]._replace(first_offset=offset)
         self.start_offset = offset
 
-    def forget_fresh_end(self) -> None:
-        """End before records that nobody has had."""
+    def trim_undelivered(self) -> None:
+        """Drop the never-delivered records at the end."""
         while self._runs and self._runs[-1].is_fresh:
             self._runs.pop()
 
     def _index(self, offset: int) -> int:
-        """Of the run that holds an offset; how many there are for one behind the end."""
+        """Return the index of the run that contains an offset, or the number of runs if it is past the end."""
         return bisect_left(self._runs, offset, key=lambda run: run.last_offset)
 
 
 def _joined(runs: list[Run]) -> list[Run]:
-    """Neighbours that differ in nothing but their place made one."""
+    """Merge adjacent runs that differ only in their offsets."""
     found = runs[:1]
     for run in runs[1:]:
         last = found[-1]

@@ -1,6 +1,6 @@
-"""Share sessions: what a member fetches from this broker, so that it need not say it each time.
+"""Share sessions: the partitions that a member fetches from this broker, so that requests need not repeat them.
 
-Source: Kafka's `SharePartitionManager` (newContext, acknowledgeSessionUpdate) and `ShareSessionCache` (KIP-932).
+See Kafka's `SharePartitionManager` (newContext, acknowledgeSessionUpdate) and `ShareSessionCache` (KIP-932).
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ class SessionKey(NamedTuple):
 
 @dataclass(slots=True)
 class ShareSession:
-    """What one member fetches."""
+    """The share session of one member."""
 
     connection_id: int
-    """With this connection it ends."""
+    """The connection whose closing ends the session."""
     epoch: int = 1
-    """Of the request that comes next."""
+    """The epoch expected in the next request."""
     partitions: dict[TopicPartition, None] = field(default_factory=dict)
-    """In the order in which they came."""
+    """The partitions, in the order in which they were added."""
 
     def rotated(self) -> list[TopicPartition]:
-        """The partitions, each time with another one first, so that each has its turn where not all find room."""
+        """Return the partitions, rotated by epoch so that none starves when they do not all fit into a response."""
         found = list(self.partitions)
         if not found:
             return found
@@ -57,7 +57,7 @@ class ShareSessions:
         self._of_groups: Counter[str] = Counter()
 
     def has_group(self, group_id: str) -> bool:
-        """Whether a member of the group has a session."""
+        """Return whether any member of the group has a session."""
         return group_id in self._of_groups
 
     def __len__(self) -> int:
@@ -77,16 +77,20 @@ class ShareSessions:
         acknowledges: bool,
         partitions_max: int,
     ) -> ShareSession:
-        """Take a ShareFetch in: a session begins, goes on, or is about to end (`end` it when it is answered).
+        """Open, continue or finalize a session for a ShareFetch. After responding to a final request, call `end`.
 
         Args:
-            partitions_max: As many may be in a session; those that are not there are kept, as they may come.
-        Raises: KafkaError (SHARE_SESSION_NOT_FOUND, INVALID_SHARE_SESSION_EPOCH, SHARE_SESSION_LIMIT_REACHED,
-        INVALID_REQUEST: a session that begins has nothing to acknowledge, or there are too many partitions).
+            partitions_max: The maximum size of a session. Unknown partitions stay in it, since they may appear later.
+
+        Raises:
+            KafkaError: SHARE_SESSION_NOT_FOUND, INVALID_SHARE_SESSION_EPOCH, SHARE_SESSION_LIMIT_REACHED, or
+                INVALID_REQUEST if an initial request has acknowledgements or there are too many partitions.
         """
         if epoch == INITIAL_EPOCH:
             if acknowledges:
-                raise KafkaError(ErrorCode.INVALID_REQUEST, "Nothing can be acknowledged as a session begins.")
+                raise KafkaError(
+                    ErrorCode.INVALID_REQUEST, "The first request of a session cannot acknowledge records."
+                )
             begun = ShareSession(connection_id, partitions=dict.fromkeys(wanted))
             if len(begun.partitions) > partitions_max:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, TOO_MANY)
@@ -99,23 +103,27 @@ class ShareSessions:
                 and len(session.partitions | added) > partitions_max
             ):
                 raise KafkaError(ErrorCode.INVALID_REQUEST, TOO_MANY)
-            self._go_on(session)
+            self._bump_epoch(session)
             session.partitions.update(added)
             for partition in forgotten:
                 session.partitions.pop(partition, None)
         return session
 
     def acknowledge(self, key: SessionKey, epoch: int) -> ShareSession:
-        """Take a ShareAcknowledge in. Raises: KafkaError (SHARE_SESSION_NOT_FOUND, INVALID_SHARE_SESSION_EPOCH)."""
+        """Continue or finalize a session for a ShareAcknowledge.
+
+        Raises:
+            KafkaError: SHARE_SESSION_NOT_FOUND or INVALID_SHARE_SESSION_EPOCH.
+        """
         if epoch == INITIAL_EPOCH:
             raise KafkaError(ErrorCode.INVALID_SHARE_SESSION_EPOCH)
         session = self._checked(key, epoch)
         if epoch != FINAL_EPOCH:
-            self._go_on(session)
+            self._bump_epoch(session)
         return session
 
     def end(self, key: SessionKey) -> None:
-        """A session is over."""
+        """Remove a session, if it exists."""
         session = self._sessions.pop(key, None)
         if session is not None:
             self._of_groups[key.group_id] -= 1
@@ -127,7 +135,7 @@ class ShareSessions:
                 del self._of_connections[session.connection_id]
 
     def on_connection_closed(self, connection_id: int) -> list[SessionKey]:
-        """End the sessions of a connection; returns whose they were."""
+        """End the sessions of a connection and return their keys."""
         keys = list(self._of_connections.get(connection_id, ()))
         for key in keys:
             self.end(key)
@@ -151,5 +159,5 @@ class ShareSessions:
         return session
 
     @staticmethod
-    def _go_on(session: ShareSession) -> None:
+    def _bump_epoch(session: ShareSession) -> None:
         session.epoch = 1 if session.epoch == EPOCH_MAX else session.epoch + 1

@@ -1,1 +1,1 @@
-"""Transactions: what a transactional id may do next, as a machine over `__transaction_state`."""
+"""The sans-I/O transaction coordinator: a state machine over `__transaction_state`."""

@@ -1,6 +1,6 @@
-"""Ending transactions: what EndTxn may ask for, and what has to be written into the partitions.
+"""Ending transactions: validation of EndTxn, and the markers to write to the partitions.
 
-Source: Kafka's `TransactionCoordinator.endTransaction` (KIP-890 for the epochs).
+See Kafka's `TransactionCoordinator.endTransaction`, and KIP-890 for the epochs.
 """
 
 from __future__ import annotations
@@ -20,21 +20,21 @@ from ottla.errors import ErrorCode, KafkaError
 
 
 class Ending(NamedTuple):
-    """A transaction that is decided on: the markers to write."""
+    """A prepared commit or abort whose markers are to be written."""
 
     transactional_id: str
     producer_id: int
     producer_epoch: int
-    """Of the markers: under transaction version 2 already the one that follows the transaction's."""
+    """The epoch of the markers. With transaction version 2, this is already the bumped epoch."""
     commit: bool
     transaction_version: int
     partitions: frozenset[TopicPartition]
     decided_timestamp_ms: int
-    """Tells apart transactions of a client that keeps its epoch."""
+    """Distinguishes the transactions of a client whose epoch does not change."""
 
     @classmethod
     def of(cls, transactional_id: str, transaction: Transaction) -> Ending:
-        """Args: transaction: One whose end is decided."""
+        """Create the ending of a transaction in a prepared state."""
         assert transaction.state in PREPARED
         return cls(
             transactional_id,
@@ -47,24 +47,25 @@ class Ending(NamedTuple):
         )
 
 
-def is_of_next(found: Transaction, producer_id: int, epoch: int) -> bool:
-    """Whether an EndTxn is of the transaction after one whose markers are still being written.
+def is_for_next_transaction(found: Transaction, producer_id: int, epoch: int) -> bool:
+    """Return whether an EndTxn is for the transaction after the one whose markers are still being written.
 
-    The answer to the last EndTxn has told the client the epoch to go on with. Where it gives up before any record
-    arrived, its abort may come at once: Kafka fences it (`TransactionCoordinator.endTransaction`), here it waits.
+    The previous EndTxn response gave the client its next epoch. If the client aborts before any record has arrived,
+    that abort can follow immediately. Kafka fences it (`TransactionCoordinator.endTransaction`); here it waits.
     """
     return found.state in PREPARED and found.next_producer == (producer_id, epoch)
 
 
 def check_end(found: Transaction, producer_id: int, epoch: int, *, commit: bool, client_version: int) -> bool:
-    """Whether a client's EndTxn begins the end of a transaction; False: it repeats one that has been carried out.
+    """Return True if an EndTxn starts to end a transaction, or False if it is a retry of a completed one.
 
-    Raises: KafkaError (INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED, CONCURRENT_TRANSACTIONS, INVALID_TXN_STATE).
+    Raises:
+        KafkaError: INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED, CONCURRENT_TRANSACTIONS or INVALID_TXN_STATE.
     """
     if client_version >= EPOCH_BUMPS_FROM:
-        # The answer to the last transaction of a producer id, with the id to go on with, may have been lost.
+        # The response to a producer id's last transaction, which carried the next id, may have been lost.
         is_rotated = found.previous_producer_id == producer_id and epoch >= LAST_EPOCH and found.producer_epoch == 0
-        # After a timeout in the last epoch a client goes on with the one kept for fencing, which is raised no more.
+        # After a timeout in the last epoch, the client uses the epoch reserved for fencing, which is not bumped.
         is_being_ended = epoch == EPOCH_MAX == found.producer_epoch and found.state in PREPARED
         is_repeated = is_rotated or is_being_ended or found.producer_epoch == epoch + 1
         if found.producer_id != producer_id and not is_rotated:
@@ -73,7 +74,7 @@ def check_end(found: Transaction, producer_id: int, epoch: int, *, commit: bool,
         may_repeat = is_repeated and found.state not in (TransactionState.ONGOING, TransactionState.EMPTY)
         if not is_current and not may_repeat:
             raise KafkaError(ErrorCode.PRODUCER_FENCED)
-        # An abort ends nothing and still raises the epoch: a producer may not know whether its records have arrived.
+        # An abort without an open transaction still bumps the epoch: the producer may not know if records arrived.
         is_new = not is_repeated and (not commit or found.state is TransactionState.ONGOING)
     else:
         if found.producer_id != producer_id:

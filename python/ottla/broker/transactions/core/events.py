@@ -1,4 +1,4 @@
-"""What the transaction coordinator's machine is told by itself: by its timers, and by its writes."""
+"""Internal events of the transaction coordinator's state machine, triggered by its timers and its writes."""
 
 from __future__ import annotations
 
@@ -8,50 +8,50 @@ from typing import TypeAlias
 
 @dataclass(frozen=True, slots=True)
 class TransactionTimesOut:
-    """A transaction has been open for as long as its producer allowed."""
+    """A transaction has reached its producer's transaction timeout."""
 
     transactional_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class EndingDue:
-    """It is time to look whether a decided transaction still has to be ended: a write was lost, or not heard of."""
+    """A check is due whether a prepared transaction still needs markers, after a failed or unconfirmed write."""
 
     transactional_id: str
 
 
 @dataclass(frozen=True, slots=True)
-class PatienceEnds:
-    """Requests that wait for a transaction to be ended may have waited long enough."""
+class WaitTimesOut:
+    """Requests that wait for a transaction to complete may have timed out."""
 
     transactional_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class ExpiryCheckDue:
-    """It is time to look for transactional ids that nobody uses."""
+    """The periodic scan for expired transactional ids is due."""
 
 
 @dataclass(frozen=True, slots=True)
 class IdExpires:
-    """Nobody has used a transactional id for long."""
+    """A transactional id has been unused for transactional.id.expiration.ms."""
 
     transactional_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """The decision to end a transaction was written."""
+    """The decision to commit or abort a transaction was written."""
 
     transactional_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class Settled:
-    """It was written that a transaction has ended everywhere, or what followed: those who wait may be looked at."""
+    """A transaction's completion, or a step after it, was written. Waiting requests can proceed."""
 
     transactional_id: str
 
 
-TimerEvent: TypeAlias = TransactionTimesOut | EndingDue | PatienceEnds | ExpiryCheckDue | IdExpires
+TimerEvent: TypeAlias = TransactionTimesOut | EndingDue | WaitTimesOut | ExpiryCheckDue | IdExpires
 WriteEvent: TypeAlias = Prepared | Settled

@@ -1,13 +1,13 @@
-"""The transaction coordinator's machine: one partition of `__transaction_state`, for a `Shard`.
+"""The transaction coordinator's state machine for one partition of `__transaction_state`, run by a `Shard`.
 
-Each request takes a transactional id one step further (`transaction`), on top of whatever was decided before, committed
-or not: the shard sends the reply when the step is committed. A decision to end a transaction is carried out once it is
-committed: it appears in `take_endings`, whoever runs the machine has the markers written and calls `complete`.
+Each request applies one transition (`transaction`) to a transactional id's latest state, committed or not. The shard
+sends the response once the transition is committed. When a decision to commit or abort is committed, it appears in
+`take_endings`. The runtime then writes the markers and calls `complete`.
 
-A request for a transaction that is being ended waits for the end, shortly: that is mostly sooner than a client that is
-told CONCURRENT_TRANSACTIONS would be back.
+A request for a transaction that is being completed waits briefly. That is usually faster than a client's retry after
+CONCURRENT_TRANSACTIONS.
 
-Source: Kafka's `TransactionCoordinator` and `TransactionStateManager` (KIP-98, KIP-360, KIP-664, KIP-890).
+See Kafka's `TransactionCoordinator` and `TransactionStateManager` (KIP-98, KIP-360, KIP-664, KIP-890).
 """
 
 from __future__ import annotations
@@ -29,23 +29,23 @@ from ottla.broker.coordinator.core.timeline import Timeline, TimelineDict
 from ottla.broker.coordinator.core.timers import Deadline, Timers
 from ottla.broker.transactions.core import records
 from ottla.broker.transactions.core.config import TransactionConfig
-from ottla.broker.transactions.core.ending import Ending, check_end, is_of_next
+from ottla.broker.transactions.core.ending import Ending, check_end, is_for_next_transaction
 from ottla.broker.transactions.core.events import (
     EndingDue,
     ExpiryCheckDue,
     IdExpires,
-    PatienceEnds,
     Prepared,
     Settled,
     TimerEvent,
     TransactionTimesOut,
+    WaitTimesOut,
     WriteEvent,
 )
 from ottla.broker.transactions.core.records import MalformedRecord, RecordContent
 from ottla.broker.transactions.core.transaction import (
-    AT_REST,
     EPOCH_BUMPS_FROM,
     EPOCH_MAX,
+    IDLE_STATES,
     NO_EPOCH,
     NO_PRODUCER_ID,
     PREPARED,
@@ -56,15 +56,15 @@ from ottla.broker.transactions.core.transaction import (
 from ottla.errors import ErrorCode, KafkaError
 
 ENDING_RETRY_MS: Final = 500
-"""How long after a lost write a transaction is looked at again."""
+"""The delay before a transaction is checked again after a failed write."""
 EVENTS_IN_A_TICK: Final = 16
-"""Thousands of transactions may be due together: the others come with the next ticks, which follow at once."""
+"""Maximum number of events per tick. Thousands may be due together; the rest follow in immediate further ticks."""
 TRANSACTIONAL_ID_BYTES_MAX: Final = 0x7FFF
-"""What a key of the log can hold."""
+"""The maximum length of a string in a record key."""
 
 
 class _Waiting(NamedTuple):
-    """A request that waits for its transactional id to be at rest."""
+    """A request that waits for the previous transaction of its transactional id to complete."""
 
     token: int
     until_ms: int
@@ -81,16 +81,16 @@ class TransactionMachine:
         self._transactions: TimelineDict[str, Transaction] = TimelineDict(self._timeline)
         self._timers: Timers[TimerEvent] = Timers()
         self._timeouts: dict[str, Deadline[TimerEvent]] = {}
-        """Of the transactions that are open."""
+        """The timeouts of the open transactions."""
         self._expiry: Deadline[TimerEvent] = Deadline(ExpiryCheckDue())
         self._waiting: dict[str, list[_Waiting]] = {}
         self._endings: list[Ending] = []
         self._is_stale = False
-        """Whether state was taken back, so that the timers may not fit it."""
+        """Whether the state was rolled back, so that the timers may no longer match it."""
         self._foreign_records = 0
         self._malformed_records = 0
 
-    # The log
+    # Replaying the log
 
     def replay(self, record: LoadedRecord) -> None:
         content = record.content
@@ -98,7 +98,7 @@ class TransactionMachine:
             try:
                 content = records.decode(record.key, record.value)
             except MalformedRecord:
-                self._malformed_records += 1  # passed over: the others must not suffer for it
+                self._malformed_records += 1  # skipped, so that other transactional ids stay available
                 return
         if not isinstance(content, RecordContent):
             self._foreign_records += 1
@@ -109,7 +109,7 @@ class TransactionMachine:
             self._transactions.put(content.transactional_id, content.transaction, offset=record.offset)
 
     def replay_marker(self, marker: TransactionMarker) -> None:
-        """Nobody writes here within a transaction."""
+        """Ignore the marker: this topic is not written in transactions."""
 
     def commit(self, high_watermark: int) -> None:
         self._timeline.commit(high_watermark)
@@ -124,13 +124,13 @@ class TransactionMachine:
         return Outcome()
 
     def _resume(self, now: Instant) -> None:
-        """Open transactions have the rest of their time, and those decided on are ended."""
+        """Schedule the remaining timeout of open transactions, and the completion of prepared ones."""
         for transactional_id, transaction in self._transactions.committed_items():
             if transaction.state in PREPARED:
                 self._timers.schedule(Deadline(EndingDue(transactional_id)), now.now_ms)
         for transactional_id, transaction in self._transactions.items():
             if transaction.state is TransactionState.ONGOING and transactional_id not in self._timeouts:
-                # The wall clock may have jumped, or be another machine's.
+                # The wall clock may have jumped, or the timestamp may be from another host.
                 passed_ms = max(now.wall_ms - transaction.start_timestamp_ms, 0)
                 self._schedule_timeout(transactional_id, now.now_ms + max(transaction.timeout_ms - passed_ms, 0))
 
@@ -163,14 +163,14 @@ class TransactionMachine:
     # Requests
 
     def needs_producer_id(self, transactional_id: str) -> bool:
-        """Whether the next step of the id may need a producer id that nobody has: then `spare_producer_id` is one."""
+        """Return whether the next request for this id may need an unused producer id as `spare_producer_id`."""
         transaction = self._transactions.get(transactional_id)
         return transaction is None or transaction.is_exhausted
 
     def init_producer_id(
         self, request: InitProducerIdRequest, token: int, now: Instant, *, spare_producer_id: int | None
     ) -> Outcome:
-        """A producer starts: give it the next epoch. What it, or another with its id, left open is aborted first."""
+        """Handle InitProducerId: give the producer the next epoch, after aborting any open transaction of its id."""
         transactional_id = request.transactional_id
         if not transactional_id or len(transactional_id.encode()) > TRANSACTIONAL_ID_BYTES_MAX:
             return Outcome().reply(token, init_error(ErrorCode.INVALID_REQUEST))
@@ -186,17 +186,17 @@ class TransactionMachine:
             except KafkaError as error:
                 return Outcome().reply(token, init_error(error.code))
 
-        return self._when_ended(transactional_id, _Waiting(token, self._patience_ends(now), decide, init_error), now)
+        return self._when_ended(transactional_id, _Waiting(token, self._wait_deadline_ms(now), decide, init_error), now)
 
     def _initialise(
         self, transactional_id: str, request: InitProducerIdRequest, token: int, now: Instant, spare: int | None
     ) -> Outcome:
-        """Raises: KafkaError (PRODUCER_FENCED, CONCURRENT_TRANSACTIONS)."""
+        """Initialize the producer, or raise `KafkaError` with PRODUCER_FENCED or CONCURRENT_TRANSACTIONS."""
         timeout_ms = request.transaction_timeout_ms
         found = self._transactions.get(transactional_id)
         if found is None:
             if spare is None:
-                raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)  # it has expired this very moment
+                raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)  # the id has just expired
             found = Transaction(spare, timeout_ms)
         has_producer = request.producer_id != NO_PRODUCER_ID
         expected_epoch = request.producer_epoch if has_producer else None
@@ -205,7 +205,7 @@ class TransactionMachine:
         if found.state is TransactionState.ONGOING:
             error = Reply(token, init_error(ErrorCode.CONCURRENT_TRANSACTIONS))
             return self._fence(Outcome(), transactional_id, found, now, error)
-        # After the last epoch of all there is none that a repetition could be told.
+        # At the maximum epoch, there is no epoch left to return to a retry.
         is_over = found.producer_epoch == EPOCH_MAX and expected_epoch == found.last_producer_epoch
         if found.is_exhausted and (expected_epoch in (None, found.producer_epoch) or is_over):
             if spare is None:
@@ -227,10 +227,10 @@ class TransactionMachine:
         *,
         client_version: int,
     ) -> Outcome:
-        """Have the transaction, begun if need be, reach these partitions. The reply is an `ErrorCode` for all of them.
+        """Add partitions to the transaction, starting it if necessary. The reply is one `ErrorCode` for all of them.
 
         Args:
-            client_version: The transaction.version by whose rules the client acts.
+            client_version: The transaction.version that the client follows.
         """
 
         def decide(now: Instant) -> Outcome:
@@ -241,7 +241,7 @@ class TransactionMachine:
             added = frozenset(partitions)
             if found.state is TransactionState.ONGOING and added <= found.partitions:
                 return Outcome().write((), Reply(token, ErrorCode.NONE))
-            if found.state in AT_REST:
+            if found.state in IDLE_STATES:
                 self._schedule_timeout(transactional_id, now.now_ms + found.timeout_ms)
             step = found.with_partitions(added, client_version, now.wall_ms)
             return self._write(Outcome(), transactional_id, step, Reply(token, ErrorCode.NONE))
@@ -251,13 +251,13 @@ class TransactionMachine:
             error = ErrorCode.INVALID_REQUEST
         if error is not ErrorCode.NONE:
             return Outcome().reply(token, error)
-        waiting = _Waiting(token, self._patience_ends(now), decide, lambda error: error)
+        waiting = _Waiting(token, self._wait_deadline_ms(now), decide, lambda error: error)
         return self._when_ended(transactional_id, waiting, now)
 
     def verify_partitions(
         self, transactional_id: str, producer_id: int, producer_epoch: int, partitions: Collection[TopicPartition]
     ) -> Mapping[TopicPartition, ErrorCode]:
-        """Whether partitions are part of a transaction, by partition: of what is committed."""
+        """Check against the committed state whether each partition is part of the transaction."""
         found = self._transactions.get_committed(transactional_id)
         error = _check_producer(found, producer_id, producer_epoch) if transactional_id else ErrorCode.INVALID_REQUEST
         if found is not None and error is ErrorCode.NONE and found.state in PREPARED:
@@ -270,7 +270,7 @@ class TransactionMachine:
     def end(
         self, request: EndTxnRequest, token: int, now: Instant, *, client_version: int, spare_producer_id: int | None
     ) -> Outcome:
-        """Commit or abort: answered when the decision is committed, before the markers are written."""
+        """Commit or abort. The response is sent once the decision is committed, before the markers are written."""
         try:
             return self._end(request, token, now, client_version, spare_producer_id)
         except KafkaError as error:
@@ -282,12 +282,14 @@ class TransactionMachine:
         found = self._transactions.get(request.transactional_id)
         if found is None:
             raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
-        if client_version >= EPOCH_BUMPS_FROM and is_of_next(found, request.producer_id, request.producer_epoch):
+        if client_version >= EPOCH_BUMPS_FROM and is_for_next_transaction(
+            found, request.producer_id, request.producer_epoch
+        ):
 
             def decide(now: Instant) -> Outcome:
                 return self.end(request, token, now, client_version=client_version, spare_producer_id=spare)
 
-            waiting = _Waiting(token, self._patience_ends(now), decide, end_error)
+            waiting = _Waiting(token, self._wait_deadline_ms(now), decide, end_error)
             return self._when_ended(request.transactional_id, waiting, now)
         is_new = check_end(
             found, request.producer_id, request.producer_epoch, commit=request.committed, client_version=client_version
@@ -315,7 +317,7 @@ class TransactionMachine:
         return self._prepare(Outcome(), request.transactional_id, step, Reply(token, reply))
 
     def _fence(self, out: Outcome, transactional_id: str, found: Transaction, now: Instant, *replies: Reply) -> Outcome:
-        """Abort an open transaction without its producer."""
+        """Abort an open transaction and fence its producer."""
         step = found.fenced(self.config.transaction_version, now.wall_ms)
         return self._prepare(out, transactional_id, step, *replies)
 
@@ -325,15 +327,15 @@ class TransactionMachine:
             self._timers.cancel(timeout)
         return self._write(out, transactional_id, step, *replies, then=Prepared(transactional_id))
 
-    # Endings
+    # Completing transactions
 
     def take_endings(self) -> list[Ending]:
-        """Transactions whose markers are to be written now, since the last call. `complete` says that they were."""
+        """Return the transactions that need markers since the last call. Call `complete` once those are written."""
         endings, self._endings = self._endings, []
         return endings
 
     def complete(self, ending: Ending, now: Instant) -> Outcome:
-        """The markers of a transaction are written, everywhere. Of one that was ended already: nothing."""
+        """Complete a transaction whose markers are all written. Do nothing if it is already complete."""
         found = self._transactions.get(ending.transactional_id)
         if found is None or found.state not in PREPARED or Ending.of(ending.transactional_id, found) != ending:
             return Outcome()
@@ -341,25 +343,25 @@ class TransactionMachine:
         return self._write(Outcome(), ending.transactional_id, step, then=Settled(ending.transactional_id))
 
     def look_again(self, ending: Ending, now: Instant) -> Outcome:
-        """Nobody writes a transaction's markers any more: hand it out anew in a while, if it is still to be ended."""
+        """Retry after a marker write was abandoned: `take_endings` returns the transaction again if still needed."""
         self._timers.schedule(Deadline(EndingDue(ending.transactional_id)), now.now_ms + ENDING_RETRY_MS)
         return Outcome()
 
     def on_committed(self, then: object, now: Instant) -> Outcome:
         event = _write_event(then)
         if isinstance(event, Prepared):
-            self._look_at_ending(event.transactional_id, now)
+            self._check_ending(event.transactional_id, now)
             return Outcome()
         return self._release(event.transactional_id, now)
 
     def on_failed(self, then: object, error: ErrorCode, now: Instant) -> Outcome:
-        # Either nothing is decided and the transaction is as open as before, or what was written may yet be committed.
+        # Either the write was lost and the transaction is unchanged, or the write may still be committed.
         event = _write_event(then)
         self._timers.schedule(Deadline(EndingDue(event.transactional_id)), now.now_ms + ENDING_RETRY_MS)
         return Outcome()
 
-    def _look_at_ending(self, transactional_id: str, now: Instant) -> None:
-        """Have a transaction ended if that is decided; if the decision is not committed look again later."""
+    def _check_ending(self, transactional_id: str, now: Instant) -> None:
+        """Queue a prepared transaction for its markers. If the decision is not committed yet, check again later."""
         committed, latest = self._transactions.get_committed(transactional_id), self._transactions.get(transactional_id)
         if committed is not None and committed.state in PREPARED and committed == latest:
             self._endings.append(Ending.of(transactional_id, committed))
@@ -368,24 +370,24 @@ class TransactionMachine:
         elif latest is not None and latest.state is TransactionState.ONGOING and transactional_id not in self._timeouts:
             self._schedule_timeout(transactional_id, now.now_ms + latest.timeout_ms)
 
-    # Waiting
+    # Waiting requests
 
-    def _patience_ends(self, now: Instant) -> int:
+    def _wait_deadline_ms(self, now: Instant) -> int:
         return now.now_ms + self.config.add_partitions_to_txn_retry_backoff_max_ms
 
     def _when_ended(self, transactional_id: str, waiting: _Waiting, now: Instant) -> Outcome:
-        """Decide now, or once the transaction that is being ended has ended."""
+        """Process a request now, or once the transaction that is being completed is complete."""
         found = self._transactions.get(transactional_id)
         if found is None or found.state not in PREPARED:
             return waiting.decide(now)
         self._waiting.setdefault(transactional_id, []).append(waiting)
-        self._timers.schedule(Deadline(PatienceEnds(transactional_id)), waiting.until_ms)
+        self._timers.schedule(Deadline(WaitTimesOut(transactional_id)), waiting.until_ms)
         return Outcome()
 
     def _release(self, transactional_id: str, now: Instant) -> Outcome:
-        """A transaction has ended: decide on those that wait for it, up to the first that writes something.
+        """Process the requests that waited for a transaction to complete, up to the first that writes a record.
 
-        The next step builds on what that one writes, so it is taken once that is written.
+        The next request builds on that record, so it is processed once the record is written.
         """
         out = Outcome()
         waiting = self._waiting.pop(transactional_id, [])
@@ -400,7 +402,7 @@ class TransactionMachine:
             self._waiting[transactional_id] = waiting
         return out
 
-    def _lose_patience(self, transactional_id: str, now: Instant) -> Outcome:
+    def _expire_waiting(self, transactional_id: str, now: Instant) -> Outcome:
         out, still = Outcome(), []
         for waiting in self._waiting.pop(transactional_id, []):
             if waiting.until_ms <= now.now_ms:
@@ -411,10 +413,10 @@ class TransactionMachine:
             self._waiting[transactional_id] = still
         return out
 
-    # Time
+    # Timers
 
     def on_tick(self, now: Instant) -> Outcome:
-        """Carry out the first of what is due. If there is more, `next_deadline_ms` says so."""
+        """Process up to `EVENTS_IN_A_TICK` due events. If more are due, `next_deadline_ms` is in the past."""
         out = Outcome()
         unused: list[CoordinatorRecord] = []
         if self._is_stale:
@@ -431,9 +433,9 @@ class TransactionMachine:
                     if found is not None and found.state is TransactionState.ONGOING:
                         self._fence(out, transactional_id, found, now)
                 case EndingDue(transactional_id):
-                    self._look_at_ending(transactional_id, now)
-                case PatienceEnds(transactional_id):
-                    out.add(self._lose_patience(transactional_id, now))
+                    self._check_ending(transactional_id, now)
+                case WaitTimesOut(transactional_id):
+                    out.add(self._expire_waiting(transactional_id, now))
                 case ExpiryCheckDue():
                     self._schedule_expiry(now)
                     for transactional_id, transaction in self._transactions.items():
@@ -462,16 +464,16 @@ class TransactionMachine:
 
     def _is_unused(self, transaction: Transaction, now: Instant) -> bool:
         oldest_ms = now.wall_ms - self.config.transactional_id_expiration_ms
-        return transaction.state in AT_REST and transaction.last_update_timestamp_ms <= oldest_ms
+        return transaction.state in IDLE_STATES and transaction.last_update_timestamp_ms <= oldest_ms
 
-    # What administrators ask
+    # Admin queries
 
     def describe(self, transactional_id: str) -> Transaction | None:
-        """What is committed of a transactional id."""
+        """Return the committed state of a transactional id."""
         return self._transactions.get_committed(transactional_id)
 
     def transactions(self) -> Iterator[tuple[str, Transaction]]:
-        """All transactional ids with what is committed of them."""
+        """Iterate over all transactional ids and their committed state."""
         return self._transactions.committed_items()
 
 
@@ -490,7 +492,7 @@ def _knows_producer(found: Transaction, request: InitProducerIdRequest) -> bool:
 
 
 def _check_producer(found: Transaction | None, producer_id: int, producer_epoch: int) -> ErrorCode:
-    # While a transaction is being ended its client goes on already, maybe with another producer id.
+    # While a transaction is being completed, its client already continues, possibly with a new producer id.
     if found is None or found.next_producer[0] != producer_id:
         return ErrorCode.INVALID_PRODUCER_ID_MAPPING
     return ErrorCode.NONE if found.next_producer[1] == producer_epoch else ErrorCode.PRODUCER_FENCED

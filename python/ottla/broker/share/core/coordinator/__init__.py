@@ -1,1 +1,1 @@
-"""The share coordinator: how far share groups are in each partition, in `__share_group_state` (KIP-932). Pure."""
+"""The sans-I/O share coordinator, which stores the state of share partitions in `__share_group_state` (KIP-932)."""

@@ -1,4 +1,4 @@
-"""The settings of the share coordinator's machine."""
+"""The settings of the share coordinator's state machine."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from typing import NamedTuple
 
 
 class ShareCoordinatorConfig(NamedTuple):
-    """Kafka's keys behind `share.coordinator.`, with dots as underscores."""
+    """Kafka's `share.coordinator.` settings, without the prefix and with underscores for dots."""
 
     snapshot_update_records_per_snapshot: int = 500
-    """After so many updates the state of a share partition is written in full."""
+    """The number of updates after which a share partition's state is written as a snapshot."""
     state_topic_prune_interval_ms: int = 300_000
     cold_partition_snapshot_interval_ms: int = 300_000
-    """How old a snapshot may become before it is written anew, so that what lies behind it can be pruned."""
+    """The age at which a snapshot is rewritten, so that older records can be pruned."""

@@ -1,12 +1,12 @@
-"""The share coordinator's machine: one partition of `__share_group_state`, for a `Shard`.
+"""The share coordinator's state machine for one partition of `__share_group_state`, run by a `Shard`.
 
-The group coordinator initialises and deletes the states of share partitions, their leaders read and write them. A write
-is an update on top of the last snapshot; after so many of them a snapshot is written instead, and what lies before the
-oldest snapshot that counts can be pruned: it appears in `take_prunable`, for whoever runs the machine.
+The group coordinator initializes and deletes the state of share partitions; partition leaders read and write it. A
+write
+is an update on top of the last snapshot. After a configured number of updates, a snapshot is written instead. Records
+before the oldest current snapshot can be pruned; the runtime gets that offset from `take_prunable`.
 
-Each method serves one share partition and replies with that API's `PartitionResult`.
-
-Source: Kafka's `ShareCoordinatorShard`, `ShareCoordinatorService` and `ShareCoordinatorOffsetsManager` (KIP-932).
+Each method serves one share partition and responds with that API's `PartitionResult`.
+See Kafka's `ShareCoordinatorShard`, `ShareCoordinatorService` and `ShareCoordinatorOffsetsManager` (KIP-932).
 """
 
 from __future__ import annotations
@@ -53,12 +53,12 @@ from ottla.errors import ErrorCode, KafkaError
 
 @dataclass(frozen=True, slots=True)
 class PruneDue:
-    """It is time to look which records nobody needs any more."""
+    """The timer event for finding records that can be pruned."""
 
 
 @dataclass(frozen=True, slots=True)
 class ColdSnapshotDue:
-    """It is time to look for snapshots so old that they keep others from being pruned."""
+    """The timer event for rewriting old snapshots that prevent pruning."""
 
 
 TimerEvent: TypeAlias = PruneDue | ColdSnapshotDue
@@ -69,13 +69,10 @@ _UNINITIALISED: Final = "The share partition is not initialized."
 
 
 class ShareCoordinatorMachine:
-    """The states of share partitions, and who may change them."""
+    """The state of share partitions, with fencing by leader epoch and state epoch."""
 
     def __init__(self, config: ShareCoordinatorConfig, image: MetadataImage = EMPTY_IMAGE) -> None:
-        """
-        Args:
-            image: The metadata now; later ones come by `follow`.
-        """
+        """Create the state machine with the current metadata image. Pass later images to `follow`."""
         self.config = config
         self._image = image
         self._timeline = Timeline()
@@ -88,10 +85,10 @@ class ShareCoordinatorMachine:
         self._malformed_records = 0
 
     def follow(self, image: MetadataImage) -> None:
-        """The cluster's topics are these from now on."""
+        """Switch to a new metadata image."""
         self._image = image
 
-    # What the log says
+    # Replaying the log
 
     def replay(self, record: LoadedRecord) -> None:
         content: Any = record.content
@@ -115,7 +112,7 @@ class ShareCoordinatorMachine:
             self._states.put(content.key, _updated(before, content.state, record.offset), offset=record.offset)
 
     def replay_marker(self, marker: TransactionMarker) -> None:
-        """Nobody writes here in transactions."""
+        """Ignore the marker: this topic is not written in transactions."""
 
     def on_loaded(self, now: Instant) -> Outcome:
         self._timers.schedule(self._pruning, now.now_ms + self.config.state_topic_prune_interval_ms)
@@ -123,7 +120,7 @@ class ShareCoordinatorMachine:
         return Outcome()
 
     def load_report(self) -> Mapping[str, object]:
-        """How many share partitions there are; and how many records that are not known or not readable."""
+        """Return the number of share partitions, and of unknown and malformed records."""
         report: dict[str, object] = {"share_partitions": len(self._states)}
         if self._foreign_records:
             report["ignored"] = dict(self._foreign_records)
@@ -148,11 +145,10 @@ class ShareCoordinatorMachine:
     def initialize(
         self, key: SharePartition, data: initialize_share_group_state.PartitionData, token: int, now: Instant
     ) -> Outcome:
-        """Begin a state, or begin it anew: without batches.
+        """Initialize or reset the state of a share partition, without batches.
 
-        Where it is to begin at an offset, it is a state of the partition's leader of that time; else of none.
-        A repeated request without an offset changes nothing: a late copy must not undo what the group has done since.
-
+        With a start offset, the state gets the partition's current leader epoch; otherwise it gets epoch 0. A repeated
+        request without an offset changes nothing: a delayed duplicate must not undo the group's progress.
         The error may be FENCED_STATE_EPOCH or UNKNOWN_TOPIC_OR_PARTITION.
         """
         result = initialize_share_group_state.PartitionResult(partition=key.partition)
@@ -163,7 +159,7 @@ class ShareCoordinatorMachine:
                 raise KafkaError(ErrorCode.FENCED_STATE_EPOCH)
             topic = self._checked_topic(key)
         except KafkaError as error:
-            return Outcome().reply(token, _refused(result, error))
+            return Outcome().reply(token, _with_error(result, error))
         if state is not None and (data.state_epoch, data.start_offset) == (state.state_epoch, NO_OFFSET):
             return Outcome().write((), Reply(token, result))
         begun = ShareState(
@@ -181,9 +177,9 @@ class ShareCoordinatorMachine:
     def read(
         self, key: SharePartition, data: read_share_group_state.PartitionData, token: int, now: Instant
     ) -> Outcome:
-        """Tell a leader the state, and keep its epoch: leaders before it cannot write any more.
+        """Return the state to a partition leader and record its epoch, which fences earlier leaders.
 
-        The error may be INVALID_REQUEST (not initialised), FENCED_LEADER_EPOCH or UNKNOWN_TOPIC_OR_PARTITION.
+        The error may be INVALID_REQUEST (not initialized), FENCED_LEADER_EPOCH or UNKNOWN_TOPIC_OR_PARTITION.
         """
         result = read_share_group_state.PartitionResult(partition=key.partition)
         try:
@@ -191,11 +187,11 @@ class ShareCoordinatorMachine:
             self._checked_topic(key)
         except KafkaError as error:
             if error.message == _UNINITIALISED and key.topic_id in self._image.topics:
-                # A deposed coordinator may merely lack the state, and this error is not retriable. So the answer waits
-                # for a record that changes nothing, which only the real coordinator can commit.
+                # A deposed coordinator may simply lack the state, and this error is not retriable. So the response
+                # waits for a no-op record, which only the current coordinator can commit.
                 of_no_group = key._replace(group_id="")
-                return Outcome().write([records.tombstone(of_no_group)], Reply(token, _refused(result, error)))
-            return Outcome().reply(token, _refused(result, error))
+                return Outcome().write([records.tombstone(of_no_group)], Reply(token, _with_error(result, error)))
+            return Outcome().reply(token, _with_error(result, error))
         found = read_share_group_state.PartitionResult(
             partition=key.partition,
             state_epoch=state.state_epoch,
@@ -218,9 +214,9 @@ class ShareCoordinatorMachine:
     def write(
         self, key: SharePartition, data: write_share_group_state.PartitionData, token: int, now: Instant
     ) -> Outcome:
-        """Keep what a leader says of records: batches on top of those known, and where to begin (-1: as before).
+        """Persist a leader's update: batches on top of the existing ones, and the start offset (-1: unchanged).
 
-        The error may be INVALID_REQUEST (not initialised), FENCED_LEADER_EPOCH, FENCED_STATE_EPOCH or
+        The error may be INVALID_REQUEST (not initialized), FENCED_LEADER_EPOCH, FENCED_STATE_EPOCH or
         UNKNOWN_TOPIC_OR_PARTITION.
         """
         result = write_share_group_state.PartitionResult(partition=key.partition)
@@ -230,7 +226,7 @@ class ShareCoordinatorMachine:
                 raise KafkaError(ErrorCode.FENCED_STATE_EPOCH)
             self._checked_topic(key)
         except KafkaError as error:
-            return Outcome().reply(token, _refused(result, error))
+            return Outcome().reply(token, _with_error(result, error))
         record = self._next_record(
             key,
             state,
@@ -248,26 +244,26 @@ class ShareCoordinatorMachine:
     def delete(
         self, key: SharePartition, data: delete_share_group_state.PartitionData, token: int, now: Instant
     ) -> Outcome:
-        """Forget a state; one that is not there is no error. The error may be UNKNOWN_TOPIC_OR_PARTITION."""
+        """Delete a share partition's state, if it exists. The error may be UNKNOWN_TOPIC_OR_PARTITION."""
         result = delete_share_group_state.PartitionResult(partition=key.partition)
         try:
             _check_partition(key)
             self._checked_topic(key)
         except KafkaError as error:
-            return Outcome().reply(token, _refused(result, error))
+            return Outcome().reply(token, _with_error(result, error))
         tombstones = [records.tombstone(key)] if key in self._states else []
         return Outcome().write(tombstones, Reply(token, result))
 
     def summarize(
         self, key: SharePartition, data: read_share_group_state_summary.PartitionData, token: int, now: Instant
     ) -> Outcome:
-        """Tell where a share partition is; start offset -1 of one that is not known."""
+        """Return a summary of a share partition's state. An unknown share partition has start offset -1."""
         result = read_share_group_state_summary.PartitionResult(partition=key.partition)
         try:
             _check_partition(key)
             self._checked_topic(key)
         except KafkaError as error:
-            return Outcome().reply(token, _refused(result, error))
+            return Outcome().reply(token, _with_error(result, error))
         state = self._states.get(key)
         found = read_share_group_state_summary.PartitionResult(
             partition=key.partition,
@@ -279,14 +275,14 @@ class ShareCoordinatorMachine:
         return Outcome().write((), Reply(token, found))
 
     def on_topics_deleted(self, topic_ids: Collection[uuid.UUID]) -> Outcome:
-        """Forget the states of partitions that are no more."""
+        """Delete the state of the partitions of deleted topics."""
         gone: list[CoordinatorRecord] = [
             records.tombstone(key) for key, _ in self._states.items() if key.topic_id in topic_ids
         ]
         return Outcome().write_each(gone) if gone else Outcome()
 
     def _checked(self, key: SharePartition, leader_epoch: int) -> ShareState:
-        """The state that a leader of this epoch asks for. Raises: KafkaError."""
+        """Return the state for a leader with this epoch, or raise `KafkaError`."""
         _check_partition(key)
         state = self._states.get(key)
         if state is None:
@@ -296,7 +292,7 @@ class ShareCoordinatorMachine:
         return state
 
     def _checked_topic(self, key: SharePartition) -> TopicImage:
-        """Raises: KafkaError (UNKNOWN_TOPIC_OR_PARTITION)."""
+        """Return the share partition's topic, or raise `KafkaError` with UNKNOWN_TOPIC_OR_PARTITION."""
         topic = None if key.topic_id is None else self._image.topics.get(key.topic_id)
         if topic is None or key.partition not in topic.partitions:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
@@ -313,7 +309,7 @@ class ShareCoordinatorMachine:
         batches: tuple[StateBatch, ...],
         now: Instant,
     ) -> CoordinatorRecord:
-        """An update, or a snapshot where enough updates follow the last one."""
+        """Return an update record, or a snapshot if enough updates follow the last snapshot."""
         if state.update_count < self.config.snapshot_update_records_per_snapshot:
             change = ShareState(
                 snapshot_epoch=state.snapshot_epoch,
@@ -337,7 +333,7 @@ class ShareCoordinatorMachine:
         )
         return records.snapshot(key, whole)
 
-    # Time
+    # Timers
 
     def on_tick(self, now: Instant) -> Outcome:
         out = Outcome()
@@ -357,7 +353,7 @@ class ShareCoordinatorMachine:
 
     def _snapshot_cold(self, now: Instant) -> Outcome:
         if all(state.create_timestamp_ms != state.write_timestamp_ms for _, state in self._states.items()):
-            return Outcome()  # nothing has happened since they all were written anew
+            return Outcome()  # nothing has changed since all snapshots were rewritten
         oldest_ms = now.wall_ms - self.config.cold_partition_snapshot_interval_ms
         cold: list[CoordinatorRecord] = [
             records.snapshot(
@@ -369,12 +365,12 @@ class ShareCoordinatorMachine:
         return Outcome().write_each(cold) if cold else Outcome()
 
     def prunable(self) -> int:
-        """The offset before which no record says anything that counts: that of the oldest committed snapshot."""
+        """Return the offset of the oldest current, committed snapshot. All earlier records are obsolete."""
         offsets = [state.snapshot_offset for _, state in self._states.committed_items()]
         return min(offsets, default=self._timeline.high_watermark)
 
     def take_prunable(self) -> int | None:
-        """The offset up to which records may be deleted now; None: it is not the time for it."""
+        """Return the offset before which records may be deleted, or None if pruning is not due."""
         prunable, self._prunable = self._prunable, None
         return prunable
 
@@ -384,13 +380,13 @@ def _check_partition(key: SharePartition) -> None:
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"There is no partition {key.partition}.")
 
 
-def _refused(result: R, error: KafkaError) -> R:
+def _with_error(result: R, error: KafkaError) -> R:
     return type(result)(partition=result.partition, error_code=error.code, error_message=str(error))  # type: ignore
 
 
 def _snapshot_over(before: ShareState | None, state: ShareState, offset: int) -> ShareState:
     return state._replace(
-        # Kafka never counts from 0 again but after as many as make it write a snapshot; a fresh one has none behind it.
+        # Every snapshot resets the count. Kafka resets it only when it reaches the snapshot threshold.
         update_count=0,
         leader_epoch_max=max(state.leader_epoch, 0 if before is None else before.leader_epoch_max),
         state_epoch_max=max(state.state_epoch, 0 if before is None else before.state_epoch_max),
@@ -400,7 +396,7 @@ def _snapshot_over(before: ShareState | None, state: ShareState, offset: int) ->
 
 def _updated(before: ShareState | None, change: ShareState, offset: int) -> ShareState:
     if before is None:
-        # Its snapshot is gone, which nobody but a foreign hand does: what there is counts.
+        # The snapshot is missing, which only outside interference can cause. Use the update as it is.
         return change._replace(update_count=1, leader_epoch_max=change.leader_epoch, snapshot_offset=offset)
     start_offset = before.start_offset if change.start_offset == NO_OFFSET else change.start_offset
     return before._replace(

@@ -1,4 +1,4 @@
-"""What a share group has done with a partition: from where on it delivers, and what became of the records behind."""
+"""The persisted state of a share partition: its start offset, and the delivery state of the records from there on."""
 
 from __future__ import annotations
 
@@ -10,33 +10,33 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 NO_OFFSET: Final = -1
-"""As a start offset: not known yet, or not to be changed."""
+"""A start offset that is not known yet, or is to stay unchanged."""
 NO_EPOCH: Final = -1
-"""As an epoch in a request: not to be looked at."""
+"""An epoch in a request that is not to be checked."""
 NO_COUNT: Final = -1
-"""As a count of completed deliveries: not known."""
+"""An unknown count of completed deliveries."""
 
 _ZERO_ID: Final = uuid.UUID(int=0)
 
 
 class SharePartition(NamedTuple):
-    """A partition as one share group reads it (Kafka: `SharePartitionKey`)."""
+    """A partition as consumed by one share group (Kafka's `SharePartitionKey`)."""
 
     group_id: str
     topic_id: uuid.UUID | None
-    """None: all zeros."""
+    """None is the all-zero id."""
     partition: int
 
     @property
     def coordinator_key(self) -> str:
-        """What decides which partition of `__share_group_state` it lives in."""
+        """The key that determines its partition of `__share_group_state`."""
         topic_id = base64.urlsafe_b64encode((self.topic_id or _ZERO_ID).bytes).rstrip(b"=").decode()
         return f"{self.group_id}:{topic_id}:{self.partition}"
 
 
 def is_share_partition_key(text: str) -> bool:
-    """Whether a text can be a `SharePartition.coordinator_key` (Kafka: `SharePartitionKey.validate`)."""
-    parts = text.rsplit(":", 2)  # a group's id may have colons of its own
+    """Return whether `text` is a valid `SharePartition.coordinator_key` (Kafka's `SharePartitionKey.validate`)."""
+    parts = text.rsplit(":", 2)  # a group id may itself contain colons
     if len(parts) != 3 or not parts[0].strip():
         return False
     try:
@@ -46,48 +46,47 @@ def is_share_partition_key(text: str) -> bool:
 
 
 class StateBatch(NamedTuple):
-    """Records of one range of offsets, both ends included, that are in the same state."""
+    """An inclusive range of offsets whose records are in the same state."""
 
     first_offset: int
     last_offset: int
     delivery_state: int
-    """0 available, 2 acknowledged, 3 on its way to the dead-letter topic, 4 archived."""
+    """0 available, 2 acknowledged, 3 archiving (waiting for the dead-letter topic), 4 archived."""
     delivery_count: int
 
 
 class ShareState(NamedTuple):
-    """The state of a share partition (Kafka: `ShareGroupOffset`, and what the shard keeps beside it)."""
+    """The state of a share partition (Kafka's `ShareGroupOffset`, plus the shard's bookkeeping)."""
 
     snapshot_epoch: int
     state_epoch: int
     leader_epoch: int
     start_offset: int
-    """Everything before it is done with; -1: nobody has read yet, where to begin is up to the reader."""
+    """All earlier records are completed. -1 until the first read, when the partition leader chooses it."""
     delivery_complete_count: int
-    """How many records from the start offset on are done with; -1: not known."""
+    """The number of completed records from the start offset on, or -1 if unknown."""
     batches: tuple[StateBatch, ...]
     create_timestamp_ms: int = 0
     """Unix milliseconds."""
     write_timestamp_ms: int = 0
-    """Unix milliseconds; later than the creation if the snapshot was only written anew."""
+    """Unix milliseconds. Later than the creation time if the snapshot was rewritten without changes."""
     update_count: int = 0
-    """Updates since the snapshot."""
+    """The number of updates since the snapshot."""
     leader_epoch_max: int = 0
-    """The highest of all: who comes with a lower one has been succeeded."""
+    """The highest leader epoch seen. Leaders with a lower one are fenced."""
     state_epoch_max: int = 0
     snapshot_offset: int = 0
-    """Where the snapshot stands in the log."""
+    """The snapshot's offset in the log."""
 
 
 def combine(batches: Iterable[StateBatch], start_offset: int = NO_OFFSET) -> tuple[StateBatch, ...]:
-    """Make batches that may overlap into ones that do not, in order and as few as can be.
+    """Merge batches that may overlap into the fewest ordered, non-overlapping ones.
 
-    Where they overlap the higher delivery count counts, and among equal ones the higher state: deliveries only go on.
+    Where batches overlap, the higher delivery count wins, then the higher state, because delivery only moves forward.
+    See Kafka's `PersisterStateBatchCombiner`.
 
     Args:
-        start_offset: What lies before it is left out; -1: nothing is.
-
-    Source: Kafka's `PersisterStateBatchCombiner`.
+        start_offset: Earlier offsets are dropped. -1 keeps all.
     """
     waiting = sorted(
         batch if batch.first_offset >= start_offset else batch._replace(first_offset=start_offset)
@@ -102,9 +101,7 @@ def combine(batches: Iterable[StateBatch], start_offset: int = NO_OFFSET) -> tup
             else:
                 found.append(batch)
         return tuple(found)
-    open_batches: list[
-        tuple[int, int, int]
-    ] = []  # (-count, -state, last offset) of those that reach to `at` or further
+    open_batches: list[tuple[int, int, int]] = []  # (-count, -state, last offset) of the batches that reach `at`
     at = next_start = 0
     while open_batches or next_start < len(waiting):
         if not open_batches:
