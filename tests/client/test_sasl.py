@@ -38,7 +38,7 @@ def test_names_may_have_commas() -> None:
     [
         ([b"r=other,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"], "belongs to another exchange"),
         ([f"r={NONCE},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096".encode()], "belongs to another exchange"),
-        ([f"r={NONCE}x,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=2000000000".encode()], "wants 2000000000 iterations"),
+        ([f"r={NONCE}x,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=2000000000".encode()], "requests 2000000000 iterations"),
         ([b"\xff"], "cannot be read"),
         ([SERVER_FIRST, b"e=unknown-user"], "unknown-user"),
         ([SERVER_FIRST, b"v=AAAA"], "does not know the password"),

@@ -43,7 +43,7 @@ def test_pem_is_read_from_one_line_of_a_properties_file_and_with_a_password() ->
         ({"scp": ["write"]}, {"scopes": ("write",), "scope_claim": "scp"}, None),
         ({"scope": "overwrite"}, {"scopes": ("write",)}, "lacks the scope write"),
         ({}, {"scopes": ("write",)}, "lacks the scope write"),
-        ({"scope": 7}, {}, "refused"),
+        ({"scope": 7}, {}, "rejected"),
     ],
 )
 def test_audience_and_scope_of_a_token(claims: dict[str, Any], rules: dict[str, Any], error: str | None) -> None:

@@ -36,8 +36,9 @@ SUPPORTED_FEATURES: Final[Mapping[str, tuple[int, int]]] = {
 """The lowest and highest implemented level of each feature. A new cluster starts at the highest."""
 
 KEPT_LEVELS: Final[Mapping[str, int]] = {}
-"""Levels of Apache Kafka 4.4 above the implemented ones. A cluster that already has such a level can be opened and
-keeps it, but the functionality beyond `SUPPORTED_FEATURES` is missing.
+"""Levels of Apache Kafka 4.4 above the implemented ones.
+
+A cluster that already has such a level can be opened and keeps it, but what exceeds `SUPPORTED_FEATURES` is missing.
 """
 
 

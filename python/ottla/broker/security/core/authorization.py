@@ -65,21 +65,21 @@ class Asked:
     """Whether automatic topic creation is enabled."""
     denials: list[Denial] = field(default_factory=list)
 
-    def allows(self, operation: Operation, kind: ResourceType, name: str, *, is_asked: bool = True) -> bool:
+    def allows(self, operation: Operation, kind: ResourceType, name: str, *, is_requested: bool = True) -> bool:
         """Return whether the client may perform an operation on a resource.
 
         Args:
-            is_asked: Whether the client requested this operation, so that a denial is recorded. False for a check that
+            is_requested: Whether the client requested this operation, so that a denial is recorded. False for a check that
                 only filters the response.
         """
         decision = self.authorizer.decide(self.principal, self.host, operation, kind, name)
-        if is_asked and not decision.is_allowed:
+        if is_requested and not decision.is_allowed:
             self.denials.append(Denial(operation, kind, name, decision))
         return decision.is_allowed
 
     def operations(self, kind: ResourceType, name: str) -> int:
         """Return the client's authorized operations on a resource, as a bit field."""
-        allowed = (o for o in SUPPORTED_OPERATIONS[kind] if self.allows(o, kind, name, is_asked=False))
+        allowed = (o for o in SUPPORTED_OPERATIONS[kind] if self.allows(o, kind, name, is_requested=False))
         return sum(1 << operation for operation in allowed)
 
     def refuse(self, request: Any, code: ErrorCode, *, in_full: bool = False) -> Any:
@@ -132,7 +132,7 @@ def cluster(*operations: Operation, in_full: bool = False) -> Rule:
 
     def check(context: Asked, request: Any) -> Verdict:
         last = operations[-1]
-        if any(context.allows(o, CLUSTER, CLUSTER_NAME, is_asked=o is last) for o in operations):
+        if any(context.allows(o, CLUSTER, CLUSTER_NAME, is_requested=o is last) for o in operations):
             return Verdict(request)
         return respond(context.refuse(request, ErrorCode.CLUSTER_AUTHORIZATION_FAILED, in_full=in_full))
 
@@ -248,7 +248,7 @@ def shown(operation: Operation, kind: ResourceType, array: str, name: str) -> Ru
     def check(context: Asked, request: Any) -> Verdict:
         def finish(response: Any) -> Any:
             entries = getattr(response, array) or ()
-            seen = tuple(e for e in entries if context.allows(operation, kind, getattr(e, name), is_asked=False))
+            seen = tuple(e for e in entries if context.allows(operation, kind, getattr(e, name), is_requested=False))
             return response if len(seen) == len(entries) else replace(response, **{array: seen})
 
         return Verdict(request, finish)

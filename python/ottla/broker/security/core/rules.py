@@ -59,7 +59,7 @@ def metadata(context: Asked, request: Any) -> Verdict:
                 request.allow_auto_topic_creation
                 and context.creates_topics
                 and not context.exists(name)
-                and not context.allows(Operation.CREATE, CLUSTER, CLUSTER_NAME, is_asked=False)
+                and not context.allows(Operation.CREATE, CLUSTER, CLUSTER_NAME, is_requested=False)
                 and not context.allows(Operation.CREATE, TOPIC, name)
             ):
                 denied.append(topic)
@@ -86,7 +86,7 @@ def metadata(context: Asked, request: Any) -> Verdict:
 
 
 def _may_describe(context: Asked, topic: str | None) -> bool:
-    return topic is None or context.allows(Operation.DESCRIBE, TOPIC, topic, is_asked=False)
+    return topic is None or context.allows(Operation.DESCRIBE, TOPIC, topic, is_requested=False)
 
 
 def _with_cluster_operations(context: Asked, response: Any, *, is_wanted: bool) -> Any:
@@ -230,7 +230,7 @@ def find_coordinator(context: Asked, request: Any) -> Verdict:
 
 def create_topics(context: Asked, request: Any) -> Verdict:
     """Require CREATE on the cluster or the topic. Return a topic's configuration only with DESCRIBE_CONFIGS."""
-    if context.allows(Operation.CREATE, CLUSTER, CLUSTER_NAME, is_asked=False):
+    if context.allows(Operation.CREATE, CLUSTER, CLUSTER_NAME, is_requested=False):
         finish: Callable[[Any], Any] = unchanged
     else:
         request, finish = each(Operation.CREATE, TOPIC, "topics", name="name")(context, request)
@@ -240,7 +240,7 @@ def create_topics(context: Asked, request: Any) -> Verdict:
     def hide(response: Any) -> Any:
         def shown_to(topic: Any) -> Any:
             if topic.error_code is not ErrorCode.NONE or context.allows(
-                Operation.DESCRIBE_CONFIGS, TOPIC, topic.name, is_asked=False
+                Operation.DESCRIBE_CONFIGS, TOPIC, topic.name, is_requested=False
             ):
                 return topic
             return replace(
@@ -261,7 +261,7 @@ def delete_topics(context: Asked, request: Any) -> Verdict:
 
     Only authorized topics are forwarded to the controller, which may already have a topic that is still unknown here.
     """
-    if context.allows(Operation.DELETE, CLUSTER, CLUSTER_NAME, is_asked=False):
+    if context.allows(Operation.DELETE, CLUSTER, CLUSTER_NAME, is_requested=False):
         return Verdict(request)
     entries = "topics" if context.version >= 6 else "topic_names"
     kept: list[Any] = []
@@ -418,14 +418,14 @@ def describe_transactions(context: Asked, request: Any) -> Verdict:
 
 
 def list_groups(context: Asked, request: Any) -> Verdict:
-    if context.allows(Operation.DESCRIBE, CLUSTER, CLUSTER_NAME, is_asked=False):
+    if context.allows(Operation.DESCRIBE, CLUSTER, CLUSTER_NAME, is_requested=False):
         return Verdict(request)
     return shown(Operation.DESCRIBE, GROUP, "groups", "group_id")(context, request)
 
 
 def offset_for_leader_epoch(context: Asked, request: Any) -> Verdict:
     """Require CLUSTER_ACTION (followers) or DESCRIBE on each topic (consumers)."""
-    if context.allows(Operation.CLUSTER_ACTION, CLUSTER, CLUSTER_NAME, is_asked=False):
+    if context.allows(Operation.CLUSTER_ACTION, CLUSTER, CLUSTER_NAME, is_requested=False):
         return Verdict(request)
     return each(Operation.DESCRIBE, TOPIC, "topics", name="topic")(context, request)
 
@@ -477,7 +477,7 @@ def streams_heartbeat(context: Asked, request: Any) -> Verdict:
     for part in request.topology.subtopologies:
         internal |= {topic.name for topic in (*part.state_changelog_topics, *part.repartition_source_topics)}
         named |= {*part.source_topics, *part.repartition_sink_topics}
-    creates = context.allows(Operation.CREATE, CLUSTER, CLUSTER_NAME, is_asked=False)
+    creates = context.allows(Operation.CREATE, CLUSTER, CLUSTER_NAME, is_requested=False)
     for name in sorted(named | internal):
         is_new = name in internal and not creates and not context.exists(name)
         if not context.allows(Operation.DESCRIBE, TOPIC, name) or (
