@@ -69,7 +69,7 @@ class Asked:
         """Return whether the client may perform an operation on a resource.
 
         Args:
-            is_requested: Whether the client requested this operation, so that a denial is recorded. False for a check that
+            is_requested: Whether the client requested this, so that a denial is recorded. False for a check that
                 only filters the response.
         """
         decision = self.authorizer.decide(self.principal, self.host, operation, kind, name)
