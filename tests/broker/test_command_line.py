@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.command_line import Unclear, parse
+from ottla._common.arguments import UsageError
+from ottla.broker.command_line import parse
 
 
 @pytest.fixture(autouse=True)
@@ -40,6 +41,7 @@ def test_later_ones_win(tmp_path: Path) -> None:
     [
         (["--port", "0"], "127.0.0.1:0"),
         (["--port=5"], "127.0.0.1:5"),
+        (["-p=5"], "127.0.0.1:5"),
         (["-p", "5"], "127.0.0.1:5"),
         (["--host", "::1"], "[::1]:9092"),
         (["--host", "0.0.0.0", "-p5"], "0.0.0.0:5"),
@@ -60,13 +62,15 @@ def test_an_address_is_a_listener(options: list[str], listener: str) -> None:
         ["--data", "d"],
         ["--data-dir", ""],
         ["stray"],
+        ["--secure=no"],
+        ["--host", "--secure"],
         ["--set", "no-equals-sign"],
         ["--config", "no-such-file"],
         ["--config", "."],
     ],
 )
 def test_what_must_be_explained_is_not_guessed(options: list[str]) -> None:
-    with pytest.raises(Unclear):
+    with pytest.raises(UsageError):
         parse(options)
 
 

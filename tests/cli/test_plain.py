@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 import typer
 
-from ottla.cli.plain import Unclear, parse
+from ottla._common.arguments import UsageError
+from ottla.cli.plain import parse
 
 HERE = str(Path(__file__).parent)
 PLAIN = [
@@ -22,6 +23,9 @@ PLAIN = [
     "produce t -K : -H a=b -H c=d --acks 1 -p 0",
     f"produce t -f {__file__} -k key --null-marker NULL",
     "consume t -g g -n 3 --timeout-ms 100",
+    "consume t -n3",
+    "produce t -K=",
+    "serve -p 0 --set a=b --set c=d --secure",
     "consume -p 1 -o 5 --keys -- -t",
     "groups list --state Stable --state Empty --type share",
     "groups describe g --members",
@@ -51,7 +55,7 @@ UNCLEAR = [
     "topics grow t",
     "topics list -b nonsense",
     "consume t -p -1",
-    "consume t -n3",
+    "topics delete a -yb",
     "produce t -k -x",
     f"produce t -f {HERE}",
     "check /nowhere",
@@ -78,5 +82,5 @@ def test_values_are_those_that_typer_gives(line: str, monkeypatch: pytest.Monkey
 @pytest.mark.parametrize("line", UNCLEAR)
 def test_what_has_to_be_explained_is_left_to_typer(line: str) -> None:
     noun, *words = line.split()
-    with pytest.raises(Unclear):
+    with pytest.raises(UsageError):
         parse(import_module(f"ottla.cli.{noun}").app, words)

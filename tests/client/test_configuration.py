@@ -55,14 +55,17 @@ def test_texts_become_values() -> None:
     [
         (lambda: Producer({"bootstrap.servers": "a:1", "linger.msec": 5}), "'linger.msec': did you mean 'linger.ms'"),
         (lambda: Producer({"bootstrap.servers": "a:1", "security.protocol": "TLS"}), "one of 'PLAINTEXT', 'SSL'"),
-        (lambda: Producer({"bootstrap.servers": "a:1", "linger.ms": "soon"}), "linger.ms='soon'"),
+        (
+            lambda: Producer({"bootstrap.servers": "a:1", "linger.ms": "soon"}),
+            "Invalid value soon for configuration linger.ms",
+        ),
         (lambda: Consumer({"group.id": "g"}), "no bootstrap.servers"),
         (lambda: Consumer({"bootstrap.servers": "a:1", "group.id": "g"}, group_id="h"), "group_id: given twice"),
         (lambda: Consumer("a:1", grup_id="g"), "no argument 'grup_id': did you mean 'group_id'"),  # type: ignore[call-arg]
         (lambda: Consumer("a:1", isolation_level="READ_COMMITTED"), "one of 'read_uncommitted', 'read_committed'"),  # type: ignore[arg-type]
         (lambda: Consumer({"bootstrap.servers": "a:1", "isolation.level": "committed"}), "isolation_level='committed'"),
-        (lambda: Producer("a:1", acks="1"), "acks='1': it is one of 'all', 0, 1"),  # type: ignore[arg-type]
-        (lambda: Consumer("a:1", group_id=5), "group_id=5: it is of type str"),  # type: ignore[arg-type]
+        (lambda: Producer("a:1", acks="1"), "acks='1': must be one of 'all', 0, 1"),  # type: ignore[arg-type]
+        (lambda: Consumer("a:1", group_id=5), "group_id=5: must be of type str"),  # type: ignore[arg-type]
     ],
 )
 def test_what_was_not_meant_is_named(make: Any, message: str) -> None:

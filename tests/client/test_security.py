@@ -54,9 +54,9 @@ def test_what_does_not_fit_is_named_at_once(settings: Any, message: str) -> None
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
-        ({"ssl.endpoint.identification.algorithm": "htps"}, "https, or none"),
-        ({"ssl.keystore.type": "PKCS11"}, "PEM, PKCS12 or JKS"),
-        ({"sasl.jaas.config": "username=ann"}, "it has the form"),
+        ({"ssl.endpoint.identification.algorithm": "htps"}, "one of: https, none"),
+        ({"ssl.keystore.type": "PKCS11"}, "PEM, PKCS12, JKS"),
+        ({"sasl.jaas.config": "username=ann"}, "must have the form"),
     ],
 )
 def test_a_value_that_cannot_be_used_is_named(settings: dict[str, str], message: str) -> None:

@@ -16,7 +16,7 @@ from ottla.connect.connectors.files.local import LocalStore
 from ottla.connect.connectors.log_files import _Log, _matches
 from ottla.connect.paths import client_paths
 from ottla.connect.plugins import UnknownPlugin, find, plugins
-from ottla.connect.settings import ConfigType, InvalidConfig, keys_of
+from ottla.connect.settings import ConfigType, InvalidConfig, describe
 from ottla.connect.validation import errors_of, validate
 from ottla.connect.worker_config import Worker
 
@@ -43,13 +43,13 @@ def test_every_setting_that_looks_like_a_path_is_declared() -> None:
     undeclared = set()
     for plugin in plugins():
         try:
-            keys = keys_of(plugin.load().config_type)
+            keys = describe(plugin.load().config_type)
         except UnknownPlugin:  # its driver is not installed
             continue
-        for key in keys:
+        for setting, key in keys:
             name = f"{plugin.name.rpartition('.')[2]} {key.name}"
             is_text = key.type in (ConfigType.STRING, ConfigType.LIST, ConfigType.PASSWORD)
-            if is_text and PATH_LIKE.search(key.name) and key.paths is None and not {name, key.name} & NOT_LOCAL:
+            if is_text and PATH_LIKE.search(key.name) and setting.paths is None and not {name, key.name} & NOT_LOCAL:
                 undeclared.add(name)
     assert undeclared == set()
     for name in {*ADMIN, *CONSUMER, *PRODUCER}:

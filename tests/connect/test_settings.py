@@ -10,7 +10,7 @@ from typing import Annotated, Literal
 import pytest
 
 from ottla.connect.api import ConfigError, Secret, Setting
-from ottla.connect.settings import REQUIRED, ConfigType, InvalidConfig, keys_of, read_config
+from ottla.connect.settings import ConfigType, InvalidConfig, keys_of, read_config
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,13 +53,13 @@ def test_a_secret_shows_itself_to_drivers_only() -> None:
 
 def test_a_form_can_be_drawn_from_the_keys() -> None:
     keys = {key.name: key for key in keys_of(MailConfig)}
-    assert keys["host"].default is REQUIRED
+    assert keys["host"].required
     kinds: dict[str, Literal["LIST", "PASSWORD", "LONG"]] = {
         "to": "LIST",
         "smtp.password": "PASSWORD",
         "max.per.minute": "LONG",
     }
-    assert {name: keys[name].type for name in kinds} == {name: ConfigType(kind) for name, kind in kinds.items()}
+    assert {name: keys[name].type for name in kinds} == {name: ConfigType[kind] for name, kind in kinds.items()}
     assert keys["security"].recommended == ("none", "tls")
 
 

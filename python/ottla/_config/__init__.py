@@ -1,1 +1,1 @@
-"""Setting definitions, the `.properties` format and config providers."""
+"""Settings for all products: key definitions, the reader, the `.properties` format and config providers."""

@@ -12,7 +12,6 @@ Run `python -m ottla._protocol.generate` after a kio update; `--check` fails whe
 
 from __future__ import annotations
 
-import argparse
 import dataclasses
 import datetime
 import sys
@@ -272,18 +271,19 @@ def render(api: ApiKey) -> str:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--check", action="store_true", help="write nothing; fail if a committed module differs")
-    args = parser.parse_args()
+    check = sys.argv[1:] == ["--check"]
+    if sys.argv[1:] and not check:
+        print(__doc__, file=sys.stderr)
+        return 2
     stale = []
     for api in API_VERSIONS:
         path = MESSAGES_DIR / f"{api.name.lower()}.py"
         text = render(api)
         if not path.exists() or path.read_text() != text:
             stale.append(path.name)
-            if not args.check:
+            if not check:
                 path.write_text(text)
-    if args.check and stale:
+    if check and stale:
         print(f"differ from what kio's schemas give: {', '.join(stale)}", file=sys.stderr)
         return 1
     return 0

@@ -1,13 +1,13 @@
-"""The options of a broker in the foreground, for `ottla serve` and `python -m ottla.broker`."""
+"""The options of `ottla serve` and `python -m ottla.broker`, and the settings that they stand for."""
 
 from __future__ import annotations
 
-import argparse
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Any, Final, NamedTuple
 
+from ottla._common.arguments import UsageError, split_arguments
 from ottla.broker.config import InvalidConfig
 from ottla.broker.config.endpoints import Endpoint, InvalidEndpoint, parse_endpoints
 from ottla.broker.config.sources import CLIENT_FILE, InvalidSetting, load_settings
@@ -17,35 +17,54 @@ PORT_DEFAULT: Final = 9092
 DATA_DIR_DEFAULT: Final = "./ottla-data"
 
 
-class Unclear(ValueError):
-    """Options that have to be explained to somebody: unknown, malformed, or a wish for help."""
+class Option(NamedTuple):
+    """A command-line option. A `bool` is a flag, and a `list[str]` collects the values of a repeatable option."""
+
+    spellings: tuple[str, ...]
+    type: Any
+    help: str
+    metavar: str | None = None
 
 
-class _Parser(argparse.ArgumentParser):
-    def error(self, message: str) -> NoReturn:
-        raise Unclear(message)
+OPTIONS: Final[Mapping[str, Option]] = {
+    "host": Option(("--host",), str, f"Address to listen on; 0.0.0.0 for all interfaces. Default: {HOST_DEFAULT}."),
+    "port": Option(("--port", "-p"), int, f"Port for clients; 0 picks a free port. Default: {PORT_DEFAULT}."),
+    "data_dir": Option(("--data-dir", "-d"), str, f"Data directory (log.dirs). Default: {DATA_DIR_DEFAULT}."),
+    "config": Option(("--config",), Path, "A Kafka server.properties file."),
+    "assignments": Option(("--set",), list[str], "Set a broker configuration. Repeatable.", "KEY=VALUE"),
+    "node_id": Option(("--node-id",), int, "This node's id in its cluster (node.id)."),
+    "roles": Option(("--roles",), str, "broker, controller or broker,controller (process.roles)."),
+    "controller_port": Option(("--controller-port",), int, "Port of this node's controller listener."),
+    "quorum_voters": Option(("--quorum-voters",), str, "All controllers of the cluster.", "ID@HOST:PORT,..."),
+    "secure": Option(("--secure",), bool, "Enable TLS, an admin user and ACLs, and print the client settings."),
+}
+"""The options, by their keyword in `settings_of`. `ottla.cli.serve` builds its Typer command from this table."""
 
 
 def settings_of(
     *,
-    host: str | None,
-    port: int | None,
-    data_dir: str | None,
-    config: Path | None,
-    assignments: Iterable[str],
+    host: str | None = None,
+    port: int | None = None,
+    data_dir: str | None = None,
+    config: Path | None = None,
+    assignments: Iterable[str] | None = None,
     secure: bool = False,
     node_id: int | None = None,
     roles: str | None = None,
     controller_port: int | None = None,
     quorum_voters: str | None = None,
 ) -> dict[str, str]:
-    """Return a broker's settings by Kafka's keys; later ones win: the file, the environment, assignments, the options.
+    """Return a broker's settings by Kafka's keys.
 
-    With `secure` they include TLS, a login and ACLs, and the key `CLIENT_FILE`.
-    Raises: OSError (the file), InvalidSetting.
+    The sources, in increasing precedence: the file, the environment, `assignments` and the other options. With
+    `secure`, the settings include TLS, authentication, ACLs and the key `CLIENT_FILE`.
+
+    Raises:
+        OSError: A file cannot be read or written.
+        InvalidSetting: A setting or an option is malformed.
     """
-    settings = load_settings(file=config, environment=os.environ, assignments=assignments)
-    if data_dir == "":  # a variable of the shell that is not set
+    settings = load_settings(file=config, environment=os.environ, assignments=assignments or ())
+    if data_dir == "":  # probably an unset shell variable
         raise InvalidSetting("--data-dir is empty")
     if data_dir is not None:
         settings["log.dirs"] = data_dir
@@ -59,20 +78,19 @@ def settings_of(
         settings["listeners"] = _listeners(settings, host, port)
     if controller_port is None and (host or (not is_broker and "listeners" not in settings)):
         own = [e for e in _parsed(settings) if e.name in _controller_names(settings)]
-        if not own and not is_broker:  # `roles.membership` gives a broker's controller the host of its clients
+        if not own and not is_broker:  # `roles.membership` gives a combined node's controller the client host
             controller_port = _voter_port(settings)
         elif len(own) == 1 and own[0].name == _controller_names(settings)[0] and own[0].host in ("0.0.0.0", "::"):
             controller_port = own[0].port
     if controller_port is not None:
         settings["listeners"] = _with_controller(settings, host, controller_port)
     for key in ("listeners", "ottla.http.listeners"):
-        if host and key in settings:  # an empty host would mean every address
+        if host and key in settings:  # an empty host would mean all interfaces
             settings[key] = settings[key].replace("://:", f"://[{host}]:" if ":" in host else f"://{host}:")
     return _secured(settings) if secure else settings
 
 
 def _secured(settings: Mapping[str, str]) -> dict[str, str]:
-    """Raises: OSError, InvalidSetting."""
     from ottla.broker.security.secured import secure
 
     try:
@@ -83,7 +101,7 @@ def _secured(settings: Mapping[str, str]) -> dict[str, str]:
 
 
 def _voter_port(settings: Mapping[str, str]) -> int | None:
-    """This node's port in `controller.quorum.voters`; None if it is not there."""
+    """Return this node's port in `controller.quorum.voters`, or None if the node is not listed."""
     node_id = settings.get("node.id", settings.get("broker.id", "1")).strip()
     for voter in settings.get("controller.quorum.voters", "").split(","):
         port = voter.rpartition(":")[2].strip()
@@ -97,7 +115,7 @@ def _controller_names(settings: Mapping[str, str]) -> list[str]:
 
 
 def _with_controller(settings: Mapping[str, str], host: str | None, port: int) -> str:
-    """The configured listeners with that of the controller at this port. Raises: InvalidSetting."""
+    """Return the configured listeners, with the controller listener on this port."""
     names = _controller_names(settings)
     others = [e for e in _parsed(settings) if e.name not in names]
     return ",".join(map(str, (*others, Endpoint(name=names[0], host=host or HOST_DEFAULT, port=port))))
@@ -111,13 +129,10 @@ def _parsed(settings: Mapping[str, str]) -> list[Endpoint]:
 
 
 def _listeners(settings: Mapping[str, str], host: str | None, port: int | None) -> str:
-    """The configured listeners, the first one for clients at another address: it keeps its name and so its protocol.
-
-    Raises: InvalidSetting.
-    """
+    """Return the configured listeners, with the first client listener moved. It keeps its name, and so its protocol."""
     listeners = _parsed(settings)
-    of_controllers = _controller_names(settings)
-    at = next((i for i, listener in enumerate(listeners) if listener.name not in of_controllers), len(listeners))
+    controller_names = _controller_names(settings)
+    at = next((i for i, listener in enumerate(listeners) if listener.name not in controller_names), len(listeners))
     before = listeners[at] if at < len(listeners) else Endpoint(name="PLAINTEXT", host=HOST_DEFAULT, port=PORT_DEFAULT)
     listeners[at : at + 1] = [
         Endpoint(name=before.name, host=host or before.host, port=before.port if port is None else port)
@@ -126,31 +141,24 @@ def _listeners(settings: Mapping[str, str], host: str | None, port: int | None) 
 
 
 def parse(arguments: Sequence[str]) -> dict[str, str]:
-    """Return the settings that plain options give. Raises: Unclear."""
-    parser = _Parser(add_help=False, allow_abbrev=False)
-    parser.add_argument("--host")
-    parser.add_argument("--port", "-p", type=int)
-    parser.add_argument("--data-dir", "-d")
-    parser.add_argument("--config", type=Path)
-    parser.add_argument("--set", action="append", default=[])
-    parser.add_argument("--secure", action="store_true")
-    parser.add_argument("--node-id", type=int)
-    parser.add_argument("--roles")
-    parser.add_argument("--controller-port", type=int)
-    parser.add_argument("--quorum-voters")
-    found = parser.parse_args(arguments)
+    """Return the settings for a command line, without importing Typer.
+
+    Raises:
+        UsageError: The command line is invalid, or requests help.
+    """
+    names = {spelling: name for name, option in OPTIONS.items() for spelling in option.spellings}
+    words = [word[:2] + word[3:] if word[:3] in ("-p=", "-d=") else word for word in arguments]
+    options, positional = split_arguments(words, {s: OPTIONS[name].type is not bool for s, name in names.items()})
+    if positional:
+        raise UsageError(f"unexpected argument {positional[0]!r}")
+    values: dict[str, Any] = {}
+    for spelling, text in options:
+        name, kind = names[spelling], OPTIONS[names[spelling]].type
+        try:
+            values[name] = [*values.get(name, ()), text] if kind == list[str] else kind is bool or kind(text)
+        except ValueError:
+            raise UsageError(f"{spelling} requires an integer, not {text!r}") from None
     try:
-        return settings_of(
-            host=found.host,
-            port=found.port,
-            data_dir=found.data_dir,
-            config=found.config,
-            assignments=found.set,
-            secure=found.secure,
-            node_id=found.node_id,
-            roles=found.roles,
-            controller_port=found.controller_port,
-            quorum_voters=found.quorum_voters,
-        )
+        return settings_of(**values)
     except (OSError, InvalidSetting) as error:
-        raise Unclear(str(error)) from error
+        raise UsageError(str(error)) from error

@@ -33,9 +33,10 @@ def _serve_if_plain() -> None:
     import contextlib
     import gc
 
-    from ottla.broker.command_line import Unclear, parse
+    from ottla._common.arguments import UsageError
+    from ottla.broker.command_line import parse
 
-    with contextlib.suppress(Unclear):  # `ottla.cli.serve` will say what is unclear
+    with contextlib.suppress(UsageError):  # Typer then reports the error
         settings = parse(sys.argv[2:])
         # What modules make stays: the collector would look through it eighty times, for a twentieth of the start.
         gc.disable()

@@ -12,8 +12,9 @@ from typing import Any, Final, NoReturn
 import typer
 from typer.core import TyperGroup
 
+from ottla._common.arguments import UsageError
 from ottla._common.extras import MissingExtra
-from ottla.cli.plain import Unclear, parse
+from ottla.cli.plain import parse
 
 COMMANDS: Final = {
     "serve": "Start a broker in the foreground.",
@@ -128,7 +129,7 @@ def _call(words: list[str]) -> None:
     name = _plural(words[0]) if words else ""
     command = None
     if name in COMMANDS and COMPLETION_VARIABLE not in os.environ:
-        with suppress(Unclear):
+        with suppress(UsageError):
             command = parse(import_module(f"ottla.cli.{name}").app, words[1:])
     if command is None:
         sys.exit(app(prog_name="ottla"))

@@ -1,72 +1,46 @@
-"""`ottla serve`, where its options have to be explained; plain ones are taken by `ottla.cli.entry`."""
+"""The Typer command for `ottla serve`, which provides help and usage errors. `ottla.cli.entry` has the fast path."""
 
 from __future__ import annotations
 
-from pathlib import Path
-from typing import Annotated
+from inspect import Parameter, Signature
+from typing import Annotated, Any
 
 import typer
+
+from ottla.broker.command_line import OPTIONS, Option, settings_of
+from ottla.broker.config.sources import InvalidSetting
 
 app = typer.Typer(add_completion=False)
 
 
 @app.command()
-def serve(
-    host: Annotated[
-        str | None, typer.Option("--host", help="Address to listen on. Default: 127.0.0.1; 0.0.0.0 is every address.")
-    ] = None,
-    port: Annotated[int | None, typer.Option("--port", "-p", help="0 picks a free one. Default: 9092.")] = None,
-    data_dir: Annotated[
-        str | None, typer.Option("--data-dir", "-d", help="Where records are kept (log.dirs). Default: ./ottla-data.")
-    ] = None,
-    config: Annotated[
-        Path | None, typer.Option("--config", help="A Kafka server.properties.", exists=True, dir_okay=False)
-    ] = None,
-    assignments: Annotated[
-        list[str] | None, typer.Option("--set", metavar="KEY=VALUE", help="Any one key of Kafka's. Repeatable.")
-    ] = None,
-    node_id: Annotated[int | None, typer.Option("--node-id", help="This node's number in its cluster.")] = None,
-    roles: Annotated[
-        str | None, typer.Option("--roles", help="broker, controller or broker,controller (process.roles).")
-    ] = None,
-    controller_port: Annotated[
-        int | None, typer.Option("--controller-port", help="Where the other nodes reach this controller.")
-    ] = None,
-    quorum_voters: Annotated[
-        str | None,
-        typer.Option("--quorum-voters", metavar="ID@HOST:PORT,...", help="All controllers of the cluster."),
-    ] = None,
-    secure: Annotated[
-        bool, typer.Option("--secure", help="With TLS, an administrator and ACLs; prints what clients need.")
-    ] = False,
-) -> None:
-    """Start a broker in the foreground. A fresh directory is formatted; SIGTERM and Ctrl-C stop cleanly.
+def serve(**options: Any) -> None:
+    """Start a broker in the foreground. An empty directory is formatted; SIGTERM and Ctrl-C shut down cleanly.
 
-    Later ones win: --config, variables (OTTLA_LOG_RETENTION_MS sets log.retention.ms), --set, the other options.
-    Without advertised.listeners clients are told the address that they connected to.
+    In increasing precedence: --config, environment variables (OTTLA_LOG_RETENTION_MS sets log.retention.ms), --set,
+    the other options. Without advertised.listeners, the broker advertises the address that a client connected to.
 
     Example: ottla serve --port 9092 --data-dir ./data --set num.partitions=6
 
     One of three nodes: ottla serve --node-id 1 --host h1 --port 9092 --controller-port 9093
     --quorum-voters 1@h1:9093,2@h2:9093,3@h3:9093 --data-dir ./data
     """
-    from ottla.broker.command_line import settings_of
-    from ottla.broker.config.sources import InvalidSetting
     from ottla.broker.foreground import run
 
     try:
-        settings = settings_of(
-            host=host,
-            port=port,
-            data_dir=data_dir,
-            config=config,
-            assignments=assignments or [],
-            node_id=node_id,
-            roles=roles,
-            controller_port=controller_port,
-            quorum_voters=quorum_voters,
-            secure=secure,
-        )
+        settings = settings_of(**options)
     except InvalidSetting as error:
         raise typer.BadParameter(str(error)) from error
     raise typer.Exit(run(settings))
+
+
+def _parameter(name: str, option: Option) -> Parameter:
+    info = typer.Option(*option.spellings, help=option.help, metavar=option.metavar, exists=True, dir_okay=False)
+    kind, default = (bool, False) if option.type is bool else (option.type | None, None)
+    return Parameter(name, Parameter.KEYWORD_ONLY, default=default, annotation=Annotated[kind, info])
+
+
+# Typer reads a command's options from its signature and annotations.
+_PARAMETERS = [_parameter(name, option) for name, option in OPTIONS.items()]
+serve.__signature__ = Signature(_PARAMETERS)  # type: ignore[attr-defined]
+serve.__annotations__ = {parameter.name: parameter.annotation for parameter in _PARAMETERS}

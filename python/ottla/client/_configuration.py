@@ -1,8 +1,7 @@
-"""Kafka's configuration names, as Java's clients and librdkafka have them, beside the keywords of this client."""
+"""Maps the Java client's and librdkafka's property names to this client's keywords, and checks the keywords."""
 
 from __future__ import annotations
 
-import difflib
 import functools
 import inspect
 from collections.abc import Callable, Mapping
@@ -22,7 +21,9 @@ from typing import (
     get_type_hints,
 )
 
-from ottla.client._security_settings import SECURITY
+from ottla._config.definition import BOOLEAN, CLASS, DOUBLE, INT, LIST, LONG, STRING, ConfigKey, by_name, parse_type
+from ottla._config.reader import did_you_mean, read
+from ottla.client._security_settings import SECURITY, key
 
 P = ParamSpec("P")
 S = TypeVar("S")
@@ -36,110 +37,111 @@ _RESETS: Final = {
     "end": "latest",
     "error": "none",
 }
-"""librdkafka's other names."""
+"""librdkafka's names for values of `auto.offset.reset`."""
 
 
-def _flag(value: object) -> bool:
-    text = str(value).lower()
-    if text not in ("true", "false"):
-        raise ValueError("true or false")
-    return text == "true"
+def _as_is(value: object) -> object:
+    return value
 
 
 def _acks(value: object) -> object:
-    return "all" if str(value) in ("all", "-1") else int(str(value))
+    return "all" if str(value) in ("all", "-1") else parse_type(INT, value)
 
 
-def _whole(value: object) -> int:
-    return int(str(value))
+def _assignors(names: tuple[str, ...]) -> list[str]:
+    """Accept librdkafka's names and the Java client's class names."""
+    short = (name.rpartition(".")[2].removesuffix("Assignor").lower() for name in names or ("",))
+    return [name.replace("cooperativesticky", "cooperative-sticky") for name in short]
 
 
-def _assignors(value: object) -> list[str]:
-    """By librdkafka's names, or by those of Java's classes."""
-    names = (name.strip().rpartition(".")[2].removesuffix("Assignor").lower() for name in str(value).split(","))
-    return [name.replace("cooperativesticky", "cooperative-sticky") for name in names]
+Table = Mapping[str, ConfigKey]
+"""The settings of one kind of client, by property name and alias."""
 
-
-Table = Mapping[str, tuple[str, Callable[[object], object]]]
-"""Kafka's name → the keyword, and how a text becomes its value. Without a keyword the value becomes several of them."""
-
-_COMMON: Final[Table] = {
-    "bootstrap.servers": ("bootstrap_servers", lambda value: value),
-    "metadata.broker.list": ("bootstrap_servers", lambda value: value),
-    "client.id": ("client_id", str),
-    "request.timeout.ms": ("request_timeout_ms", _whole),
-    **SECURITY,
-}
-ADMIN: Final = _COMMON
-PRODUCER: Final[Table] = {
-    **_COMMON,
-    "key.serializer": ("key_serializer", lambda value: value),
-    "value.serializer": ("value_serializer", lambda value: value),
-    "message.timeout.ms": ("delivery_timeout_ms", lambda value: _whole(value) or INT32_MAX),  # 0: no limit
-    "message.max.bytes": ("max_request_size", _whole),
-    "message.send.max.retries": ("retries", _whole),
-    "queue.buffering.max.ms": ("linger_ms", lambda value: int(float(str(value)))),
-    "queue.buffering.max.kbytes": ("buffer_memory_bytes", lambda value: 1024 * _whole(value)),
-    "request.required.acks": ("acks", _acks),
-    "compression.codec": ("compression_type", str),
-    "retries": ("retries", _whole),
-    "retry.backoff.ms": ("retry_backoff_ms", _whole),
-    "max.block.ms": ("max_block_ms", _whole),
-    "metadata.max.age.ms": ("metadata_max_age_ms", _whole),
-    "acks": ("acks", _acks),
-    "enable.idempotence": ("enable_idempotence", _flag),
-    "compression.type": ("compression_type", str),
-    "compression.level": ("compression_level", _whole),
-    "linger.ms": ("linger_ms", lambda value: int(float(str(value)))),
-    "batch.size": ("batch_size", _whole),
-    "buffer.memory": ("buffer_memory_bytes", _whole),
-    "max.request.size": ("max_request_size", _whole),
-    "delivery.timeout.ms": ("delivery_timeout_ms", _whole),
-    "transactional.id": ("transactional_id", str),
-    "transaction.timeout.ms": ("transaction_timeout_ms", _whole),
-}
-_READING: Final[Table] = {
-    **_COMMON,
-    "group.id": ("group_id", str),
-    "key.deserializer": ("key_deserializer", lambda value: value),
-    "value.deserializer": ("value_deserializer", lambda value: value),
-    "max.poll.records": ("max_poll_records", _whole),
-}
-CONSUMER: Final[Table] = {
-    **_READING,
-    "metadata.max.age.ms": ("metadata_max_age_ms", _whole),
-    "group.instance.id": ("group_instance_id", str),
-    "group.protocol": ("group_protocol", lambda value: str(value).lower()),
-    "auto.offset.reset": (
-        "auto_offset_reset",
-        lambda value: _RESETS.get(str(value), str(value)),
-    ),
-    "enable.auto.commit": ("enable_auto_commit", _flag),
-    "auto.commit.interval.ms": ("auto_commit_interval_ms", _whole),
-    "partition.assignment.strategy": ("assignors", _assignors),
-    "group.remote.assignor": ("group_remote_assignor", str),
-    "session.timeout.ms": ("session_timeout_ms", _whole),
-    "heartbeat.interval.ms": ("heartbeat_interval_ms", _whole),
-    "max.poll.interval.ms": ("max_poll_interval_ms", _whole),
-    "fetch.max.wait.ms": ("fetch_max_wait_ms", _whole),
-    "fetch.wait.max.ms": ("fetch_max_wait_ms", _whole),
-    "fetch.min.bytes": ("fetch_min_bytes", _whole),
-    "fetch.max.bytes": ("fetch_max_bytes", _whole),
-    "max.partition.fetch.bytes": ("max_partition_fetch_bytes", _whole),
-    "isolation.level": ("isolation_level", str),
-    "allow.auto.create.topics": ("allow_auto_create_topics", _flag),
-    "client.rack": ("client_rack", str),
-}
-SHARE_CONSUMER: Final[Table] = {
-    **_READING,
-    "share.acknowledgement.mode": ("share_acknowledgement_mode", str),
-    "fetch.max.wait.ms": ("fetch_max_wait_ms", _whole),
-    "fetch.min.bytes": ("fetch_min_bytes", _whole),
-    "fetch.max.bytes": ("fetch_max_bytes", _whole),
-    "client.rack": ("client_rack", str),
-}
+ADMIN: Final[Table] = {**SECURITY} | by_name(
+    [
+        key("bootstrap.servers", LIST, "Brokers to contact first.", "metadata.broker.list", parser=_as_is),
+        key("client.id", STRING, "The client's name in requests, for logs and quotas."),
+        key("request.timeout.ms", LONG, "Maximum time to wait for a response."),
+    ]
+)
+_METADATA_AGE: Final = key("metadata.max.age.ms", LONG, "Interval at which metadata is refreshed.")
+PRODUCER: Final[Table] = {**ADMIN} | by_name(
+    [
+        _METADATA_AGE,
+        key("key.serializer", CLASS, "A function that converts keys to bytes.", parser=_as_is),
+        key("value.serializer", CLASS, "A function that converts values to bytes.", parser=_as_is),
+        key("retries", LONG, "Maximum number of retries of a batch.", "message.send.max.retries"),
+        key("retry.backoff.ms", LONG, "Delay before a retry."),
+        key("max.block.ms", LONG, "Maximum time that sending waits for metadata or buffer space."),
+        key("acks", STRING, "Acknowledgements to wait for: all, 1 or 0.", "request.required.acks", parser=_acks),
+        key("enable.idempotence", BOOLEAN, "Whether brokers discard duplicates caused by retries."),
+        key("compression.type", STRING, "The compression codec of batches.", "compression.codec"),
+        key("compression.level", LONG, "The compression level of the codec."),
+        key(
+            "linger.ms",
+            DOUBLE,
+            "Maximum time a batch waits for records.",
+            "queue.buffering.max.ms",
+            parser=lambda value: int(parse_type(DOUBLE, value)),
+        ),
+        key("batch.size", LONG, "Size in bytes at which a batch is sent without waiting."),
+        key("buffer.memory", LONG, "Maximum bytes of buffered records.", field="buffer_memory_bytes"),
+        key(
+            "queue.buffering.max.kbytes",
+            LONG,
+            "buffer.memory in KiB.",
+            field="buffer_memory_bytes",
+            convert=lambda kib: 1024 * kib,
+        ),
+        key("max.request.size", LONG, "Maximum size of a request in bytes.", "message.max.bytes"),
+        key("delivery.timeout.ms", LONG, "Maximum time to deliver a record, including retries."),
+        key(
+            "message.timeout.ms",
+            LONG,
+            "delivery.timeout.ms, with 0 for no limit.",
+            field="delivery_timeout_ms",
+            convert=lambda ms: ms or INT32_MAX,
+        ),
+        key("transactional.id", STRING, "Enables transactions, and fences older producers with this id."),
+        key("transaction.timeout.ms", LONG, "Time after which the coordinator aborts an open transaction."),
+    ]
+)
+_READING: Final[Table] = {**ADMIN} | by_name(
+    [
+        key("group.id", STRING, "The group to join."),
+        key("key.deserializer", CLASS, "A function that converts bytes to keys.", parser=_as_is),
+        key("value.deserializer", CLASS, "A function that converts bytes to values.", parser=_as_is),
+        key("max.poll.records", LONG, "Maximum number of records per poll."),
+        key("fetch.min.bytes", LONG, "Bytes that a broker waits for before it responds to a fetch."),
+        key("fetch.max.bytes", LONG, "Maximum bytes per fetch response."),
+        key("client.rack", STRING, "The rack that the client runs in."),
+    ]
+)
+_FETCH_WAIT: Final = key("fetch.max.wait.ms", LONG, "Maximum time that a broker waits for fetch.min.bytes.")
+CONSUMER: Final[Table] = {**_READING} | by_name(
+    [
+        _METADATA_AGE,
+        _FETCH_WAIT._replace(aliases=("fetch.wait.max.ms",)),
+        key("group.instance.id", STRING, "Enables static membership (KIP-345)."),
+        key("group.protocol", STRING, "The group protocol: classic or consumer (KIP-848).", convert=str.lower),
+        key("auto.offset.reset", STRING, "Where to start without an offset.", convert=lambda v: _RESETS.get(v, v)),
+        key("enable.auto.commit", BOOLEAN, "Whether offsets are committed automatically."),
+        key("auto.commit.interval.ms", LONG, "Interval between automatic commits."),
+        key("partition.assignment.strategy", LIST, "Classic assignors.", field="assignors", convert=_assignors),
+        key("group.remote.assignor", STRING, "The broker-side assignor, for the consumer protocol."),
+        key("session.timeout.ms", LONG, "Time without heartbeats after which the member is removed."),
+        key("heartbeat.interval.ms", LONG, "Interval between heartbeats."),
+        key("max.poll.interval.ms", LONG, "Time without a poll after which the member leaves the group."),
+        key("max.partition.fetch.bytes", LONG, "Maximum bytes per partition in a fetch response."),
+        key("isolation.level", STRING, "read_committed hides open and aborted transactions."),
+        key("allow.auto.create.topics", BOOLEAN, "Whether subscribing may create a missing topic."),
+    ]
+)
+SHARE_CONSUMER: Final[Table] = {**_READING} | by_name(
+    [_FETCH_WAIT, key("share.acknowledgement.mode", STRING, "How records are acknowledged: implicit or explicit.")]
+)
 WITHOUT_EFFECT: Final = frozenset({"key.serializer", "value.serializer", "key.deserializer", "value.deserializer"})
-"""These count only as callables: the names of Java's classes mean bytes here."""
+"""These settings are ignored unless they are callables. With a Java class name, keys and values stay bytes."""
 TUNING: Final = frozenset(
     {
         *("check.crcs", "client.dns.lookup", "connections.max.idle.ms", "enable.metrics.push"),
@@ -149,40 +151,34 @@ TUNING: Final = frozenset(
         *("reconnect.backoff.max.ms", "reconnect.backoff.ms", "retry.backoff.max.ms", "retry.backoff.ms"),
     }
 )
-"""A client whose table lacks one of these ignores it. None of them changes what is written or read."""
+"""Settings that a client ignores if its table lacks them. None of them changes what is written or read."""
 
 
 def _shown(name: str, value: object) -> str:
-    """Errors end up in logs."""
+    """Return a value for an error message, with secrets hidden because errors are logged."""
     return "..." if any(word in name for word in ("password", "secret", "token", "jaas", "key_pem")) else repr(value)
 
 
 def translate(config: Mapping[str, object], table: Table) -> dict[str, object]:
-    """Keywords for settings by Kafka's names; texts will do. Raises ValueError that names the near miss."""
+    """Convert settings under Kafka's names to keywords. A value of None is the same as omitting the setting.
+
+    Raises:
+        ValueError: A name is unknown or a value is invalid.
+    """
+    given = {
+        name: value
+        for name, value in config.items()
+        if (value is not None if name in table else name not in TUNING)
+        and (callable(value) or name not in WITHOUT_EFFECT)
+    }
     keywords: dict[str, object] = {}
-    for name, value in config.items():
-        if (name in WITHOUT_EFFECT and not callable(value)) or (name in TUNING and name not in table):
-            continue
-        if name not in table:
-            raise ValueError(f"this client has no setting {name!r}{_near(name, table)}")
-        if value is None:  # as from `os.environ.get`: it must not become the text "None"
-            continue
-        keyword, convert = table[name]
-        try:
-            converted = convert(value)
-            keywords |= {keyword: converted} if keyword else cast("dict[str, object]", converted)
-        except ValueError as error:
-            raise ValueError(f"{name}={_shown(name, value)}: {error}") from error
+    for name, value in read(table, given, owner="this client").items():
+        keywords |= value if "." in name else {name: value}  # a key without a field sets several keywords
     return keywords
 
 
-def _near(name: str, names: Mapping[str, object]) -> str:
-    found = difflib.get_close_matches(name, names, n=1)
-    return f": did you mean {found[0]!r}?" if found else ""
-
-
 def _fits(value: object, hint: Any) -> bool:
-    """Whether a value is of a type, as far as it can be told without looking into collections."""
+    """Return whether a value matches a type hint. The elements of collections are not checked."""
     kind, parts = get_origin(hint), get_args(hint)
     if kind in (Union, UnionType):
         return any(_fits(value, part) for part in parts)
@@ -193,7 +189,7 @@ def _fits(value: object, hint: Any) -> bool:
 
 @functools.cache
 def _hints(init: Callable[..., None]) -> dict[str, Any]:
-    """The types of the keywords, with those of a `**settings: Unpack[...]`."""
+    """Return the types of the keywords, including those of a `**settings: Unpack[...]`."""
     hints = get_type_hints(init)
     for hint in list(hints.values()):
         if get_origin(hint) is Unpack:
@@ -202,26 +198,26 @@ def _hints(init: Callable[..., None]) -> dict[str, Any]:
 
 
 def _check(init: Callable[..., None], values: Mapping[str, object]) -> None:
-    """Raises ValueError where a choice does not exist, TypeError where a value is of another type."""
+    """Raise `TypeError` for a value of the wrong type, and `ValueError` for an invalid choice or number."""
     hints = _hints(init)
     for name, value in values.items():
         if name in hints and not _fits(value, hints[name]):
             if choices := [part for part in (hints[name], *get_args(hints[name])) if get_origin(part) is Literal]:
                 raise ValueError(
-                    f"{name}={_shown(name, value)}: it is one of {', '.join(map(repr, get_args(choices[0])))}"
+                    f"{name}={_shown(name, value)}: must be one of {', '.join(map(repr, get_args(choices[0])))}"
                 )
             expected = hints[name].__name__ if isinstance(hints[name], type) else hints[name]
-            raise TypeError(f"{name}={_shown(name, value)}: it is of type {expected}")
+            raise TypeError(f"{name}={_shown(name, value)}: must be of type {expected}")
         if isinstance(value, int) and value < 0 and name.endswith(("_ms", "_bytes", "_size", "_records")):
-            raise ValueError(f"{name}={value}: it cannot be negative")
+            raise ValueError(f"{name}={value}: must not be negative")
         if isinstance(value, int) and value > INT32_MAX and name.endswith(_INT32_ENDINGS):
-            raise ValueError(f"{name}={value}: it is at most {INT32_MAX}, as in Kafka")
+            raise ValueError(f"{name}={value}: must be at most {INT32_MAX}, as in Kafka")
 
 
 def accepts_config(table: Table) -> Callable[[Callable[Concatenate[S, P], None]], Callable[Concatenate[S, P], None]]:
-    """For `__init__`: a mapping in place of the servers holds settings by Kafka's names, keywords go beside it.
+    """Decorate `__init__` to accept a mapping of Kafka's properties in place of the servers, in addition to keywords.
 
-    In both, None means that a setting is not set, so `ssl_ca_location=os.environ.get("CA")` works.
+    In both, None is the same as omitting a setting, so `ssl_ca_location=os.environ.get("CA")` works.
     """
 
     def decorate(init: Callable[Concatenate[S, P], None]) -> Callable[Concatenate[S, P], None]:
@@ -233,14 +229,14 @@ def accepts_config(table: Table) -> Callable[[Callable[Concatenate[S, P], None]]
             if unknown := keywords.keys() - parameters.keys():
                 names = _hints(init)
                 for name in unknown - names.keys():
-                    raise TypeError(f"{type(self).__name__} has no argument {name!r}{_near(name, names)}")
+                    raise TypeError(f"{type(self).__name__} has no argument {name!r}{did_you_mean(name, names)}")
             for name in [name for name, value in keywords.items() if value is None and name != "bootstrap_servers"]:
                 if name not in parameters or not _fits(None, _hints(init)[name]):
-                    del keywords[name]  # not set, as in a mapping
+                    del keywords[name]  # omitted, as in a mapping
             if args and isinstance(args[0], Mapping):
                 settings = translate(args[0], table)
                 if both := settings.keys() & keywords.keys():
-                    raise TypeError(f"{', '.join(sorted(both))}: given twice")
+                    raise TypeError(f"{', '.join(sorted(both))}: given twice, in the mapping and as a keyword")
                 if "bootstrap_servers" not in settings:
                     raise ValueError("the configuration has no bootstrap.servers")
                 _check(init, settings | keywords)

@@ -1,4 +1,4 @@
-"""What a client may be told about TLS and SASL: as keywords, and by the names of Java's clients and of librdkafka."""
+"""The TLS and SASL settings of a client: as keywords, and under the Java client's and librdkafka's names."""
 
 from __future__ import annotations
 
@@ -7,10 +7,12 @@ from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict
 
+from ottla._config.definition import BOOLEAN, PASSWORD, STRING, ConfigKey, ConfigType, by_name, one_of
+
 if TYPE_CHECKING:
     from ssl import SSLContext
 else:
-    SSLContext = object  # importing it costs more than a command without TLS
+    SSLContext = object  # importing `ssl` takes longer than a whole command without TLS
 
 Protocol = Literal["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"]
 Mechanism = Literal["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "GSSAPI"]
@@ -18,40 +20,40 @@ GetToken = Callable[[], str | Awaitable[str]]
 
 
 class SecuritySettings(TypedDict, total=False):
-    """Keywords of every client. None means that a setting is not set."""
+    """The security keywords that every client accepts. None is the same as omitting the keyword."""
 
     security_protocol: Protocol | None
     ssl_context: SSLContext | None
-    """Instead of all other settings that begin with ssl_."""
+    """A ready TLS context, used instead of all other `ssl_` settings."""
     ssl_ca_location: str | Path | None
-    """A file or directory of certificates (PEM) that may vouch for the brokers; without it the system's."""
+    """A file or directory of CA certificates (PEM) that verify the brokers. By default, the system's."""
     ssl_ca_pem: str | None
     ssl_certificate_location: str | Path | None
-    """The client's own certificate, with those that vouch for it (PEM), for mutual TLS."""
+    """The client's certificate chain (PEM), for mutual TLS."""
     ssl_certificate_pem: str | None
     ssl_key_location: str | Path | None
-    """Its private key, if that is not in the same file."""
+    """The client's private key, if it is not in the certificate file."""
     ssl_key_pem: str | None
     ssl_key_password: str | None
     ssl_keystore_password: str | None
-    """If `ssl_certificate_location` is a key store in PKCS#12 or JKS."""
+    """The password of `ssl_certificate_location`, if that is a PKCS#12 or JKS key store."""
     ssl_truststore_password: str | None
-    """If `ssl_ca_location` is a trust store in PKCS#12 or JKS."""
+    """The password of `ssl_ca_location`, if that is a PKCS#12 or JKS trust store."""
     ssl_check_hostname: bool | None
-    """Whether the broker's certificate must be for the name that the client connects to."""
+    """Whether the broker's certificate must match the host name that the client connects to."""
     ssl_verify: bool | None
-    """False: anybody may say to be the broker. For experiments."""
+    """False disables certificate verification, so any server can impersonate the broker. For tests only."""
     sasl_mechanism: Mechanism | None
     sasl_username: str | None
     sasl_password: str | None
     sasl_is_delegation_token: bool | None
-    """The name and the password are a delegation token's id and HMAC."""
+    """Whether the username and password are a delegation token's id and HMAC (KIP-48)."""
     sasl_token: str | GetToken | None
-    """For OAUTHBEARER: a token, or a function that returns a valid one, or awaits it."""
+    """For OAUTHBEARER: a token, or a sync or async function that returns a valid token."""
     sasl_extensions: Mapping[str, str] | None
-    """Sent with the token (KIP-342)."""
+    """SASL extensions that are sent with the token (KIP-342)."""
     sasl_token_endpoint_url: str | None
-    """Where tokens come from (OAuth 2, client credentials), instead of `sasl_token`."""
+    """The OAuth 2 token endpoint (client credentials grant), used instead of `sasl_token`."""
     sasl_client_id: str | None
     sasl_client_secret: str | None
     sasl_scope: str | None
@@ -59,33 +61,36 @@ class SecuritySettings(TypedDict, total=False):
     """For GSSAPI: the first part of the brokers' principals; `kafka` by default."""
     sasl_kerberos_principal: str | None
     sasl_kerberos_keytab: str | Path | None
-    """The client gets and renews its tickets with this keytab. Without one it uses the tickets of `kinit`."""
+    """The keytab with which the client obtains and renews tickets. Without one, it uses the tickets from `kinit`."""
     sasl_kerberos_ticket_cache: str | None
-    """Where those tickets are, if not in the default cache."""
+    """The cache that holds the tickets from `kinit`, if it is not the default cache."""
 
 
-def _flag(value: object) -> bool:
-    text = str(value).lower()
-    if text not in ("true", "false"):
-        raise ValueError("true or false")
-    return text == "true"
+def key(
+    name: str, kind: ConfigType, documentation: str, *aliases: str, field: str | None = None, **options: Any
+) -> ConfigKey:
+    """Define a client setting. Its default is the default of the constructor's keyword `field`.
+
+    Args:
+        field: By default, the name with underscores. If empty, the parsed value is a mapping of several keywords.
+        options: Other attributes of the `ConfigKey`.
+    """
+    if kind in (STRING, PASSWORD):
+        options.setdefault("parser", str)  # whitespace is significant in ids and passwords
+    keyword = name.replace(".", "_") if field is None else field
+    return ConfigKey(name, kind, documentation=documentation, aliases=aliases, field=keyword, strict=False, **options)
 
 
-def _store_type(value: object) -> dict[str, object]:
-    """The file itself tells its format."""
-    if str(value).upper() not in ("PEM", "PKCS12", "JKS"):
-        raise ValueError("PEM, PKCS12 or JKS")
-    return {}
-
-
-def _checks_hostname(value: object) -> bool:
-    if str(value).lower() not in ("https", "none", ""):
-        raise ValueError("https, or none")
-    return str(value).lower() == "https"
+def _store_type(name: str) -> ConfigKey:
+    text, valid = (
+        "The format of the store. It is detected from the file.",
+        one_of("PEM", "PKCS12", "JKS", any_case=True),
+    )
+    return key(name, STRING, text, field="", valid=valid, convert=lambda _: {})
 
 
 def _pairs(value: object) -> object:
-    """`name=value,name=value`."""
+    """Parse `name=value,name=value`."""
     return value if isinstance(value, Mapping) else dict(part.split("=", 1) for part in str(value).split(",") if part)
 
 
@@ -104,10 +109,10 @@ _JAAS_NAMES: Final = {
 
 
 def _jaas(value: object) -> dict[str, object]:
-    """What Java's clients are told in one text: `...LoginModule required username="ann" password="...";`."""
+    """Return the keywords for a JAAS entry: `...LoginModule required username="ann" password="...";`."""
     module, _, options = str(value).strip().partition(" ")
     if not module.endswith("LoginModule") or not options.rstrip().endswith(";"):
-        raise ValueError('it has the form ...LoginModule required username="..." password="...";')
+        raise ValueError('Value must have the form ...LoginModule required username="..." password="...";')
     found = {name: re.sub(r"\\(.)", r"\1", a or b or c) for name, a, b, c in _JAAS_OPTION.findall(options)}
     settings: dict[str, object] = {_JAAS_NAMES[name]: text for name, text in found.items() if name in _JAAS_NAMES}
     if found.get("tokenauth") == "true":
@@ -115,40 +120,59 @@ def _jaas(value: object) -> dict[str, object]:
     return settings
 
 
-SECURITY: Final[Mapping[str, tuple[str, Callable[[object], Any]]]] = {
-    "security.protocol": ("security_protocol", lambda value: str(value).upper()),
-    "ssl.ca.location": ("ssl_ca_location", str),
-    "ssl.ca.pem": ("ssl_ca_pem", str),
-    "ssl.certificate.location": ("ssl_certificate_location", str),
-    "ssl.certificate.pem": ("ssl_certificate_pem", str),
-    "ssl.key.location": ("ssl_key_location", str),
-    "ssl.key.pem": ("ssl_key_pem", str),
-    "ssl.key.password": ("ssl_key_password", str),
-    "ssl.endpoint.identification.algorithm": ("ssl_check_hostname", _checks_hostname),
-    "enable.ssl.certificate.verification": ("ssl_verify", _flag),
-    "ssl.truststore.type": ("", _store_type),
-    "ssl.truststore.location": ("ssl_ca_location", str),
-    "ssl.truststore.password": ("ssl_truststore_password", str),
-    "ssl.truststore.certificates": ("ssl_ca_pem", str),
-    "ssl.keystore.type": ("", _store_type),
-    "ssl.keystore.location": ("ssl_certificate_location", str),
-    "ssl.keystore.password": ("ssl_keystore_password", str),
-    "ssl.keystore.certificate.chain": ("ssl_certificate_pem", str),
-    "ssl.keystore.key": ("ssl_key_pem", str),
-    "sasl.mechanism": ("sasl_mechanism", str),
-    "sasl.mechanisms": ("sasl_mechanism", str),
-    "sasl.username": ("sasl_username", str),
-    "sasl.password": ("sasl_password", str),
-    "sasl.kerberos.service.name": ("sasl_kerberos_service_name", str),
-    "sasl.kerberos.principal": ("sasl_kerberos_principal", str),
-    "sasl.kerberos.keytab": ("sasl_kerberos_keytab", str),
-    "sasl.jaas.config": ("", _jaas),
-    "sasl.oauthbearer.token.endpoint.url": ("sasl_token_endpoint_url", str),
-    "sasl.oauthbearer.client.id": ("sasl_client_id", str),
-    "sasl.oauthbearer.client.secret": ("sasl_client_secret", str),
-    "sasl.oauthbearer.client.credentials.client.id": ("sasl_client_id", str),
-    "sasl.oauthbearer.client.credentials.client.secret": ("sasl_client_secret", str),
-    "sasl.oauthbearer.scope": ("sasl_scope", str),
-    "sasl.oauthbearer.extensions": ("sasl_extensions", _pairs),
-}
-"""Kafka's name → the keyword, and how a text becomes its value. Without a keyword the value becomes several of them."""
+SECURITY: Final[Mapping[str, ConfigKey]] = by_name(
+    [
+        key("security.protocol", STRING, "PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL.", convert=str.upper),
+        key("ssl.ca.location", STRING, "CA certificates or a trust store.", "ssl.truststore.location"),
+        key("ssl.ca.pem", STRING, "CA certificates, in PEM.", "ssl.truststore.certificates"),
+        key("ssl.certificate.location", STRING, "A certificate chain or a key store.", "ssl.keystore.location"),
+        key("ssl.certificate.pem", STRING, "The certificate chain, in PEM.", "ssl.keystore.certificate.chain"),
+        key("ssl.key.location", STRING, "The file with the private key."),
+        key("ssl.key.pem", PASSWORD, "The private key, in PEM.", "ssl.keystore.key"),
+        key("ssl.key.password", PASSWORD, "The password of the private key."),
+        key(
+            "ssl.endpoint.identification.algorithm",
+            STRING,
+            "https verifies the broker's host name; none or an empty value does not.",
+            field="ssl_check_hostname",
+            valid=one_of("https", "none", "", any_case=True),
+            convert=lambda text: text.lower() == "https",
+        ),
+        key("enable.ssl.certificate.verification", BOOLEAN, "Whether to verify the broker.", field="ssl_verify"),
+        _store_type("ssl.truststore.type"),
+        key("ssl.truststore.password", PASSWORD, "The password of the trust store."),
+        _store_type("ssl.keystore.type"),
+        key("ssl.keystore.password", PASSWORD, "The password of the key store."),
+        key("sasl.mechanism", STRING, "The SASL mechanism.", "sasl.mechanisms"),
+        key("sasl.username", STRING, "The username for PLAIN and SCRAM."),
+        key("sasl.password", PASSWORD, "The password for PLAIN and SCRAM."),
+        key("sasl.kerberos.service.name", STRING, "The first part of the brokers' Kerberos principals."),
+        key("sasl.kerberos.principal", STRING, "The client's Kerberos principal."),
+        key("sasl.kerberos.keytab", STRING, "The keytab for obtaining and renewing tickets."),
+        key("sasl.jaas.config", PASSWORD, "Credentials as a JAAS entry.", field="", parser=_jaas),
+        key(
+            "sasl.oauthbearer.token.endpoint.url",
+            STRING,
+            "The OAuth 2 token endpoint.",
+            field="sasl_token_endpoint_url",
+        ),
+        key(
+            "sasl.oauthbearer.client.id",
+            STRING,
+            "The OAuth client id.",
+            "sasl.oauthbearer.client.credentials.client.id",
+            field="sasl_client_id",
+        ),
+        key(
+            "sasl.oauthbearer.client.secret",
+            PASSWORD,
+            "The OAuth client secret.",
+            "sasl.oauthbearer.client.credentials.client.secret",
+            field="sasl_client_secret",
+        ),
+        key("sasl.oauthbearer.scope", STRING, "The scope to request with a token.", field="sasl_scope"),
+        key(
+            "sasl.oauthbearer.extensions", STRING, "name=value pairs (KIP-342).", field="sasl_extensions", parser=_pairs
+        ),
+    ]
+)

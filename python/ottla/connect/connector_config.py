@@ -2,34 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final, Literal
 
-from ottla.connect.settings import REQUIRED, ConfigError, ConfigKey, ConfigType, Importance, Width, parse_value
+from ottla._config.definition import (
+    ANYTHING,
+    BOOLEAN,
+    CLASS,
+    INT,
+    LIST,
+    LONG,
+    SHORT,
+    STRING,
+    ConfigError,
+    ConfigKey,
+    ConfigType,
+    Importance,
+    Valid,
+    Width,
+    at_least,
+    by_name,
+    one_of,
+)
+from ottla._config.reader import read
 from ottla.connect.transform.regex import check_regex
 
 ConnectorKind = Literal["source", "sink"]
-Check = Callable[[Any], str | None]
-
-_STRING, _LIST, _INT, _LONG = ConfigType.STRING, ConfigType.LIST, ConfigType.INT, ConfigType.LONG
-_CLASS, _BOOLEAN, _SHORT = ConfigType.CLASS, ConfigType.BOOLEAN, ConfigType.SHORT
-
-
-def one_of(*choices: str, any_case: bool = False) -> Check:
-    def check(value: Any) -> str | None:
-        fits = value is None or (value.lower() if any_case else value) in choices
-        return None if fits else f"String must be one of: {', '.join(choices)}"
-
-    return check
-
-
-def at_least(bound: int) -> Check:
-    return lambda value: None if value is None or value >= bound else f"Value must be at least {bound}"
-
-
-def unique(value: Any) -> str | None:
-    """For aliases of transforms, predicates and groups of topics."""
-    return None if len(set(value)) == len(value) else "Duplicate alias provided"
+_REQUIRED: Final = object()
+_UNIQUE: Final = Valid(lambda aliases: None if len(set(aliases)) == len(aliases) else "Duplicate alias provided")
 
 
 def _name(value: Any) -> str | None:
@@ -54,66 +54,70 @@ class _Group:
         display_name: str,
         documentation: str,
         *,
-        check: Check | None = None,
+        valid: Valid = ANYTHING,
         order: int | None = None,
     ) -> ConfigKey:
         if order is not None:
             self._order = order
         self._order += 1
-        return ConfigKey(
+        key = ConfigKey(
             name=name,
             type=kind,
-            default=default,
+            required=default is _REQUIRED,
+            strict=False,
             importance=importance,
             documentation=documentation,
             group=self._name,
             order_in_group=self._order - 1,
             width=width,
             display_name=display_name,
-            check=check,
+            valid=valid,
         )
+        return key if key.required else key._replace(default=key.format(default))
 
 
 def _common(kind: ConnectorKind) -> Iterator[ConfigKey]:
     key = _Group("Common")
-    yield key("name", _STRING, REQUIRED, "HIGH", "MEDIUM", "Connector name", "The connector's name.", check=_name)
+    yield key(
+        "name", STRING, _REQUIRED, "HIGH", "MEDIUM", "Connector name", "The connector's name.", valid=Valid(_name)
+    )
     text = "The connector: the full name of its class, or the short one."
-    yield key("connector.class", _STRING, REQUIRED, "HIGH", "LONG", "Connector class", text)
+    yield key("connector.class", STRING, _REQUIRED, "HIGH", "LONG", "Connector class", text)
     text = "Which version of the connector: one, or a range like [1.0,2.0)."
-    yield key("connector.plugin.version", _STRING, None, "MEDIUM", "MEDIUM", "Connector version", text)
+    yield key("connector.plugin.version", STRING, None, "MEDIUM", "MEDIUM", "Connector version", text)
     text = "At most so many tasks share the work."
-    yield key("tasks.max", _INT, 1, "HIGH", "SHORT", "Tasks max", text, check=at_least(1))
+    yield key("tasks.max", INT, 1, "HIGH", "SHORT", "Tasks max", text, valid=at_least(1))
     text = "Whether a connector that makes more tasks fails."
-    yield key("tasks.max.enforce", _BOOLEAN, True, "LOW", "SHORT", "Enforce tasks max", text)
+    yield key("tasks.max.enforce", BOOLEAN, True, "LOW", "SHORT", "Enforce tasks max", text)
     for part in ("Key", "Value", "Header"):
         name = f"{part.lower()}.converter"
         text = f"Between {part.lower()}s and bytes; the worker's where it is not set."
-        yield key(name, _CLASS, None, "LOW", "SHORT", f"{part} converter class", text)
+        yield key(name, CLASS, None, "LOW", "SHORT", f"{part} converter class", text)
         text = "Which version of that converter."
-        yield key(f"{name}.plugin.version", _STRING, None, "LOW", "SHORT", f"{part} converter version", text)
+        yield key(f"{name}.plugin.version", STRING, None, "LOW", "SHORT", f"{part} converter version", text)
     text = "Aliases of the transforms that each record goes through, in this order."
-    yield _Group("Transforms", first=12)("transforms", _LIST, (), "LOW", "LONG", "Transforms", text, check=unique)
+    yield _Group("Transforms", first=12)("transforms", LIST, (), "LOW", "LONG", "Transforms", text, valid=_UNIQUE)
     text = "Aliases of the predicates that transforms may name."
-    yield _Group("Predicates", first=13)("predicates", _LIST, (), "LOW", "LONG", "Predicates", text, check=unique)
+    yield _Group("Predicates", first=13)("predicates", LIST, (), "LOW", "LONG", "Predicates", text, valid=_UNIQUE)
     text = "What happens when a value of a config provider changes."
-    check = one_of("none", "restart")
-    yield key("config.action.reload", _STRING, "restart", "LOW", "MEDIUM", "Reload Action", text, check=check, order=14)
+    valid = one_of("none", "restart")
+    yield key("config.action.reload", STRING, "restart", "LOW", "MEDIUM", "Reload Action", text, valid=valid, order=14)
 
 
 def _errors(kind: ConnectorKind) -> Iterator[ConfigKey]:
     key = _Group("Error Handling")
     text = "So long (ms) something that may work later is tried again; -1: for ever."
-    yield key("errors.retry.timeout", _LONG, 0, "MEDIUM", "MEDIUM", "Retry Timeout for Errors", text)
+    yield key("errors.retry.timeout", LONG, 0, "MEDIUM", "MEDIUM", "Retry Timeout for Errors", text)
     text = "The longest pause (ms) between two attempts."
     shown = "Maximum Delay Between Retries for Errors"
-    yield key("errors.retry.delay.max.ms", _LONG, 60_000, "MEDIUM", "MEDIUM", shown, text)
+    yield key("errors.retry.delay.max.ms", LONG, 60_000, "MEDIUM", "MEDIUM", shown, text)
     text = "none: a record that fails fails the task. all: it is left out."
-    check = one_of("none", "all")
-    yield key("errors.tolerance", _STRING, "none", "MEDIUM", "SHORT", "Error Tolerance", text, check=check)
+    valid = one_of("none", "all")
+    yield key("errors.tolerance", STRING, "none", "MEDIUM", "SHORT", "Error Tolerance", text, valid=valid)
     text = "Whether records that fail are logged."
-    yield key("errors.log.enable", _BOOLEAN, False, "MEDIUM", "SHORT", "Log Errors", text)
+    yield key("errors.log.enable", BOOLEAN, False, "MEDIUM", "SHORT", "Log Errors", text)
     text = "Whether their keys and values are logged too."
-    yield key("errors.log.include.messages", _BOOLEAN, False, "MEDIUM", "SHORT", "Log Error Details", text)
+    yield key("errors.log.include.messages", BOOLEAN, False, "MEDIUM", "SHORT", "Log Error Details", text)
     if kind == "sink":
         yield from _dead_letters(key)
 
@@ -121,39 +125,39 @@ def _errors(kind: ConnectorKind) -> Iterator[ConfigKey]:
 def _dead_letters(key: _Group) -> Iterator[ConfigKey]:
     prefix, shown = "errors.deadletterqueue.", "Dead Letter Queue Topic"
     text = "Where records go that fail; nowhere if it is empty."
-    yield key(prefix + "topic.name", _STRING, "", "MEDIUM", "MEDIUM", f"{shown} Name", text)
+    yield key(prefix + "topic.name", STRING, "", "MEDIUM", "MEDIUM", f"{shown} Name", text)
     text = "How many replicas that topic gets when it is made."
-    yield key(prefix + "topic.replication.factor", _SHORT, 3, "MEDIUM", "MEDIUM", f"{shown} Replication Factor", text)
+    yield key(prefix + "topic.replication.factor", SHORT, 3, "MEDIUM", "MEDIUM", f"{shown} Replication Factor", text)
     text = "Whether headers say what happened."
     name = prefix + "context.headers.enable"
-    yield key(name, _BOOLEAN, False, "MEDIUM", "MEDIUM", "Enable Error Context Headers", text)
+    yield key(name, BOOLEAN, False, "MEDIUM", "MEDIUM", "Enable Error Context Headers", text)
 
 
 def _source() -> Iterator[ConfigKey]:
     key = _Group("Topic Creation")
     text = "Aliases of groups of topics, for settings of topics that the worker makes."
-    yield key("topic.creation.groups", _LIST, (), "LOW", "LONG", "Topic Creation Groups", text, check=unique)
+    yield key("topic.creation.groups", LIST, (), "LOW", "LONG", "Topic Creation Groups", text, valid=_UNIQUE)
     key = _Group("Exactly Once Support", first=2)
     text = "required: the connector is refused where it cannot write each record exactly once."
-    check = one_of("required", "requested", any_case=True)
+    valid = one_of("required", "requested", any_case=True)
     name = "exactly.once.support"
-    yield key(name, _STRING, "requested", "MEDIUM", "SHORT", "Exactly once support", text, check=check)
+    yield key(name, STRING, "requested", "MEDIUM", "SHORT", "Exactly once support", text, valid=valid)
     text = "What is one transaction: what one call of the task returns, an interval, or as the connector says."
-    check = one_of("poll", "interval", "connector", any_case=True)
-    yield key("transaction.boundary", _STRING, "poll", "MEDIUM", "SHORT", "Transaction Boundary", text, check=check)
+    valid = one_of("poll", "interval", "connector", any_case=True)
+    yield key("transaction.boundary", STRING, "poll", "MEDIUM", "SHORT", "Transaction Boundary", text, valid=valid)
     text = "How long (ms) a transaction by interval is."
     name, shown = "transaction.boundary.interval.ms", "Transaction boundary interval"
-    yield key(name, _LONG, None, "LOW", "SHORT", shown, text, check=at_least(0))
+    yield key(name, LONG, None, "LOW", "SHORT", shown, text, valid=at_least(0))
     text = "A topic of the connector's own for its offsets; the worker's where it is not set."
-    yield _Group("offsets.topic")("offsets.storage.topic", _STRING, None, "LOW", "LONG", "Offsets topic", text)
+    yield _Group("offsets.topic")("offsets.storage.topic", STRING, None, "LOW", "LONG", "Offsets topic", text)
 
 
 def _sink() -> Iterator[ConfigKey]:
     key = _Group("Common", first=4)
     text = "The topics to read, separated by commas; or topics.regex."
-    yield key("topics", _LIST, (), "HIGH", "LONG", "Topics", text)
+    yield key("topics", LIST, (), "HIGH", "LONG", "Topics", text)
     text = "A regular expression: topics whose whole names match are read."
-    yield key("topics.regex", _STRING, "", "HIGH", "LONG", "Topics regex", text, check=check_regex, order=4)
+    yield key("topics.regex", STRING, "", "HIGH", "LONG", "Topics regex", text, valid=Valid(check_regex), order=4)
 
 
 def connector_keys(kind: ConnectorKind) -> tuple[ConfigKey, ...]:
@@ -170,11 +174,8 @@ SOURCE_DEAD_LETTERS: Final = tuple(_dead_letters(_Group("Error Handling", first=
 
 def read_common(kind: ConnectorKind, texts: Mapping[str, str]) -> tuple[dict[str, Any], list[ConfigError]]:
     """Parse the common settings: values by key, and what is wrong."""
-    values, errors = {}, []
-    extra = SOURCE_DEAD_LETTERS if kind == "source" else ()
-    for key in (*connector_keys(kind), *extra):
-        try:
-            values[key.name] = parse_value(key, texts.get(key.name))
-        except ConfigError as error:
-            errors.append(error)
-    return values, errors
+    keys = by_name((*connector_keys(kind), *(SOURCE_DEAD_LETTERS if kind == "source" else ())))
+    given = {name: text for name, key in keys.items() if (text := texts.get(name, key.default)) is not None}
+    errors: list[ConfigError] = []
+    unset = {name: None for name, key in keys.items() if name not in given and not key.required}
+    return unset | read(keys, given, errors=errors), errors

@@ -103,7 +103,7 @@ def client_paths(name: str, text: str) -> Iterator[str]:
     values: Mapping[str, object] = {setting: text}
     if setting == "sasl.jaas.config":
         try:
-            values = SECURITY[setting][1](text)
+            values = SECURITY[setting].parse(text)
         except ValueError:
             return  # the client rejects it too
     for keyword, value in values.items():

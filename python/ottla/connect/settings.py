@@ -1,18 +1,19 @@
-"""PURE. Typed configurations: a dataclass says which keys a connector, a transform or a converter has.
+"""Typed configurations: a dataclass declares the keys of a connector, a transform or a converter.
 
 ```python
 @dataclass(frozen=True, kw_only=True)
 class FileConfig:
     topic: Annotated[str, Setting("The topic to write to.")]
-    batch_size: Annotated[int, Setting("So many lines at a time.", minimum=1)] = 2000
+    batch_size: Annotated[int, Setting("Maximum number of lines per batch.", minimum=1)] = 2000
 ```
 
-The key is the field's name with dots, `batch.size`, unless `name` says otherwise. A field without a default is
-required. Types:
-`str`, `int`, `float`, `bool`, `tuple[str, ...]` (a list with commas), `Secret`, an `Enum` of texts, and each of them
-`| None`. A plain `Mapping[str, str]` gets all keys below its name: `source_cluster` gets `source.cluster.*`.
+The key is the field's name with dots (`batch.size`), unless `Setting.name` is given. A field without a default is
+required. The supported types are `str`, `int`, `float`, `bool`, `tuple[str, ...]` (a comma-separated list), `Secret`
+and an `Enum` of strings, each optionally with `| None`. A plain `Mapping[str, str]` receives all keys that have its
+name as a prefix: `source_cluster` receives `source.cluster.*`.
 
-Other keys are ignored. The class variable `refused` lists those that must not be: (regular expression, way out).
+Unknown keys are ignored, except those that match the class variable `refused`: a sequence of pairs of a regular
+expression and advice for the error message.
 """
 
 from __future__ import annotations
@@ -21,24 +22,37 @@ import inspect
 import re
 import types
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import MISSING, dataclass, fields
-from enum import Enum, StrEnum
+from enum import Enum
 from functools import cache
-from typing import Annotated, Any, Final, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from math import inf
+from typing import Annotated, Any, Final, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
+from ottla._config.definition import (
+    ANYTHING,
+    HIDDEN,
+    ConfigError,
+    ConfigKey,
+    ConfigType,
+    Importance,
+    InvalidConfig,
+    Valid,
+    Width,
+    at_least,
+    between,
+    one_of,
+)
+from ottla._config.reader import read
 from ottla.connect.access import current, path_problem
 
-Importance = Literal["HIGH", "MEDIUM", "LOW"]
-Width = Literal["NONE", "SHORT", "MEDIUM", "LONG"]
-HIDDEN: Final = "[hidden]"
-"""What stands where a secret would."""
+__all__ = ["HIDDEN", "ConfigError", "ConfigType", "InvalidConfig", "Secret", "Setting", "keys_of", "read_config"]
 
 C = TypeVar("C")
 
 
 class Secret(str):
-    """A password or token. Drivers take it as the text that it is; logs, messages and `str` show `[hidden]`."""
+    """A password or token. Drivers can use it as a string, but `str`, `repr` and formatting show `[hidden]`."""
 
     __slots__ = ()
 
@@ -51,78 +65,30 @@ class Secret(str):
         return HIDDEN
 
     def reveal(self) -> str:
-        """The text as a plain `str`."""
+        """Return the secret as a plain `str`."""
         return self[:]
-
-
-class ConfigError(ValueError):
-    """A setting that cannot be used. `name` is its key, the message says why and what would do."""
-
-    def __init__(self, name: str, message: str) -> None:
-        super().__init__(message)
-        self.name = name
-        self.message = message
-
-
-class InvalidConfig(ValueError):
-    """All that is wrong with a configuration, one line an error."""
-
-    def __init__(self, errors: Sequence[ConfigError]) -> None:
-        super().__init__("\n".join(error.message for error in errors))
-        self.errors = tuple(errors)
-
-
-class ConfigType(StrEnum):
-    BOOLEAN = "BOOLEAN"
-    STRING = "STRING"
-    INT = "INT"
-    SHORT = "SHORT"
-    LONG = "LONG"
-    DOUBLE = "DOUBLE"
-    LIST = "LIST"
-    CLASS = "CLASS"
-    PASSWORD = "PASSWORD"
-
-
-class _Required:
-    def __repr__(self) -> str:
-        return "REQUIRED"
-
-
-REQUIRED: Final = _Required()
-
-
-@dataclass(frozen=True, slots=True)
-class ConfigKey:
-    """A key as the REST API describes it. `default` is a parsed value, or REQUIRED.
-
-    `check` returns what is wrong with a parsed value, or None; `recommended` values are offered, not asked for.
-    """
-
-    name: str
-    type: ConfigType
-    default: Any = REQUIRED
-    importance: Importance = "MEDIUM"
-    documentation: str = ""
-    group: str | None = None
-    order_in_group: int = -1
-    width: Width = "NONE"
-    display_name: str = ""
-    dependents: tuple[str, ...] = ()
-    check: Callable[[Any], str | None] | None = None
-    recommended: tuple[str, ...] = ()
-    paths: Callable[[Any], Iterable[str]] | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """What a field of a configuration means; forms and validation are made of it.
+    """The description of a configuration field, used for validation and forms. See Kafka's `ConfigDef.ConfigKey`.
 
-    `name` is the key where it is not the field's name with dots; `choices` are the only values that there are
-    (in upper case, with `any_case`);
-    `pattern` says what a text must match as a whole. `importance` is HIGH for what is required and MEDIUM for the rest.
-    `paths` returns the local files, folders and sockets that a value names (see `ottla.connect.paths`). They are
-    checked against the worker's `ottla.allowed.paths` before `check` runs.
+    Attributes:
+        documentation: What the setting does.
+        name: The key. By default, the field's name with dots.
+        importance: By default, HIGH for a required field and MEDIUM otherwise.
+        kind: The type that the REST API reports. By default, it is derived from the field's type.
+        group: The section of a form that shows the key.
+        width: The width of the input in a form.
+        display_name: The label in a form. By default, the key.
+        dependents: The keys whose meaning depends on this one.
+        choices: The only valid values. If given, `minimum`, `maximum` and `check` do not apply.
+        any_case: Whether `choices` are compared case-insensitively.
+        minimum: The smallest valid number.
+        maximum: The largest valid number.
+        check: Returns the reason why a parsed value is invalid, or None if it is valid.
+        paths: Returns the local files, directories and sockets that a value names (see `ottla.connect.paths`). They
+            are checked against the worker's `ottla.allowed.paths` before `check` runs.
     """
 
     documentation: str
@@ -148,29 +114,28 @@ _TYPES: Final[Mapping[Any, ConfigType]] = {
     bool: ConfigType.BOOLEAN,
     Secret: ConfigType.PASSWORD,
 }
-_BOUNDS: Final = {ConfigType.SHORT: 1 << 15, ConfigType.INT: 1 << 31, ConfigType.LONG: 1 << 63}
 
 
-def _checker(setting: Setting, choices: tuple[str, ...]) -> Callable[[Any], str | None] | None:
-    if not choices and setting.minimum is None and setting.maximum is None:
-        return setting.check
+def _validator(setting: Setting, choices: tuple[str, ...]) -> Valid:
+    valid = ANYTHING
+    if choices:
+        valid = one_of(*choices, any_case=setting.any_case)
+    elif setting.maximum is not None:
+        valid = between(-inf if setting.minimum is None else setting.minimum, setting.maximum)
+    elif setting.minimum is not None:
+        valid = at_least(setting.minimum)
 
     def check(value: Any) -> str | None:
-        if choices:
-            values = [str(v) for v in (value if isinstance(value, tuple) else (value,))]
-            wrong = [v for v in values if (v.upper() if setting.any_case else v) not in choices]
-            return f"String must be one of: {', '.join(choices)}" if wrong else None
-        if setting.minimum is not None and value < setting.minimum:
-            return f"Value must be at least {setting.minimum}"
-        if setting.maximum is not None and value > setting.maximum:
-            return f"Value must be no more than {setting.maximum}"
-        return setting.check(value) if setting.check is not None else None
+        problem = paths_problem(setting.paths, value) if setting.paths else None
+        if problem is None:
+            problem = valid.check(value)
+        return setting.check(value) if problem is None and setting.check and not choices else problem
 
-    return check
+    return Valid(check, valid.text)
 
 
 def _plain_type(hint: Any) -> Any:
-    """`T` of `Annotated[T, ...]`, of `T | None`, and of `type Name = T` (Python 3.12)."""
+    """Return the `T` in `Annotated[T, ...]`, `T | None` or `type Name = T` (Python 3.12)."""
     if get_origin(hint) is Annotated:
         return _plain_type(get_args(hint)[0])
     if get_origin(hint) in (Union, types.UnionType):
@@ -185,26 +150,20 @@ def _setting_of(name: str, hint: Any) -> Setting:
 
 
 @cache
-def _described(config_type: Any) -> tuple[tuple[str, Any, ConfigKey], ...]:
-    """Field name, plain type and key of each field."""
+def describe(config_type: Any) -> tuple[tuple[Setting, ConfigKey], ...]:
+    """Return the annotation and the key of each field. Inherited fields come last."""
     found = []
     hints = get_type_hints(config_type, include_extras=True)
     in_group: Counter[str | None] = Counter()
-    own = list(inspect.get_annotations(config_type))
-    for declared in sorted(
-        fields(config_type), key=lambda field: field.name not in own
-    ):  # what is inherited comes last
+    own = inspect.get_annotations(config_type)
+    for declared in sorted(fields(config_type), key=lambda field: field.name not in own):
         hint = hints[declared.name]
         if get_origin(hint) is Mapping:
             continue
         setting, plain = _setting_of(declared.name, hint), _plain_type(hint)
-        default: Any = REQUIRED
-        if declared.default is not MISSING:
-            default = declared.default
-        elif declared.default_factory is not MISSING:
-            default = declared.default_factory()
-        choices = setting.choices
-        if isinstance(plain, type) and issubclass(plain, Enum):
+        default = declared.default if declared.default_factory is MISSING else declared.default_factory()
+        choices, is_enum = setting.choices, isinstance(plain, type) and issubclass(plain, Enum)
+        if is_enum:
             kind, choices = ConfigType.STRING, tuple(str(member.value) for member in plain)
         else:
             kind = setting.kind or (ConfigType.LIST if get_origin(plain) is tuple else _TYPES[plain])
@@ -212,26 +171,36 @@ def _described(config_type: Any) -> tuple[tuple[str, Any, ConfigKey], ...]:
         key = ConfigKey(
             name=name,
             type=kind,
-            default=default.value if isinstance(default, Enum) else default,
-            importance=setting.importance or ("HIGH" if default is REQUIRED else "MEDIUM"),
+            importance=setting.importance or ("HIGH" if default is MISSING else "MEDIUM"),
             documentation=setting.documentation,
+            valid=_validator(setting, choices),
+            required=default is MISSING,
+            field=declared.name,
+            strict=False,
+            parser=Secret if kind is ConfigType.PASSWORD else None,
+            convert=plain if is_enum else None,
             group=setting.group,
             order_in_group=in_group[setting.group] if setting.group else -1,
             width=setting.width,
             display_name=setting.display_name or name,
             dependents=setting.dependents,
-            check=_checker(setting, choices),
             recommended=choices,
-            paths=setting.paths,
         )
         in_group[setting.group] += 1
-        found.append((declared.name, plain, key))
+        found.append((setting, key if key.required else key._replace(default=to_text(key, default))))
     return tuple(found)
 
 
 def keys_of(config_type: type) -> tuple[ConfigKey, ...]:
-    """The keys of a typed configuration, in the order of its fields."""
-    return tuple(key for _, _, key in _described(config_type))
+    """Return the keys of a typed configuration, in the order of its fields."""
+    return tuple(key for _, key in describe(cast(Any, config_type)))
+
+
+def to_text(key: ConfigKey, value: Any) -> str | None:
+    """Return a value as the REST API shows it."""
+    if value is not None and key.is_sensitive:
+        return HIDDEN
+    return key.format(value.value if isinstance(value, Enum) else value)
 
 
 def paths_problem(paths: Callable[..., Iterable[str]], *arguments: Any) -> str | None:
@@ -244,53 +213,8 @@ def paths_problem(paths: Callable[..., Iterable[str]], *arguments: Any) -> str |
         return str(error)
 
 
-def parse_value(key: ConfigKey, text: str | None) -> Any:
-    """Return the value that a text stands for, checked. Raises ConfigError, which names the key."""
-    if text is None:
-        if key.default is REQUIRED:
-            raise ConfigError(key.name, f'Missing required configuration "{key.name}" which has no default value.')
-        return key.default
-    try:
-        value = _parse(key.type, text)
-    except ValueError as error:
-        raise ConfigError(key.name, f"Invalid value {text} for configuration {key.name}: {error}") from None
-    problem = paths_problem(key.paths, value) if key.paths is not None else None
-    if problem is None and key.check is not None:
-        problem = key.check(value)
-    if problem is not None:
-        shown = HIDDEN if key.type is ConfigType.PASSWORD else text
-        raise ConfigError(key.name, f"Invalid value {shown} for configuration {key.name}: {problem}")
-    return value
-
-
-def _parse(kind: ConfigType, text: str) -> Any:
-    if kind is ConfigType.PASSWORD:
-        return Secret(text)
-    text = text.strip()
-    if kind is ConfigType.BOOLEAN:
-        if text.lower() not in ("true", "false"):
-            raise ValueError("Expected value to be either true or false")
-        return text.lower() == "true"
-    if kind in _BOUNDS:
-        try:
-            number = int(text)
-        except ValueError:
-            number = _BOUNDS[kind]
-        if not -_BOUNDS[kind] <= number < _BOUNDS[kind]:
-            raise ValueError(f"Not a number of type {kind}")
-        return number
-    if kind is ConfigType.DOUBLE:
-        try:
-            return float(text)
-        except ValueError:
-            raise ValueError(f"Not a number of type {kind}") from None
-    if kind is ConfigType.LIST:
-        return tuple(part.strip() for part in text.split(",")) if text else ()
-    return text
-
-
 def refusals(config_type: type, texts: Mapping[str, str]) -> list[ConfigError]:
-    """An error for each key in `refused` that has a value and no field. It names only the part that matches."""
+    """Return an error for each unknown, non-empty key that matches `refused`. It names only the matching part."""
     unknown = sorted(texts.keys() - {key.name for key in keys_of(config_type)})
     return [
         ConfigError(found[0], f"{found[0]} is not supported, and ignoring it could expose data: {way_out}")
@@ -301,19 +225,16 @@ def refusals(config_type: type, texts: Mapping[str, str]) -> list[ConfigError]:
 
 
 def read_config(config_type: type[C], texts: Mapping[str, str]) -> C:
-    """Make a typed configuration of texts by key; other keys are passed over. Raises InvalidConfig with all that is
-    wrong.
+    """Create a typed configuration from text values. Unknown keys are ignored, unless they match `refused`.
+
+    Raises:
+        InvalidConfig: One or more settings are invalid; `errors` lists all of them.
     """
-    values: dict[str, Any] = {}
     errors = refusals(config_type, texts)
-    for name, plain, key in _described(cast(Any, config_type)):
-        try:
-            value = parse_value(key, texts.get(key.name))
-        except ConfigError as error:
-            errors.append(error)
-            continue
-        is_enum = isinstance(plain, type) and issubclass(plain, Enum)
-        values[name] = plain(value) if is_enum and value is not None else value
+    values: dict[str, Any] = {}
+    for key in keys_of(config_type):  # one at a time, because several fields may read the same key
+        text = texts.get(key.name)
+        values |= read({key.name: key}, {} if text is None else {key.name: text}, errors=errors)
     for name, hint in get_type_hints(config_type).items():
         if get_origin(hint) is Mapping:
             prefix = name.replace("_", ".") + "."
@@ -321,6 +242,6 @@ def read_config(config_type: type[C], texts: Mapping[str, str]) -> C:
     if not errors:
         try:
             return config_type(**values)
-        except ConfigError as error:  # of `__post_init__`, which sees all values
+        except ConfigError as error:  # from `__post_init__`, which checks values against each other
             errors.append(error)
     raise InvalidConfig(errors)

@@ -6,10 +6,12 @@ import logging
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any, Final
 
+from ottla._config.definition import ANYTHING, HIDDEN, ConfigError, ConfigKey, ConfigType, InvalidConfig, Valid
 from ottla._config.providers import InvalidPlaceholder
+from ottla._config.reader import read
 from ottla.connect import plugins
 from ottla.connect.api import ConnectError
 from ottla.connect.connector_config import ConnectorKind, connector_keys
@@ -17,18 +19,7 @@ from ottla.connect.errors import RestError, bad_request
 from ottla.connect.pipeline import SIMPLE_HEADERS, below, names
 from ottla.connect.plugins import Plugin, UnknownPlugin
 from ottla.connect.secrets import masked, scrubbed, without_provided
-from ottla.connect.settings import (
-    HIDDEN,
-    REQUIRED,
-    ConfigError,
-    ConfigKey,
-    ConfigType,
-    InvalidConfig,
-    keys_of,
-    parse_value,
-    read_config,
-    refusals,
-)
+from ottla.connect.settings import keys_of, read_config, refusals, to_text
 from ottla.connect.tasks import client_path_errors, kind_of, resolved
 from ottla.connect.worker_config import WorkerConfig
 
@@ -42,29 +33,19 @@ _CONVERTERS: Final[Mapping[str, plugins.Kind]] = {
 CONVERTER_TYPE: Final = ConfigKey(
     "converter.type",
     ConfigType.STRING,
+    required=True,
     importance="LOW",
     documentation="Set by the worker.",
     display_name="converter.type",
 )
 
 
-def to_text(value: Any, kind: ConfigType) -> str | None:
-    """A value as the REST API writes it."""
-    if value is None or value is REQUIRED:
-        return None
-    if kind is ConfigType.PASSWORD:
-        return HIDDEN
-    if isinstance(value, bool):
-        return str(value).lower()
-    return ",".join(value) if isinstance(value, tuple) else str(value)
-
-
 def definition(key: ConfigKey) -> Json:
     return {
         "name": key.name,
-        "type": key.type.value,
-        "required": key.default is REQUIRED,
-        "default_value": to_text(key.default, key.type),
+        "type": key.type.name,
+        "required": key.required,
+        "default_value": key.default,
         "importance": key.importance,
         "documentation": key.documentation,
         "group": key.group,
@@ -95,10 +76,13 @@ class Checked:
 
 
 def check(key: ConfigKey, text: str | None) -> Checked:
+    if text is None and not key.required:
+        return Checked(key, key.default)
     try:
-        return Checked(key, to_text(parse_value(key, text), key.type))
-    except ConfigError as error:
-        return Checked(key, HIDDEN if key.type is ConfigType.PASSWORD and text else text, [error.message])
+        (value,) = read({key.name: key}, {} if text is None else {key.name: text}).values()
+    except InvalidConfig as invalid:
+        return Checked(key, HIDDEN if key.is_sensitive and text else text, [str(invalid)])
+    return Checked(key, to_text(key, value))
 
 
 def _names_of(*kinds: plugins.Kind) -> tuple[str, ...]:
@@ -112,7 +96,7 @@ def plugin_keys(plugin: Plugin) -> list[ConfigKey]:
     if plugin.kind in ("source", "sink"):
         common = connector_keys(kind_of(loaded))
         versions = "connector.plugin.version"
-        return keys + [replace(k, default=plugin.version) if k.name == versions else k for k in common]
+        return keys + [k._replace(default=plugin.version) if k.name == versions else k for k in common]
     is_converter = plugin.kind in ("converter", "header_converter") and plugin.name != SIMPLE_HEADERS
     return [CONVERTER_TYPE, *keys] if is_converter else keys
 
@@ -194,19 +178,19 @@ class _Validation:
     def _with_choices(self, key: ConfigKey) -> ConfigKey:
         """What only this worker can say of a common key."""
         if key.name == "connector.plugin.version":
-            return replace(key, default=self._plugin.version, recommended=(self._plugin.version,))
+            return key._replace(default=self._plugin.version, recommended=(self._plugin.version,))
         part, _, rest = key.name.partition(".")
         if part not in ("key", "value", "header"):
             return key
         kind: plugins.Kind = "header_converter" if part == "header" else "converter"
         default = self._worker.get(f"{part}.converter", SIMPLE_HEADERS)
         if rest == "converter":
-            return replace(key, default=default, recommended=_names_of(kind), check=lambda name: _unknown(name, kind))
+            return key._replace(default=default, recommended=_names_of(kind), valid=_installed(kind))
         try:
             version = plugins.find(self.config.get(f"{part}.converter", default), kind).version
         except UnknownPlugin:
             return key
-        return replace(key, default=version, recommended=(version,))
+        return key._replace(default=version, recommended=(version,))
 
     def _steps(self, alias: str, setting: str, shown: str, kind: plugins.Kind) -> Iterator[ConfigKey]:
         """The keys of one transform or predicate, as a group of their own."""
@@ -215,6 +199,7 @@ class _Validation:
         class_key = ConfigKey(
             name=prefix + "type",
             type=ConfigType.CLASS,
+            required=True,
             importance="HIGH",
             documentation=f"The class of {alias}.",
             group=group,
@@ -222,7 +207,7 @@ class _Validation:
             width="LONG",
             display_name=f"{title} type for {alias}",
             recommended=_names_of(kind),
-            check=lambda name: _unknown(name, kind),
+            valid=_installed(kind),
         )
         yield class_key
         try:
@@ -230,8 +215,7 @@ class _Validation:
             own = list(keys_of(plugin.load().config_type))
         except UnknownPlugin:
             return
-        yield replace(
-            class_key,
+        yield class_key._replace(
             name=prefix + "plugin.version",
             type=ConfigType.STRING,
             default=plugin.version,
@@ -239,14 +223,14 @@ class _Validation:
             order_in_group=1,
             display_name=f"{title} version for {alias}",
             recommended=(plugin.version,),
-            check=None,
+            required=False,
+            valid=ANYTHING,
         )
         if kind == "transformation":
             own += self._conditions(prefix)
-        own.sort(key=lambda key: (key.default is not REQUIRED, _IMPORTANCE[key.importance], key.name))
+        own.sort(key=lambda key: (not key.required, _IMPORTANCE[key.importance], key.name))
         for order, key in enumerate(own, 2):
-            yield replace(
-                key,
+            yield key._replace(
                 name=prefix + key.name,
                 group=group,
                 order_in_group=order,
@@ -262,7 +246,10 @@ class _Validation:
             is_set = prefix + "negate" in self.config and not self.config.get(prefix + "predicate")
             return "there is no predicate to negate" if is_set else None
 
-        return [predicate, ConfigKey("negate", ConfigType.BOOLEAN, False, documentation=text, check=needs_predicate)]
+        return [
+            predicate,
+            ConfigKey("negate", ConfigType.BOOLEAN, "false", documentation=text, valid=Valid(needs_predicate)),
+        ]
 
     def _check_topics(self) -> None:
         topics, regex = self.config.get("topics", "").strip(), self.config.get("topics.regex", "").strip()
@@ -310,13 +297,15 @@ def _matches(regex: str, topic: str) -> bool:
     return compile_regex(regex).fullmatch(topic) is not None
 
 
-def _unknown(name: str | None, kind: plugins.Kind) -> str | None:
-    try:
-        if name is not None:
+def _installed(kind: plugins.Kind) -> Valid:
+    def check(name: str) -> str | None:
+        try:
             plugins.find(name, kind).load()
-    except UnknownPlugin as error:
-        return str(error)
-    return None
+        except UnknownPlugin as error:
+            return str(error)
+        return None
+
+    return Valid(check)
 
 
 def validate(

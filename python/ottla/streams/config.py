@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, fields
 from typing import Any, Final, Literal, TypeAlias
 
+from ottla._config.definition import BOOLEAN, CLASS, LONG, STRING, ConfigKey, ConfigType, Valid, by_name, one_of
+from ottla._config.reader import read
 from ottla.streams import serdes
 from ottla.streams.records import Headers, Record
 from ottla.streams.serdes import Serde
@@ -14,12 +16,23 @@ from ottla.streams.timestamps import TimestampExtractor
 Verdict: TypeAlias = Literal["continue", "fail"]
 _Process: TypeAlias = Callable[[Record[Any, Any]], None]
 ProcessorWrapper: TypeAlias = Callable[[str, _Process], _Process]
-"""Takes a node's name and its function for a record. Returns the function to call instead. After KIP-1112."""
+"""Takes a node's name and its per-record function, and returns the function to call instead. See KIP-1112."""
 
 
 @dataclass(frozen=True, slots=True)
 class FailedRecord:
-    """What an error handler is told: where it failed, and the record as it was read."""
+    """The context that an error handler receives. See Kafka's `ErrorHandlerContext` (KIP-1033).
+
+    Attributes:
+        node: The name of the node that failed.
+        topic: The topic of the input record; None if there is no input record.
+        partition: The partition of the input record.
+        offset: The offset of the input record.
+        timestamp: Milliseconds since the Unix epoch.
+        headers: The record's headers.
+        key: The serialized key, as it was read.
+        value: The serialized value, as it was read.
+    """
 
     node: str
     topic: str | None
@@ -32,144 +45,146 @@ class FailedRecord:
 
 
 ErrorHandler: TypeAlias = Callable[[FailedRecord, Exception], Verdict]
-"""Says whether the application goes on without the record. What it raises ends the application."""
+"""Decides whether the application skips a failed record. An exception in the handler stops the application."""
 
 
 def log_and_fail(failed: FailedRecord, error: Exception) -> Verdict:
-    """The application stops."""
+    """Stop the application. This is the default error handler."""
     return "fail"
 
 
 def log_and_continue(failed: FailedRecord, error: Exception) -> Verdict:
-    """The record is left out, and counted in `Task.dropped`."""
+    """Skip the record, and count it in `Task.dropped`."""
     return "continue"
 
 
 _HANDLERS: Final[Mapping[str, ErrorHandler]] = {"log-and-fail": log_and_fail, "log-and-continue": log_and_continue}
 _OPTIMIZATIONS: Final = frozenset({"reuse.ktable.source.topics", "merge.repartition.topics", "single.store.self.join"})
-_EMIT_AGGREGATES: Final = "__emit.interval.ms.kstreams.windowed.aggregation__"
-_EMIT_JOINS: Final = "__emit.interval.ms.kstreams.outer.join.spurious.results.fix__"
 
 
-def _handler(value: Any) -> ErrorHandler:
-    if callable(value):
-        return value  # type: ignore[no-any-return]
-    if value not in _HANDLERS:
-        raise ValueError(f"a function or one of {', '.join(_HANDLERS)} expected, got {value!r}")
-    return _HANDLERS[value]
+def setting(name: str, kind: ConfigType, default: Any, documentation: str, **options: Any) -> Any:
+    """Define a dataclass field together with its key. `options` are other attributes of the `ConfigKey`."""
+    # Numbers may be floats, text is not trimmed, and Python objects take the place of Java's classes.
+    options.setdefault("parser", {LONG: int, STRING: str, CLASS: lambda value: value}.get(kind))
+    key = ConfigKey(name, kind, documentation=documentation, strict=False, **options)
+    if isinstance(default, str | int):
+        key, default = key._replace(default=key.format(default)), key.parse(default)
+    return field(default=default, metadata={"key": key})
 
 
-def _optimizations(value: str) -> frozenset[str]:
-    names = frozenset(name.strip() for name in value.split(","))
+def keys_of(settings_type: Any) -> dict[str, ConfigKey]:
+    """Return the keys of the fields that were defined with `setting`."""
+    return by_name(each.metadata["key"]._replace(field=each.name) for each in fields(settings_type) if each.metadata)
+
+
+FUNCTION: Final = Valid(lambda value: None if callable(value) else "Value must be a function", "a function")
+_SERDE: Final = Valid(lambda value: None if isinstance(value, Serde) else "Value must be a Serde", "a Serde")
+
+
+def _handler(stage: str, *aliases: str) -> Any:
+    def parse(value: Any) -> Any:
+        if not callable(value) and value not in _HANDLERS:
+            raise ValueError(f"Value must be a function or one of: {', '.join(_HANDLERS)}")
+        return value if callable(value) else _HANDLERS[value]
+
+    text = f"Handles {stage} errors: log-and-fail, log-and-continue or an ErrorHandler."
+    return setting(f"{stage}.exception.handler", CLASS, "log-and-fail", text, parser=parse, aliases=aliases)
+
+
+def _optimizations(value: object) -> frozenset[str]:
+    names = frozenset(name.strip() for name in str(value).split(","))
     if names == {"all"}:
         return _OPTIMIZATIONS
     if names == {"none"}:
         return frozenset()
     if not names <= _OPTIMIZATIONS:
-        raise ValueError(f"none, all or some of {sorted(_OPTIMIZATIONS)} expected, got {value!r}")
+        raise ValueError(f"Value must be none, all or a list of: {', '.join(sorted(_OPTIMIZATIONS))}")
     return names
+
+
+def switch(name: str, off: str, on: str, documentation: str, *, any_case: bool = True) -> Any:
+    """Define a boolean field for a setting with two values, of which `off` is the default."""
+    valid = one_of(off, on, any_case=any_case)
+    return setting(name, STRING, off, documentation, valid=valid, convert=lambda text: text.lower() == on)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StreamsConfig:
-    """Read with `StreamsConfig.parse({"application.id": "orders", ...})`."""
+    """The settings that affect a topology and its tasks. See Kafka's `StreamsConfig`.
 
-    application_id: str = "streams-app"
-    default_key_serde: Serde[Any] = serdes.STRING
-    default_value_serde: Serde[Any] = serdes.JSON
-    default_timestamp_extractor: TimestampExtractor | None = None
-    cache_max_bytes: int = 10 * 1024 * 1024
-    """What the record caches of a thread may hold; 0 turns them off, so that each update is forwarded."""
-    in_memory: bool = False
-    """`dsl.store.suppliers.class`: stores that the DSL makes are kept in memory instead of on disk."""
-    store_headers: bool = False
-    """`dsl.store.format=HEADERS`: stores that the DSL makes keep the headers of records too."""
-    optimizations: frozenset[str] = frozenset()
-    explicit_names: bool = False
-    """`ensure.explicit.internal.resource.naming`: a topology with generated names of stores or topics is refused."""
-    dead_letter_topic: str | None = None
-    deserialization_handler: ErrorHandler = log_and_fail
-    processing_handler: ErrorHandler = log_and_fail
-    production_handler: ErrorHandler = log_and_fail
-    processor_wrapper: ProcessorWrapper | None = None
-    max_task_idle_ms: int = 0
-    window_changelog_additional_retention_ms: int = 24 * 60 * 60 * 1000
-    emit_aggregates_ms: int = 1000
-    """How often Kafka looks for windows that have closed, in wall-clock time. Only with `kafka_exact`."""
-    emit_joins_ms: int = 1000
-    """How often Kafka looks for records that found no partner. Only with `kafka_exact`."""
+    Create it with `StreamsConfig.parse({"application.id": "orders", ...})`. Each field's definition gives the name
+    and the meaning of its setting.
+    """
+
+    application_id: str = setting("application.id", STRING, "streams-app", "The group id and internal topic prefix.")
+    default_key_serde: Serde[Any] = setting(
+        "default.key.serde", CLASS, serdes.STRING, "The default serde for keys.", valid=_SERDE
+    )
+    default_value_serde: Serde[Any] = setting(
+        "default.value.serde", CLASS, serdes.JSON, "The default serde for values.", valid=_SERDE
+    )
+    default_timestamp_extractor: TimestampExtractor | None = setting(
+        "default.timestamp.extractor", CLASS, None, "Returns the event time of a record.", valid=FUNCTION
+    )
+    cache_max_bytes: int = setting(
+        "statestore.cache.max.bytes", LONG, 10 << 20, "Size of a thread's record caches; 0 forwards every update."
+    )
+    in_memory: bool = switch("dsl.store.suppliers.class", "rocksdb", "in-memory", "Where DSL stores keep their data.")
+    store_headers: bool = switch("dsl.store.format", "default", "headers", "Whether DSL stores keep record headers.")
+    optimizations: frozenset[str] = setting(
+        "topology.optimization",
+        STRING,
+        "none",
+        "The optimizations to apply: none, all or a list.",
+        parser=_optimizations,
+    )
+    explicit_names: bool = setting(
+        "ensure.explicit.internal.resource.naming", BOOLEAN, False, "Whether to reject generated store and topic names."
+    )
+    dead_letter_topic: str | None = setting(
+        "errors.dead.letter.queue.topic.name", STRING, None, "The topic that receives failed records."
+    )
+    deserialization_handler: ErrorHandler = _handler("deserialization", "default.deserialization.exception.handler")
+    processing_handler: ErrorHandler = _handler("processing")
+    production_handler: ErrorHandler = _handler("production", "default.production.exception.handler")
+    processor_wrapper: ProcessorWrapper | None = setting(
+        "processor.wrapper.class", CLASS, None, "Wraps the function of every node (KIP-1112).", valid=FUNCTION
+    )
+    max_task_idle_ms: int = setting("max.task.idle.ms", LONG, 0, "Time a task waits for input on empty partitions.")
+    window_changelog_additional_retention_ms: int = setting(
+        "windowstore.changelog.additional.retention.ms", LONG, 86_400_000, "Extra retention of window changelogs."
+    )
+    emit_aggregates_ms: int = setting(
+        "__emit.interval.ms.kstreams.windowed.aggregation__", LONG, 1000, "", internal=True
+    )
+    """Wall-clock interval at which closed windows are emitted. Only used with `kafka_exact`."""
+    emit_joins_ms: int = setting(
+        "__emit.interval.ms.kstreams.outer.join.spurious.results.fix__", LONG, 1000, "", internal=True
+    )
+    """Interval at which unmatched records of outer joins are emitted. Only used with `kafka_exact`."""
     kafka_exact: bool = False
-    """Do as Kafka Streams 4.3 does where that loses results: see "Differences" in docs/streams.md."""
+    """Behave like Kafka Streams 4.3 even where that loses results. See "Differences" in docs/streams.md."""
 
     @property
     def keeps_headers(self) -> bool:
-        """Whether stores of the DSL do. In Kafka those in memory never do."""
+        """Whether DSL stores keep record headers. Kafka's in-memory stores never do."""
         return self.store_headers and not (self.kafka_exact and self.in_memory)
 
     @classmethod
     def parse(cls, settings: Mapping[str, Any], *, kafka_exact: bool = False) -> StreamsConfig:
-        """Take what concerns Streams; other keys belong to the clients. Raises ValueError, which names the key."""
-        values: dict[str, Any] = {"kafka_exact": kafka_exact}
-        for key, value in settings.items():
-            if key in _READERS:
-                name, read = _READERS[key]
-                try:
-                    values[name] = read(value)
-                except (TypeError, ValueError) as error:
-                    raise ValueError(f"{key}: {error}") from error
-        return cls(**values)
+        """Read the topology's settings, and ignore those of the runtime and the clients.
+
+        Args:
+            settings: Values by Kafka's dotted names, as text or as Python objects.
+            kafka_exact: Whether to behave like Kafka Streams 4.3 even where that loses results.
+
+        Returns:
+            The configuration, with defaults for the settings that were not given.
+
+        Raises:
+            ValueError: A value is invalid. The message names its key.
+        """
+        return cls(**read(KEYS, settings), kafka_exact=kafka_exact)
 
 
-def _flag(value: Any) -> bool:
-    text = str(value).lower()
-    if text not in ("true", "false"):
-        raise ValueError(f"true or false expected, got {value!r}")
-    return text == "true"
-
-
-def _one_of(*names: str) -> Callable[[Any], bool]:
-    def read(value: Any) -> bool:
-        if str(value).lower() not in names:
-            raise ValueError(f"{' or '.join(names)} expected, got {value!r}")
-        return str(value).lower() == names[0]
-
-    return read
-
-
-def read_function(value: Any) -> Callable[..., Any]:
-    if not callable(value):
-        raise TypeError(f"a function expected, got {value!r}")
-    return value  # type: ignore[no-any-return]
-
-
-def _serde(value: Any) -> Serde[Any]:
-    if not isinstance(value, Serde):
-        raise TypeError(f"a Serde expected, got {value!r}")
-    return value
-
-
-_READERS: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
-    "application.id": ("application_id", str),
-    "default.key.serde": ("default_key_serde", _serde),
-    "default.value.serde": ("default_value_serde", _serde),
-    "default.timestamp.extractor": ("default_timestamp_extractor", read_function),
-    "windowstore.changelog.additional.retention.ms": ("window_changelog_additional_retention_ms", int),
-    "statestore.cache.max.bytes": ("cache_max_bytes", int),
-    "dsl.store.suppliers.class": ("in_memory", _one_of("in-memory", "rocksdb")),
-    "dsl.store.format": ("store_headers", _one_of("headers", "default")),
-    "topology.optimization": ("optimizations", _optimizations),
-    "ensure.explicit.internal.resource.naming": ("explicit_names", _flag),
-    "errors.dead.letter.queue.topic.name": ("dead_letter_topic", str),
-    "deserialization.exception.handler": ("deserialization_handler", _handler),
-    "processing.exception.handler": ("processing_handler", _handler),
-    "production.exception.handler": ("production_handler", _handler),
-    "processor.wrapper.class": ("processor_wrapper", read_function),
-    "max.task.idle.ms": ("max_task_idle_ms", int),
-    "default.deserialization.exception.handler": ("deserialization_handler", _handler),  # Kafka's older names
-    "default.production.exception.handler": ("production_handler", _handler),
-    _EMIT_AGGREGATES: ("emit_aggregates_ms", int),
-    _EMIT_JOINS: ("emit_joins_ms", int),
-}
-
-KEYS: Final = frozenset(_READERS)
-"""All settings that `StreamsConfig.parse` takes."""
+KEYS: Final = keys_of(StreamsConfig)

@@ -44,7 +44,7 @@ def test_a_key_is_as_in_kafka(kind: str, name: str) -> None:
     if name not in UNCHECKED:
         assert key.valid.text == kafkas["accepts"]
     if not key.internal:
-        assert key.importance.value == kafkas["importance"]
+        assert key.importance.lower() == kafkas["importance"]
     if name in DEVIATING and kind == "broker":
         assert DEVIATING[name].kafka == kafkas["default"] != key.default == DEVIATING[name].ottla
     else:

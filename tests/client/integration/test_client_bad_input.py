@@ -174,7 +174,7 @@ def test_a_closed_producer_is_freed_also_after_an_error(broker: EmbeddedBroker) 
 
 def test_wrong_values_leave_clients_usable(broker: EmbeddedBroker) -> None:
     servers, topic = broker.bootstrap_servers, broker.create_topic()
-    with pytest.raises(ValueError, match="linger_ms=-1: it cannot be negative"):
+    with pytest.raises(ValueError, match="linger_ms=-1: must not be negative"):
         Producer(servers, linger_ms=-1)
     with pytest.raises(TypeError, match="value_serializer"):
         Producer(servers, value_serializer="json")

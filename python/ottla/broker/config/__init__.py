@@ -1,18 +1,12 @@
 """Configuration with Kafka's own key names: definitions, validation, effective values."""
 
-from ottla._config.definition import (
-    ConfigKey,
-    ConfigSource,
-    ConfigType,
-    Importance,
-    InvalidConfig,
-    ResourceType,
-    UpdateMode,
-)
+from ottla._config.definition import ConfigKey, ConfigType, InvalidConfig, UpdateMode
 from ottla.broker.config.effective import (
     AUTHORIZER_KEYS,
     BrokerConfig,
+    ConfigSource,
     LogConfig,
+    ResourceType,
     Setting,
     check_broker_config,
     topic_setting,
@@ -35,7 +29,6 @@ __all__ = [
     "ConfigSource",
     "ConfigType",
     "Deviation",
-    "Importance",
     "InvalidConfig",
     "LogConfig",
     "ResourceType",

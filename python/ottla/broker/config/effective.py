@@ -9,16 +9,40 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import field, fields
+from enum import IntEnum
 from typing import Any, Final
 
 from ottla._common.frozen import frozen
-from ottla._config.definition import ConfigKey, ConfigSource, InvalidConfig
+from ottla._config.definition import ConfigKey, InvalidConfig
 from ottla.broker.config.keys import BROKER_KEYS
 from ottla.broker.config.topic import DESCRIBED_TOPIC_KEYS, TOPIC_KEYS
 
 _NOTHING: Final[Mapping[str, str]] = {}
 AUTHORIZER_KEYS: Final = frozenset({"super.users", "allow.everyone.if.no.acl.found"})
 """Of Kafka's authorizer, which describes no keys."""
+
+
+class ConfigSource(IntEnum):
+    """The origin of an effective value, numbered as in DescribeConfigs responses. Lower numbers take precedence."""
+
+    TOPIC = 1
+    DYNAMIC_BROKER = 2
+    DYNAMIC_DEFAULT_BROKER = 3
+    STATIC_BROKER = 4
+    DEFAULT = 5
+    BROKER_LOGGER = 6
+    CLIENT_METRICS = 7
+    GROUP = 8
+
+
+class ResourceType(IntEnum):
+    """The type of a configurable resource, numbered as in the protocol."""
+
+    TOPIC = 2
+    BROKER = 4
+    BROKER_LOGGER = 8
+    CLIENT_METRICS = 16
+    GROUP = 32
 
 
 def listener_key(name: str) -> ConfigKey | None:

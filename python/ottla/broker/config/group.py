@@ -4,23 +4,27 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ottla._config.definition import (
+    ANYTHING,
+    BOOLEAN,
+    INT,
+    LIST,
+    LONG,
+    STRING,
     ConfigKey,
     ConfigType,
-    Importance,
     InvalidConfig,
-    UpdateMode,
     Valid,
     at_least,
     by_name,
     one_of,
     unique_list,
 )
-
-if TYPE_CHECKING:
-    from ottla.broker.config.effective import BrokerConfig
+from ottla._config.reader import read
+from ottla.broker.config.effective import BrokerConfig
+from ottla.broker.config.topic import dynamic_key
 
 _DURATION = re.compile(
     r"by_duration:P(?=[0-9T])([0-9]+D)?(T(?=[0-9])([0-9]+H)?([0-9]+M)?([0-9]+(\.[0-9]+)?S)?)?\Z", re.I
@@ -32,52 +36,16 @@ DEAD_LETTER_TOPIC: Final = "errors.deadletterqueue.topic.name"
 def _share_start(value: str) -> str | None:
     if value in ("latest", "earliest") or _DURATION.match(value):
         return None
-    return "it must be latest, earliest or by_duration: followed by an ISO 8601 duration"
+    return "String must be latest, earliest or by_duration: followed by an ISO 8601 duration"
 
 
-def _key(
-    name: str,
-    type: ConfigType,
-    default: object,
-    documentation: str,
-    *,
-    valid: Valid | None = None,
-    synonym: str | None = None,
-    honoured: bool = True,
-    internal: bool = False,
-    importance: Importance = Importance.MEDIUM,
-) -> ConfigKey:
-    return ConfigKey(
-        name=name,
-        type=type,
-        default=None if default is None else str(default),
-        valid=valid or Valid("", lambda _value: None),
-        mode=UpdateMode.CLUSTER_WIDE,
-        synonyms=((synonym, 1),) if synonym else (),
-        documentation=documentation,
-        honoured=honoured,
-        internal=internal,
-        importance=importance,
-    )
+def _internal(name: str, type: ConfigType, default: object, *, valid: Valid = ANYTHING) -> ConfigKey:
+    """Define a key for Kafka's own tests, which is accepted but never described."""
+    return dynamic_key(name, type, default, "", f"group.{name}", valid=valid, honoured=False, internal=True)
 
 
-def _internal(name: str, type: ConfigType, default: object, *, valid: Valid | None = None) -> ConfigKey:
-    """A key for Kafka's own tests: accepted, never shown."""
-    return _key(name, type, default, "", valid=valid, synonym=f"group.{name}", honoured=False, internal=True)
-
-
-def _int(
-    name: str, default: int, documentation: str, *, low: int, synonym: bool = True, honoured: bool = False
-) -> ConfigKey:
-    return _key(
-        name,
-        ConfigType.INT,
-        default,
-        documentation,
-        valid=at_least(low),
-        synonym=f"group.{name}" if synonym else None,
-        honoured=honoured,
-    )
+def _int(name: str, default: int, documentation: str, *, low: int, honoured: bool = False) -> ConfigKey:
+    return dynamic_key(name, INT, default, documentation, f"group.{name}", valid=at_least(low), honoured=honoured)
 
 
 GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
@@ -89,7 +57,7 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             low=0,
             honoured=True,
         ),
-        _internal("consumer.assignor.offload.enable", ConfigType.BOOLEAN, "true"),
+        _internal("consumer.assignor.offload.enable", BOOLEAN, "true"),
         _int(
             "consumer.heartbeat.interval.ms",
             5000,
@@ -104,15 +72,15 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             low=1,
             honoured=True,
         ),
-        _key(
+        dynamic_key(
             "errors.deadletterqueue.copy.record.enable",
-            ConfigType.BOOLEAN,
+            BOOLEAN,
             "false",
             "Whether dead-letter records have the key and the value of the records that this share group gave up.",
         ),
-        _key(
+        dynamic_key(
             DEAD_LETTER_TOPIC,
-            ConfigType.STRING,
+            STRING,
             "",
             "The topic that gets a record for each one that this share group gives up; empty for none.",
         ),
@@ -123,14 +91,14 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             low=0,
             honoured=True,
         ),
-        _internal("share.assignor.offload.enable", ConfigType.BOOLEAN, "true"),
-        _key(
+        _internal("share.assignor.offload.enable", BOOLEAN, "true"),
+        dynamic_key(
             "share.auto.offset.reset",
-            ConfigType.STRING,
+            STRING,
             "latest",
             "Where this share group begins in a partition that is new to it: at the end, at the start, or at the given "
             "age.",
-            valid=Valid("[latest, earliest, by_duration:PnDTnHnMn.nS]", _share_start),
+            valid=Valid(_share_start, "[latest, earliest, by_duration:PnDTnHnMn.nS]"),
             honoured=True,
         ),
         _int(
@@ -147,9 +115,9 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             low=1,
             honoured=True,
         ),
-        _key(
+        dynamic_key(
             "share.isolation.level",
-            ConfigType.STRING,
+            STRING,
             "read_uncommitted",
             "Whether this share group sees records of transactions before they are committed.",
             valid=one_of("read_committed", "read_uncommitted"),
@@ -169,9 +137,9 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             low=1000,
             honoured=True,
         ),
-        _key(
+        dynamic_key(
             "share.renew.acknowledge.enable",
-            ConfigType.BOOLEAN,
+            BOOLEAN,
             "true",
             "Whether members of this share group may extend the reservation of a record.",
             honoured=True,
@@ -183,22 +151,22 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             low=1,
             honoured=True,
         ),
-        _internal("streams.acceptable.recovery.lag", ConfigType.LONG, 10_000, valid=at_least(0)),
+        _internal("streams.acceptable.recovery.lag", LONG, 10_000, valid=at_least(0)),
         _int(
             "streams.assignment.interval.ms",
             1000,
             "Shortest time between two computations of this streams group's assignment.",
             low=0,
         ),
-        _key(
+        dynamic_key(
             "streams.assignor.name",
-            ConfigType.STRING,
+            STRING,
             None,
             "The assignor of this streams group; without one it is the first that the brokers have.",
-            synonym="group.streams.assignors",
+            "group.streams.assignors",
             honoured=False,
         ),
-        _internal("streams.assignor.offload.enable", ConfigType.BOOLEAN, "true"),
+        _internal("streams.assignor.offload.enable", BOOLEAN, "true"),
         _int(
             "streams.heartbeat.interval.ms",
             5000,
@@ -219,16 +187,15 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             low=0,
             honoured=True,
         ),
-        _internal("streams.num.warmup.replicas", ConfigType.INT, 2, valid=at_least(0)),
-        _key(
+        _internal("streams.num.warmup.replicas", INT, 2, valid=at_least(0)),
+        dynamic_key(
             "streams.rack.aware.assignment.tags",
-            ConfigType.LIST,
+            LIST,
             "",
             "Tags of clients over which this streams group spreads the copies of a task.",
-            synonym="group.streams.rack.aware.assignment.tags",
+            "group.streams.rack.aware.assignment.tags",
             honoured=False,
-            importance=Importance.LOW,
-        ),
+        )._replace(importance="LOW"),
         _int(
             "streams.session.timeout.ms",
             45_000,
@@ -236,30 +203,30 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             low=1,
             honoured=True,
         ),
-        _internal("streams.task.offset.interval.ms", ConfigType.INT, 60_000, valid=at_least(1)),
+        _internal("streams.task.offset.interval.ms", INT, 60_000, valid=at_least(1)),
     ]
 )
 
 CLIENT_METRICS_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
     [
-        _key(
+        dynamic_key(
             "interval.ms",
-            ConfigType.INT,
+            INT,
             300_000,
             "How often a client that this subscription matches pushes its metrics.",
             honoured=False,
         ),
-        _key(
+        dynamic_key(
             "match",
-            ConfigType.LIST,
+            LIST,
             "",
             "Which clients the subscription is for, as key=pattern pairs; empty means all.",
             valid=unique_list(),
             honoured=False,
         ),
-        _key(
+        dynamic_key(
             "metrics",
-            ConfigType.LIST,
+            LIST,
             "",
             "Prefixes of the metrics that are wanted; empty means none, * means all.",
             valid=unique_list(),
@@ -271,13 +238,7 @@ CLIENT_METRICS_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
 
 def parse_configs(keys: Mapping[str, ConfigKey], configs: Mapping[str, str], *, what: str) -> dict[str, Any]:
     """Parse what is set on a group or subscription. Raises InvalidConfig (also for unknown keys)."""
-    parsed = {}
-    for name, text in configs.items():
-        key = keys.get(name)
-        if key is None:
-            raise InvalidConfig(f"There is no {what} config named {name}.")
-        parsed[name] = key.parse(text)
-    return parsed
+    return read(keys, configs, owner=f"A {what}", suggest=False)
 
 
 _BOUNDED: Final = {
@@ -338,8 +299,8 @@ def parse_client_metrics(configs: Mapping[str, str]) -> dict[str, Any]:
     """Parse what is set on a client metrics subscription (KIP-714). Raises InvalidConfig, InvalidSubscription."""
     unknown = configs.keys() - CLIENT_METRICS_KEYS.keys()
     if unknown:
-        raise InvalidSubscription(f"There is no client metrics config named {min(unknown)}.")
-    parsed = parse_configs(CLIENT_METRICS_KEYS, configs, what="client metrics")
+        raise InvalidSubscription(f"A client metrics subscription has no setting {min(unknown)!r}")
+    parsed = parse_configs(CLIENT_METRICS_KEYS, configs, what="client metrics subscription")
     low, high = _PUSH_INTERVAL_MS
     if not low <= parsed.get("interval.ms", low) <= high:
         raise InvalidSubscription(f"interval.ms must be from {low} to {high}.")

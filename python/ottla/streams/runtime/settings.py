@@ -1,75 +1,117 @@
-"""The settings of a running application that are not the topology's: brokers, threads, commits, state."""
+"""The runtime settings of a Streams application: brokers, threads, commits and state."""
 
 from __future__ import annotations
 
-import difflib
 import logging
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from ottla._config.definition import CLASS, LIST, LONG, NON_EMPTY, STRING, at_least, by_name, one_of
+from ottla._config.reader import read
 from ottla.streams import config as topology_config
+from ottla.streams.config import FUNCTION, keys_of, setting, switch
 from ottla.streams.runtime.assignment import TaskAssignor
 
 _MIB: Final = 1024 * 1024
 _CLIENT_PREFIXES: Final = ("security.", "sasl.", "ssl.", "retry.backoff.", "reconnect.backoff.", "connections.")
-"""Settings that begin so go to all clients."""
+"""Settings with these prefixes are passed to all clients."""
 _PREFIXES: Final = ("producer.", "consumer.", "topic.", "client.tag.")
-_OF_GROUP: Final = (
+_GROUP_SETTINGS: Final = (
     "session.timeout.ms",
     "heartbeat.interval.ms",
     "max.poll.interval.ms",
     "group.instance.id",
     "auto.offset.reset",
 )
-"""Kafka Streams takes these with `consumer.` or `main.consumer.` in front too."""
+"""Kafka Streams also accepts these with the prefix `consumer.` or `main.consumer.`."""
 _FIXED: Final = ("consumer.group.id", "consumer.enable.auto.commit", "producer.transactional.id")
 
 logger = logging.getLogger("ottla.streams")
 
 
+def _positive(name: str, default: int, documentation: str) -> Any:
+    return setting(name, LONG, default, documentation, valid=at_least(1))
+
+
+def _choice(name: str, documentation: str, *names: str) -> Any:
+    return setting(name, STRING, names[0], documentation, valid=one_of(*names, any_case=True), convert=str.lower)
+
+
+def _address(value: Any) -> str:
+    host, _, port = str(value).rpartition(":")
+    if value and not (host and port.isdigit() and int(port) < 65536):
+        raise ValueError("Value must have the form host:port")
+    return str(value)
+
+
+def _names(value: Any) -> tuple[str, ...]:
+    return tuple(name.strip() for name in value.split(",")) if isinstance(value, str) else tuple(value)
+
+
+def _servers(value: Any) -> str:
+    return value if isinstance(value, str) else ",".join(value)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RuntimeSettings:
-    """Kafka's settings of the same names, and a few of our own. Read with `parse`."""
+    """Kafka's runtime settings and a few additional ones. Create it with `parse`."""
 
-    application_id: str
-    bootstrap_servers: str
-    client_id: str = ""
-    application_server: str = ""
-    """`application.server`: host:port at which others reach this instance's queries."""
-    state_dir: Path = field(default_factory=lambda: Path(tempfile.gettempdir()) / "ottla-streams")
-    threads: int = 1
-    exactly_once: bool = False
-    commit_interval_ms: int = 30_000
-    poll_ms: int = 100
-    buffered_records: int = 1_000
-    """`buffered.records.per.partition`: a partition with so many records waiting is not read."""
-    standby_replicas: int = 0
-    acceptable_recovery_lag: int = 10_000
-    max_warmup_replicas: int = 2
-    replication_factor: int = -1
-    purge_interval_ms: int = 30_000
-    session_timeout_ms: int = 6_000
-    heartbeat_interval_ms: int = 500
-    max_poll_interval_ms: int = 300_000
-    request_timeout_ms: int = 30_000
-    transaction_timeout_ms: int = 10_000
-    auto_offset_reset: str = "earliest"
-    group_instance_id: str | None = None
-    rack_aware_tags: tuple[str, ...] = ()
-    task_assignor: TaskAssignor | None = None
-    snapshot_dir: str = ""
-    """`state.snapshot.dir`: where copies of stores are kept for machines that never had them."""
-    snapshot_interval_ms: int = 600_000
-    cleanup_delay_ms: int = 600_000
-    """`state.cleanup.delay.ms`: the state of a task that runs elsewhere is deleted after so long."""
-    state_memory_bytes: int = 256 * _MIB
-    """`state.memory.max.bytes`: what record caches and stores on disk keep in memory, in the whole process."""
-    group_protocol: str = "classic"
-    metadata_max_age_ms: int = 30_000
-    """How often the instance looks for new partitions, and for new topics of a pattern."""
+    application_id: str = setting(
+        "application.id", STRING, None, "The group id and internal topic prefix.", valid=NON_EMPTY, required=True
+    )
+    bootstrap_servers: str = setting(
+        "bootstrap.servers", LIST, None, "Brokers to contact first.", valid=NON_EMPTY, required=True, parser=_servers
+    )
+    client_id: str = setting("client.id", STRING, "", "The prefix of the ids of the instance's clients.")
+    application_server: str = setting(
+        "application.server", STRING, "", "The host:port of this instance's interactive queries.", parser=_address
+    )
+    state_dir: Path = field(
+        default_factory=lambda: Path(tempfile.gettempdir()) / "ottla-streams",
+        metadata=setting("state.dir", STRING, None, "The directory for local state.", parser=Path).metadata,
+    )
+    threads: int = _positive("num.stream.threads", 1, "Number of stream threads.")
+    exactly_once: bool = switch(
+        "processing.guarantee", "at_least_once", "exactly_once_v2", "The processing guarantee.", any_case=False
+    )
+    commit_interval_ms: int = setting("commit.interval.ms", LONG, 30_000, "Commit interval; 100 with exactly-once.")
+    poll_ms: int = setting("poll.ms", LONG, 100, "Maximum time that a thread waits for input.")
+    buffered_records: int = _positive("buffered.records.per.partition", 1000, "Backlog at which a partition is paused.")
+    standby_replicas: int = setting("num.standby.replicas", LONG, 0, "Standby replicas per stateful task.")
+    acceptable_recovery_lag: int = setting("acceptable.recovery.lag", LONG, 10_000, "Lag that counts as caught up.")
+    max_warmup_replicas: int = setting("max.warmup.replicas", LONG, 2, "Maximum number of warm-up replicas.")
+    replication_factor: int = setting("replication.factor", LONG, -1, "For internal topics; -1 is the broker default.")
+    purge_interval_ms: int = setting(
+        "repartition.purge.interval.ms", LONG, 30_000, "Interval at which consumed repartition records are deleted."
+    )
+    session_timeout_ms: int = _positive("session.timeout.ms", 6_000, "The session timeout of the group's members.")
+    heartbeat_interval_ms: int = _positive("heartbeat.interval.ms", 500, "Interval between heartbeats.")
+    max_poll_interval_ms: int = _positive("max.poll.interval.ms", 300_000, "Maximum time between a thread's polls.")
+    request_timeout_ms: int = _positive("request.timeout.ms", 30_000, "Maximum time to wait for a response.")
+    transaction_timeout_ms: int = _positive("transaction.timeout.ms", 10_000, "Maximum duration of a transaction.")
+    auto_offset_reset: str = _choice(
+        "auto.offset.reset", "Where to start without an offset.", "earliest", "latest", "none"
+    )
+    group_instance_id: str | None = setting("group.instance.id", STRING, None, "Enables static membership (KIP-345).")
+    rack_aware_tags: tuple[str, ...] = setting(
+        "rack.aware.assignment.tags", LIST, (), "Client tags across which standby replicas are spread.", parser=_names
+    )
+    task_assignor: TaskAssignor | None = setting(
+        "task.assignor.class", CLASS, None, "A custom task assignor.", valid=FUNCTION
+    )
+    snapshot_dir: str = setting("state.snapshot.dir", STRING, "", "Location of store snapshots, for new hosts.")
+    snapshot_interval_ms: int = _positive("state.snapshot.interval.ms", 600_000, "Interval between store snapshots.")
+    cleanup_delay_ms: int = _positive("state.cleanup.delay.ms", 600_000, "Time until a moved task's state is deleted.")
+    state_memory_bytes: int = _positive(
+        "state.memory.max.bytes", 256 * _MIB, "Memory per process for record caches and on-disk stores."
+    )
+    group_protocol: str = _choice("group.protocol", "The group protocol (KIP-1071).", "classic", "streams")
+    metadata_max_age_ms: int = _positive(
+        "metadata.max.age.ms", 30_000, "Interval at which new partitions, and new topics of a pattern, are discovered."
+    )
     tags: Mapping[str, str] = field(default_factory=dict)
     topic_configs: Mapping[str, str] = field(default_factory=dict)
     producer: Mapping[str, object] = field(default_factory=dict)
@@ -82,41 +124,41 @@ class RuntimeSettings:
 
     @classmethod
     def parse(cls, settings: Mapping[str, Any]) -> RuntimeSettings:
-        """Raises ValueError, which names the key: for one that is missing, unknown, or has no such value."""
-        values: dict[str, Any] = {}
+        """Read the runtime settings, and check the topology's.
+
+        Raises:
+            ValueError: A setting is missing, unknown or invalid. The message names its key.
+        """
+        own: dict[str, Any] = {}
         parts: dict[str, dict[str, Any]] = {prefix: {} for prefix in _PREFIXES}
         common = {key: value for key, value in settings.items() if key.startswith(_CLIENT_PREFIXES)}
         for key, value in settings.items():
             if key in _FIXED:
-                raise ValueError(f"{key}: Streams sets this itself")
-            if (own := key.removeprefix("main.").removeprefix("consumer.")) in _OF_GROUP or key in _READERS:
-                name, read = _READERS[own]
-                try:
-                    values[name] = read(value)
-                except (TypeError, ValueError) as error:
-                    raise ValueError(f"{key}: {error}") from error
-            elif prefix := next((each for each in _PREFIXES if key.startswith(each)), None):
+                raise ValueError(f"{key} is set by Streams: remove it")
+            if key not in KEYS and (prefix := next((each for each in _PREFIXES if key.startswith(each)), None)):
                 parts[prefix][key.removeprefix(prefix)] = value
-            elif key not in common and key not in topology_config.KEYS:
-                near = difflib.get_close_matches(key, [*_READERS, *topology_config.KEYS], n=1)
-                raise ValueError(f"there is no setting {key!r}" + (f": did you mean {near[0]!r}?" if near else ""))
-        for name, key in (("application_id", "application.id"), ("bootstrap_servers", "bootstrap.servers")):
-            if not values.get(name):
-                raise ValueError(f"{key} is missing")
+            elif key not in common:
+                own[key] = value
+        found = read(KEYS, own, owner="Streams")
+        values = {name: value for name, value in found.items() if name in cls.__dataclass_fields__}
         if values.get("group_protocol") == "streams":
             if values.get("group_instance_id"):
-                raise ValueError("group.instance.id: a streams group has no static members")
+                raise ValueError("group.instance.id: a streams group has no static members; remove the setting")
             if values.get("task_assignor"):
-                raise ValueError("task.assignor.class: in a streams group the broker assigns the tasks")
+                raise ValueError(
+                    "task.assignor.class: the broker assigns the tasks of a streams group; remove the setting"
+                )
             for key in ("num.standby.replicas", "session.timeout.ms"):
                 if key in settings:
-                    logger.warning("%s has no effect in a streams group: set streams.%s of the group", key, key)
+                    logger.warning(
+                        "%s has no effect in a streams group: set the group configuration streams.%s", key, key
+                    )
         if values.get("exactly_once"):
             values.setdefault("commit_interval_ms", 100)
             parts["consumer."]["isolation.level"] = "read_committed"
             timeout_ms = parts["producer."].get("transaction.timeout.ms", values.get("transaction_timeout_ms", 10_000))
             if values["commit_interval_ms"] >= int(timeout_ms):
-                raise ValueError(f"commit.interval.ms must be below transaction.timeout.ms ({timeout_ms})")
+                raise ValueError(f"commit.interval.ms must be less than transaction.timeout.ms ({timeout_ms})")
         return cls(
             **values,
             producer=common | parts["producer."],
@@ -126,71 +168,10 @@ class RuntimeSettings:
         )
 
 
-def _guarantee(value: Any) -> bool:
-    if value not in ("at_least_once", "exactly_once_v2"):
-        raise ValueError(f"at_least_once or exactly_once_v2 expected, got {value!r}")
-    return bool(value == "exactly_once_v2")
-
-
-def _one_of(*names: str) -> Callable[[Any], str]:
-    def read(value: Any) -> str:
-        if str(value).lower() not in names:
-            raise ValueError(f"{' or '.join(names)} expected, got {value!r}")
-        return str(value).lower()
-
-    return read
-
-
-def _address(value: Any) -> str:
-    host, _, port = str(value).rpartition(":")
-    if value and not (host and port.isdigit() and int(port) < 65536):
-        raise ValueError(f"host:port expected, got {value!r}")
-    return str(value)
-
-
-def _positive(value: Any) -> int:
-    if int(value) < 1:
-        raise ValueError(f"at least 1 expected, got {value}")
-    return int(value)
-
-
-def _names(value: Any) -> tuple[str, ...]:
-    return tuple(name.strip() for name in value.split(",")) if isinstance(value, str) else tuple(value)
-
-
-def _servers(value: Any) -> str:
-    return value if isinstance(value, str) else ",".join(value)
-
-
-_READERS: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
-    "application.id": ("application_id", str),
-    "bootstrap.servers": ("bootstrap_servers", _servers),
-    "client.id": ("client_id", str),
-    "application.server": ("application_server", _address),
-    "state.dir": ("state_dir", Path),
-    "num.stream.threads": ("threads", _positive),
-    "processing.guarantee": ("exactly_once", _guarantee),
-    "commit.interval.ms": ("commit_interval_ms", int),
-    "poll.ms": ("poll_ms", int),
-    "buffered.records.per.partition": ("buffered_records", _positive),
-    "num.standby.replicas": ("standby_replicas", int),
-    "acceptable.recovery.lag": ("acceptable_recovery_lag", int),
-    "max.warmup.replicas": ("max_warmup_replicas", int),
-    "replication.factor": ("replication_factor", int),
-    "repartition.purge.interval.ms": ("purge_interval_ms", int),
-    "session.timeout.ms": ("session_timeout_ms", _positive),
-    "heartbeat.interval.ms": ("heartbeat_interval_ms", _positive),
-    "max.poll.interval.ms": ("max_poll_interval_ms", _positive),
-    "request.timeout.ms": ("request_timeout_ms", _positive),
-    "transaction.timeout.ms": ("transaction_timeout_ms", _positive),
-    "auto.offset.reset": ("auto_offset_reset", _one_of("earliest", "latest", "none")),
-    "group.protocol": ("group_protocol", _one_of("classic", "streams")),
-    "metadata.max.age.ms": ("metadata_max_age_ms", _positive),
-    "group.instance.id": ("group_instance_id", str),
-    "rack.aware.assignment.tags": ("rack_aware_tags", _names),
-    "task.assignor.class": ("task_assignor", topology_config.read_function),
-    "state.snapshot.dir": ("snapshot_dir", str),
-    "state.snapshot.interval.ms": ("snapshot_interval_ms", _positive),
-    "state.cleanup.delay.ms": ("cleanup_delay_ms", _positive),
-    "state.memory.max.bytes": ("state_memory_bytes", _positive),
-}
+KEYS: Final = topology_config.KEYS | by_name(
+    key._replace(aliases=tuple(p + name for p in ("consumer.", "main.", "main.consumer.")))
+    if name in _GROUP_SETTINGS
+    else key
+    for name, key in keys_of(RuntimeSettings).items()
+)
+"""All settings of an application, except those that are passed to its clients and topics."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla._config.definition import ConfigKey
-from ottla.broker.config.keys.row import BOOLEAN, CLUSTER_WIDE, MEDIUM, STRING, internal, key
+from ottla._config.definition import BOOLEAN, STRING, ConfigKey
+from ottla.broker.config.keys.row import CLUSTER_WIDE, MEDIUM, internal, key
 
 DEAD_LETTER_KEYS: Final[tuple[ConfigKey, ...]] = (
     key(

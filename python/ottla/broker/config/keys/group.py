@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla._config.definition import ConfigKey, at_least, unique_list
-from ottla.broker.config.keys.row import CLUSTER_WIDE, HIGH, INT, LIST, LONG, MEDIUM, SHORT, key, unused
+from ottla._config.definition import INT, LIST, LONG, SHORT, ConfigKey, at_least, unique_list
+from ottla.broker.config.keys.row import CLUSTER_WIDE, HIGH, MEDIUM, key, unused
 
 GROUP_KEYS: Final[tuple[ConfigKey, ...]] = (
     unused(

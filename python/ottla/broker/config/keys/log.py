@@ -4,23 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla._config.definition import ConfigKey, at_least, between, unique_list
-from ottla.broker.config.keys.row import (
-    BOOLEAN,
-    CLUSTER_WIDE,
-    DOUBLE,
-    HIGH,
-    INT,
-    LIST,
-    LONG,
-    LOW,
-    MEDIUM,
-    PER_BROKER,
-    STRING,
-    internal,
-    key,
-    unused,
-)
+from ottla._config.definition import BOOLEAN, DOUBLE, INT, LIST, LONG, STRING, ConfigKey, at_least, between, unique_list
+from ottla.broker.config.keys.row import CLUSTER_WIDE, HIGH, LOW, MEDIUM, PER_BROKER, internal, key, unused
 from ottla.broker.config.topic import (
     CLEANUP_POLICY,
     CODEC,

@@ -5,23 +5,21 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from ottla._config.definition import ConfigKey, at_least, between, implementations, one_of_any_case
-from ottla.broker.config.keys.row import (
+from ottla._config.definition import (
     BOOLEAN,
     CLASS,
-    CLUSTER_WIDE,
-    HIGH,
     INT,
     LIST,
     LONG,
-    LOW,
-    MEDIUM,
     SHORT,
     STRING,
-    internal,
-    key,
-    unused,
+    ConfigKey,
+    at_least,
+    between,
+    implementations,
+    one_of,
 )
+from ottla.broker.config.keys.row import CLUSTER_WIDE, HIGH, LOW, MEDIUM, internal, key, unused
 
 _CLASSES: Final = "org.apache.kafka.coordinator.group.assignor"
 CONSUMER_ASSIGNORS: Final[Mapping[str, str]] = {
@@ -90,7 +88,7 @@ MODERN_GROUP_KEYS: Final[tuple[ConfigKey, ...]] = (
         "bidirectional",
         MEDIUM,
         "Which ways a group may move between the classic and the consumer protocol.",
-        valid=one_of_any_case("DISABLED", "DOWNGRADE", "UPGRADE", "BIDIRECTIONAL"),
+        valid=one_of("DISABLED", "DOWNGRADE", "UPGRADE", "BIDIRECTIONAL", any_case=True),
     ),
     key(
         "group.consumer.min.assignment.interval.ms",

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla._config.definition import ConfigKey, at_least, unique_list
-from ottla.broker.config.keys.row import CLASS, CLUSTER_WIDE, INT, LIST, LONG, LOW, STRING, key, unused
+from ottla._config.definition import CLASS, INT, LIST, LONG, STRING, ConfigKey, at_least, unique_list
+from ottla.broker.config.keys.row import CLUSTER_WIDE, LOW, key, unused
 
 OTHER_KEYS: Final[tuple[ConfigKey, ...]] = (
     key("alter.config.policy.class.name", CLASS, None, LOW, "A class that may refuse changes of configuration."),

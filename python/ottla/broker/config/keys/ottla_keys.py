@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla._config.definition import ConfigKey, at_least, one_of, one_of_any_case
-from ottla.broker.config.keys.row import LIST, LONG, LOW, MEDIUM, STRING, key
+from ottla._config.definition import LIST, LONG, STRING, ConfigKey, at_least, one_of
+from ottla.broker.config.keys.row import LOW, MEDIUM, key
 
 OWN_KEYS: Final[tuple[ConfigKey, ...]] = (
     key(
@@ -37,7 +37,7 @@ OWN_KEYS: Final[tuple[ConfigKey, ...]] = (
         "info",
         LOW,
         "The least important events that the broker's own log shows.",
-        valid=one_of_any_case("DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"),
+        valid=one_of("DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL", any_case=True),
     ),
     key("ottla.sasl.oauthbearer.required.scopes", LIST, "", LOW, "Scopes that an OAuth token must all have."),
 )

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla._config.definition import ConfigKey, at_least, unique_list
-from ottla.broker.config.keys.row import BOOLEAN, HIGH, INT, LIST, LONG, LOW, MEDIUM, STRING, internal, key, unused
+from ottla._config.definition import BOOLEAN, INT, LIST, LONG, STRING, ConfigKey, at_least, unique_list
+from ottla.broker.config.keys.row import HIGH, LOW, MEDIUM, internal, key, unused
 
 QUORUM_KEYS: Final[tuple[ConfigKey, ...]] = (
     key("broker.id", INT, "-1", HIGH, "The old name of node.id."),

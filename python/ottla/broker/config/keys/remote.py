@@ -4,20 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla._config.definition import NON_EMPTY, ConfigKey, at_least, between
-from ottla.broker.config.keys.row import (
-    BOOLEAN,
-    CLUSTER_WIDE,
-    DOUBLE,
-    INT,
-    LONG,
-    LOW,
-    MEDIUM,
-    STRING,
-    internal,
-    key,
-    unused,
-)
+from ottla._config.definition import BOOLEAN, DOUBLE, INT, LONG, NON_EMPTY, STRING, ConfigKey, at_least, between
+from ottla.broker.config.keys.row import CLUSTER_WIDE, LOW, MEDIUM, internal, key, unused
 
 REMOTE_KEYS: Final[tuple[ConfigKey, ...]] = (
     unused(

@@ -4,20 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla._config.definition import ConfigKey, at_least
-from ottla.broker.config.keys.row import (
-    BOOLEAN,
-    CLUSTER_WIDE,
-    HIGH,
-    INT,
-    LONG,
-    LOW,
-    MEDIUM,
-    PER_BROKER,
-    STRING,
-    key,
-    unused,
-)
+from ottla._config.definition import BOOLEAN, INT, LONG, STRING, ConfigKey, at_least
+from ottla.broker.config.keys.row import CLUSTER_WIDE, HIGH, LOW, MEDIUM, PER_BROKER, key, unused
 
 REPLICATION_KEYS: Final[tuple[ConfigKey, ...]] = (
     unused(

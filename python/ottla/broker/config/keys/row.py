@@ -2,22 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from ottla._config.definition import ANYTHING, ConfigKey, ConfigType, Importance, UpdateMode, Valid
 
-BOOLEAN: Final = ConfigType.BOOLEAN
-STRING: Final = ConfigType.STRING
-INT: Final = ConfigType.INT
-SHORT: Final = ConfigType.SHORT
-LONG: Final = ConfigType.LONG
-DOUBLE: Final = ConfigType.DOUBLE
-LIST: Final = ConfigType.LIST
-CLASS: Final = ConfigType.CLASS
-PASSWORD: Final = ConfigType.PASSWORD
-HIGH: Final = Importance.HIGH
-MEDIUM: Final = Importance.MEDIUM
-LOW: Final = Importance.LOW
+HIGH: Final = "HIGH"
+MEDIUM: Final = "MEDIUM"
+LOW: Final = "LOW"
 PER_BROKER: Final = UpdateMode.PER_BROKER
 CLUSTER_WIDE: Final = UpdateMode.CLUSTER_WIDE
 
@@ -34,42 +26,14 @@ def key(
     synonyms: tuple[str, ...] = (),
     honoured: bool = True,
 ) -> ConfigKey:
-    """A key that does something here."""
+    """Define a key that has an effect."""
+    pairs = tuple((synonym, 1) for synonym in synonyms)
     return ConfigKey(
-        name=name,
-        type=kind,
-        default=default,
-        valid=valid,
-        importance=importance,
-        mode=mode,
-        synonyms=tuple((synonym, 1) for synonym in synonyms),
-        documentation=documentation,
-        honoured=honoured,
+        name, kind, default, importance, documentation, valid, mode=mode, synonyms=pairs, honoured=honoured
     )
 
 
-def unused(
-    name: str,
-    kind: ConfigType,
-    default: str | None,
-    importance: Importance,
-    documentation: str,
-    *,
-    valid: Valid = ANYTHING,
-    mode: UpdateMode = UpdateMode.READ_ONLY,
-) -> ConfigKey:
-    """A key of Kafka that is kept and shown, and changes nothing here."""
-    return key(name, kind, default, importance, documentation, valid=valid, mode=mode, honoured=False)
-
-
-def internal(
-    name: str,
-    kind: ConfigType,
-    default: str | None,
-    *,
-    valid: Valid = ANYTHING,
-    mode: UpdateMode = UpdateMode.READ_ONLY,
-    honoured: bool = False,
-) -> ConfigKey:
-    """A key for Kafka's own tests: accepted, never shown."""
-    return ConfigKey(name=name, type=kind, default=default, valid=valid, mode=mode, honoured=honoured, internal=True)
+unused: Final = partial(ConfigKey, honoured=False)
+"""Defines a Kafka key that is stored and described, but has no effect."""
+internal: Final = partial(ConfigKey, honoured=False, internal=True)
+"""Defines a key for Kafka's own tests, which is accepted but never described."""

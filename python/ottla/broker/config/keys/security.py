@@ -4,24 +4,23 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla._config.definition import ConfigKey, at_least, between, one_of, one_of_any_case, unique_list
-from ottla.broker.config.keys.row import (
+from ottla._config.definition import (
     BOOLEAN,
     CLASS,
     DOUBLE,
-    HIGH,
     INT,
     LIST,
     LONG,
-    LOW,
-    MEDIUM,
     PASSWORD,
-    PER_BROKER,
     SHORT,
     STRING,
-    key,
-    unused,
+    ConfigKey,
+    at_least,
+    between,
+    one_of,
+    unique_list,
 )
+from ottla.broker.config.keys.row import HIGH, LOW, MEDIUM, PER_BROKER, key, unused
 
 SECURITY_KEYS: Final[tuple[ConfigKey, ...]] = (
     key(
@@ -194,7 +193,7 @@ SECURITY_KEYS: Final[tuple[ConfigKey, ...]] = (
         "RS256",
         MEDIUM,
         "Algorithm that signs an OAuth assertion.",
-        valid=one_of_any_case("ES256", "RS256"),
+        valid=one_of("ES256", "RS256", any_case=True),
     ),
     unused("sasl.oauthbearer.assertion.claim.aud", STRING, None, MEDIUM, "Audience of an OAuth assertion."),
     unused(

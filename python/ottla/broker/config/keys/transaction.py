@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla._config.definition import ConfigKey, at_least
-from ottla.broker.config.keys.row import BOOLEAN, CLUSTER_WIDE, HIGH, INT, LOW, SHORT, internal, key, unused
+from ottla._config.definition import BOOLEAN, INT, SHORT, ConfigKey, at_least
+from ottla.broker.config.keys.row import CLUSTER_WIDE, HIGH, LOW, internal, key, unused
 
 TRANSACTION_KEYS: Final[tuple[ConfigKey, ...]] = (
     key(
