@@ -51,7 +51,7 @@ def test_each_provider_fills_values_in(tmp_path: Path) -> None:
         (["config.providers=file", "a=${file:/does/not/exist:key}"], "/does/not/exist"),
         (["config.providers=f", "config.providers.f.class=FileConfigProvider", "a=${f:/x:k}"], "/x"),
         ([*FILES_IN_USR, "a=${file:/usr/../etc/hosts:k}"], "does not allow"),
-        (["config.providers=directory", "a=${directory:/etc:../etc/hosts}"], "no name of a file"),
+        (["config.providers=directory", "a=${directory:/etc:../etc/hosts}"], "not a file name"),
         (["config.providers=vault", "config.providers.vault.class=com.example.Vault"], "com.example.Vault"),
     ],
 )

@@ -1,4 +1,4 @@
-"""Java's `.properties` format: `server.properties` and `meta.properties`. Pure."""
+"""Java's `.properties` format, as in `server.properties` and `meta.properties`."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ _ESCAPES: Final = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
 
 
 class InvalidProperties(ValueError):
-    """A text that is no properties file."""
+    """A malformed properties file."""
 
 
 def _logical_lines(text: str) -> Iterator[str]:
-    """Join lines that end in an odd number of backslashes, leave out comments and blank lines."""
+    """Join lines that end in an odd number of backslashes, and skip comments and blank lines."""
     pending = ""
     for line in text.splitlines():
         line = line.lstrip(" \t\f")
@@ -59,7 +59,7 @@ def _split(line: str) -> tuple[str, str]:
 
 
 def decode_properties(data: bytes) -> str:
-    """The text of a properties file: UTF-8 with or without a byte order mark, or else Latin-1, as Java writes it."""
+    """Decode a properties file as UTF-8 (with an optional byte order mark), or else as Java's Latin-1."""
     try:
         return data.decode("utf-8-sig")
     except UnicodeDecodeError:
@@ -67,12 +67,12 @@ def decode_properties(data: bytes) -> str:
 
 
 def parse_properties(text: str) -> dict[str, str]:
-    """Return the keys and values; of a repeated key the last one. Raises InvalidProperties."""
+    """Return the keys and values, or raise `InvalidProperties`. The last value of a repeated key wins."""
     return dict(map(_split, _logical_lines(text)))
 
 
 def format_properties(values: Mapping[str, str]) -> str:
-    """Return a properties file, keys sorted."""
+    """Return the text of a properties file, sorted by key."""
 
     def escape(text: str, *, key: bool) -> str:
         out = text.replace("\\", "\\\\").replace("\n", "\\n").replace("\r", "\\r").replace("\t", "\\t")

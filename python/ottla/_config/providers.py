@@ -1,9 +1,8 @@
-"""Values that a configuration takes from elsewhere (KIP-297, KIP-421): `${env:NAME}`, `${file:/path:key}`,
-`${directory:/path:file}`.
+"""Config providers (KIP-297, KIP-421): `${env:NAME}`, `${file:/path:key}` and `${directory:/path:file}`.
 
-`config.providers` names providers, `config.providers.NAME.class` says what each is, by Kafka's class names, and
-`config.providers.NAME.param.*` what it may read. The three names above need no class. Other than in Kafka, what
-cannot be filled in is refused instead of being taken literally.
+`config.providers` lists the providers, `config.providers.NAME.class` gives each one's Kafka class name, and
+`config.providers.NAME.param.*` restricts what it may read. The three names above need no class. Unlike in Kafka, a
+placeholder that cannot be resolved is rejected instead of being used literally.
 """
 
 from __future__ import annotations
@@ -22,11 +21,11 @@ PROVIDERS: Final = "config.providers"
 
 
 class InvalidPlaceholder(ValueError):
-    """A placeholder that cannot be filled in, or a provider that there is none of."""
+    """A placeholder that cannot be resolved, or an unknown provider."""
 
 
 Provider = Callable[[str, str], str]
-"""Returns the value for a path and a key. Raises: InvalidPlaceholder, OSError."""
+"""Returns the value for a path and a key, or raises `InvalidPlaceholder` or `OSError`."""
 
 
 def fill_in(
@@ -34,7 +33,8 @@ def fill_in(
 ) -> dict[str, str]:
     """Return the settings with all placeholders replaced, and add each value that a provider returns to `values`.
 
-    Raises: InvalidPlaceholder, which names the key and quotes nothing that a provider has read.
+    Raises:
+        InvalidPlaceholder: A placeholder cannot be resolved. The message names the key, but no provided data.
     """
     providers = {
         name: _provider(name, settings, environment)
@@ -48,13 +48,13 @@ def fill_in(
             provider = providers.get(name)
             if provider is None:
                 if name not in _BY_NAME:
-                    return found[0]  # of a plugin, perhaps
-                raise InvalidPlaceholder(f"{key} has {found[0]}, and {PROVIDERS} does not name {name}")
+                    return found[0]  # it may be meant for a plugin
+                raise InvalidPlaceholder(f"{key} has {found[0]}, but {PROVIDERS} does not name {name}")
             try:
                 provided = provider(path, wanted)
             except (OSError, InvalidPlaceholder) as error:
                 raise InvalidPlaceholder(f"{key} has {found[0]}: {error}") from error
-            except ValueError:  # a parser's message quotes the file
+            except ValueError:  # the parser's message would quote the file
                 raise InvalidPlaceholder(f"{key} has {found[0]}: {path} is malformed; check its format") from None
             if values is not None:
                 values.add(provided)
@@ -67,12 +67,12 @@ def fill_in(
 
 def _provider(name: str, settings: Mapping[str, str], environment: Mapping[str, str]) -> Provider:
     kind = settings.get(f"{PROVIDERS}.{name}.class", "").strip()
-    make = _BY_CLASS.get(kind.removeprefix(_PACKAGE)) if kind else _BY_NAME.get(name)
-    if make is None:
+    factory = _BY_CLASS.get(kind.removeprefix(_PACKAGE)) if kind else _BY_NAME.get(name)
+    if factory is None:
         known = ", ".join(_PACKAGE + known for known in _BY_CLASS)
-        raise InvalidPlaceholder(f"{PROVIDERS}.{name}.class is {kind or 'not set'}; there are {known}")
+        raise InvalidPlaceholder(f"{PROVIDERS}.{name}.class is {kind or 'not set'}; use one of {known}")
     prefix = f"{PROVIDERS}.{name}.param."
-    return make(
+    return factory(
         {key.removeprefix(prefix): text for key, text in settings.items() if key.startswith(prefix)}, environment
     )
 
@@ -81,11 +81,11 @@ def _environment(parameters: Mapping[str, str], environment: Mapping[str, str]) 
     try:
         allowed = re.compile(parameters.get("allowlist.pattern", ".*"), re.DOTALL)
     except re.error as error:
-        raise InvalidPlaceholder(f"allowlist.pattern is no regular expression: {error}") from None
+        raise InvalidPlaceholder(f"allowlist.pattern is not a valid regular expression: {error}") from None
 
     def get(path: str, key: str) -> str:
         if path:
-            raise InvalidPlaceholder("variables of the environment have no path")
+            raise InvalidPlaceholder("an environment variable takes no path")
         if not allowed.fullmatch(key):
             raise InvalidPlaceholder(f"allowlist.pattern does not allow {key}")
         if key not in environment:
@@ -96,11 +96,11 @@ def _environment(parameters: Mapping[str, str], environment: Mapping[str, str]) 
 
 
 def _allowed_path(parameters: Mapping[str, str]) -> Callable[[str], Path]:
-    """Return what checks a path against `allowed.paths`, where links and dots do not lead out."""
+    """Return a function that checks a path against `allowed.paths`, after resolving symbolic links and `..`."""
     allowed = [Path(part.strip()) for part in parameters.get("allowed.paths", "").split(",") if part.strip()]
     for part in allowed:
         if not part.is_absolute() or not part.exists():
-            raise InvalidPlaceholder(f"allowed.paths has {part}, which is no absolute path of something that exists")
+            raise InvalidPlaceholder(f"allowed.paths has {part}, which is not an existing absolute path")
 
     def check(text: str) -> Path:
         path = Path(text)
@@ -130,18 +130,18 @@ def _directory(parameters: Mapping[str, str], _environment: Mapping[str, str]) -
 
     def get(path: str, key: str) -> str:
         if Path(key).name != key:
-            raise InvalidPlaceholder(f"{key!r} is no name of a file")
-        # Editors and `echo` end a file with a line feed that nobody means.
+            raise InvalidPlaceholder(f"{key!r} is not a file name")
+        # Editors and `echo` end a file with a line feed that is not part of the value.
         return check(str(check(path) / key)).read_text().rstrip("\r\n")
 
     return get
 
 
-_Make = Callable[[Mapping[str, str], Mapping[str, str]], Provider]
-_BY_CLASS: Final[Mapping[str, _Make]] = {
+_Factory = Callable[[Mapping[str, str], Mapping[str, str]], Provider]
+_BY_CLASS: Final[Mapping[str, _Factory]] = {
     "EnvVarConfigProvider": _environment,
     "FileConfigProvider": _file,
     "DirectoryConfigProvider": _directory,
     "EnvConfigProvider": _environment,
 }
-_BY_NAME: Final[Mapping[str, _Make]] = {"env": _environment, "file": _file, "directory": _directory}
+_BY_NAME: Final[Mapping[str, _Factory]] = {"env": _environment, "file": _file, "directory": _directory}

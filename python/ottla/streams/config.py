@@ -28,8 +28,8 @@ class FailedRecord:
         topic: The topic of the input record; None if there is no input record.
         partition: The partition of the input record.
         offset: The offset of the input record.
-        timestamp: Milliseconds since the Unix epoch.
-        headers: The record's headers.
+        timestamp: The timestamp of the record in process, in milliseconds since the Unix epoch.
+        headers: The headers of the input record.
         key: The serialized key, as it was read.
         value: The serialized value, as it was read.
     """

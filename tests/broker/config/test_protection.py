@@ -11,7 +11,7 @@ from ottla.broker.config.protection import STANDARD_AUTHORIZER, check_protection
 @pytest.mark.parametrize(
     ("key", "value", "missing"),
     [
-        ("authorizer.class.name", "com.example.Authorizer", "there is only"),
+        ("authorizer.class.name", "com.example.Authorizer", "StandardAuthorizer is supported"),
         ("allow.everyone.if.no.acl.found", "false", "an authorizer"),
         ("super.users", "User:admin", "an authorizer"),
         ("client.quota.callback.class", "com.example.Quotas", "client quotas"),

@@ -1,4 +1,4 @@
-"""Configuration with Kafka's own key names: definitions, validation, effective values."""
+"""The broker's configuration under Kafka's key names: definitions, validation and effective values."""
 
 from ottla._config.definition import ConfigKey, ConfigType, InvalidConfig, UpdateMode
 from ottla.broker.config.effective import (

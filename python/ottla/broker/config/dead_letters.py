@@ -1,4 +1,4 @@
-"""Which topics share groups may use for the records that they give up (KIP-1191)."""
+"""The rules for the dead-letter topics of share groups (KIP-1191)."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ DEAD_LETTER_PREFIX: Final = "errors.deadletterqueue.topic.name.prefix"
 DEAD_LETTER_CREATION: Final = "errors.deadletterqueue.auto.create.topics.enable"
 DEAD_LETTERS_ENABLED: Final = "errors.deadletterqueue.group.enable"
 SHARE_VERSION_MIN: Final = 2
-"""The level of share.version from which on there are dead-letter topics."""
+"""The lowest `share.version` that supports dead-letter topics."""
 
 
 def dead_letter_fault(
     name: str, overrides: Mapping[str, str] | None, *, config: BrokerConfig, share_version: int
 ) -> str | None:
-    """Why a share group's dead letters cannot go to a topic; None: they can.
+    """Return why a topic cannot be a share group's dead-letter topic, or None if it can.
 
     Args:
-        overrides: What is set on the topic; None: it does not exist.
-        config: The brokers' configuration now.
+        overrides: The topic's overrides, or None if the topic does not exist.
+        config: The current broker configuration.
     """
     if name.startswith("__"):
         return f"{name} would be an internal topic"
@@ -33,9 +33,9 @@ def dead_letter_fault(
         return str(error).rstrip(".")
     prefix = config.text(DEAD_LETTER_PREFIX) or ""
     if not name.startswith(prefix):
-        return f"{name} does not begin with {prefix!r}, which {DEAD_LETTER_PREFIX} asks for"
+        return f"{name} does not begin with {prefix!r}, as {DEAD_LETTER_PREFIX} requires"
     if share_version < SHARE_VERSION_MIN:
-        return f"share.version is {share_version}, and dead-letter topics need {SHARE_VERSION_MIN}"
+        return f"share.version is {share_version}, but dead-letter topics require {SHARE_VERSION_MIN}"
     if overrides is None:
         is_created = config.boolean(DEAD_LETTER_CREATION)
         return None if is_created else f"there is no topic {name}, and {DEAD_LETTER_CREATION} is false"

@@ -1,8 +1,8 @@
-"""Effective values: what is set where, and which setting wins.
+"""Effective configuration values and their precedence (KIP-226).
 
-A broker's value comes, in this order, from what was set dynamically on that broker, dynamically on all brokers, in
-its file or command line, or from the default. A topic's comes from the topic, otherwise from the broker keys that stand
-in for it, otherwise from the default. Source: KIP-226.
+A broker's value comes from the first of: its dynamic per-broker configuration, the dynamic cluster-wide default, its
+file or command line, and the default. A topic's value comes from the first of: its override, the key's broker
+synonyms, and the default.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from ottla.broker.config.topic import DESCRIBED_TOPIC_KEYS, TOPIC_KEYS
 
 _NOTHING: Final[Mapping[str, str]] = {}
 AUTHORIZER_KEYS: Final = frozenset({"super.users", "allow.everyone.if.no.acl.found"})
-"""Of Kafka's authorizer, which describes no keys."""
+"""The keys of Kafka's authorizer. They have no definitions."""
 
 
 class ConfigSource(IntEnum):
@@ -46,7 +46,7 @@ class ResourceType(IntEnum):
 
 
 def listener_key(name: str) -> ConfigKey | None:
-    """The key behind `listener.name.LISTENER.` or `listener.name.LISTENER.MECHANISM.`; None: there is none."""
+    """Return the key named after the prefix `listener.name.LISTENER.[MECHANISM.]`, or None."""
     if not name.startswith("listener.name."):
         return None
     rest = name.removeprefix("listener.name.").partition(".")[2]
@@ -55,7 +55,7 @@ def listener_key(name: str) -> ConfigKey | None:
 
 @frozen
 class Setting:
-    """One place where a value is set: `text` as it stands there, in this key's unit."""
+    """A value in one source. `text` is as given there, in the unit of the key `name`."""
 
     name: str
     text: str
@@ -64,9 +64,9 @@ class Setting:
 
 @frozen
 class BrokerConfig:
-    """A broker's configuration: three layers of text over the defaults. Immutable; read through the typed methods.
+    """A broker's configuration: three immutable layers of text over the defaults, with typed accessors.
 
-    Keys that Kafka does not have are kept (plugins and clients may have their own) but have no typed value.
+    Unknown keys are kept, because plugins and clients may use them, but have no typed value.
     """
 
     static: Mapping[str, str] = field(default_factory=dict)
@@ -75,9 +75,10 @@ class BrokerConfig:
 
     @classmethod
     def load(cls, static: Mapping[str, str]) -> BrokerConfig:
-        """Check and take what was set in a file or on the command line; node.id and broker.id are one.
+        """Create a configuration from static settings. `node.id` and `broker.id` default to each other.
 
-        Raises: InvalidConfig.
+        Raises:
+            InvalidConfig: A value is invalid.
         """
         for name, text in static.items():
             key = BROKER_KEYS.get(name) or listener_key(name)
@@ -90,7 +91,7 @@ class BrokerConfig:
         return cls(static=own)
 
     def unknown(self) -> set[str]:
-        """Keys that were given and that no broker has, most likely misspelt."""
+        """Return the static keys that are unknown, and probably misspelt."""
         return {
             name
             for name in self.static
@@ -101,7 +102,7 @@ class BrokerConfig:
         }
 
     def without_effect(self) -> set[str]:
-        """Keys that were set to something else than their default, and that change nothing here."""
+        """Return the static keys that differ from their defaults but have no effect in Ottla."""
         return {
             name
             for name, text in self.static.items()
@@ -113,29 +114,29 @@ class BrokerConfig:
     def with_dynamic(
         self, *, default: Mapping[str, str] = _NOTHING, broker: Mapping[str, str] = _NOTHING
     ) -> BrokerConfig:
-        """The same under other dynamic settings: those of all brokers and those of this one."""
+        """Return a copy with these cluster-wide and per-broker dynamic settings."""
         return BrokerConfig(static=self.static, dynamic_default=default, dynamic=broker)
 
     def layers(self) -> Iterator[tuple[ConfigSource, Mapping[str, str]]]:
-        """What is set, the winning layer first."""
+        """Yield the layers, highest precedence first."""
         yield ConfigSource.DYNAMIC_BROKER, self.dynamic
         yield ConfigSource.DYNAMIC_DEFAULT_BROKER, self.dynamic_default
         yield ConfigSource.STATIC_BROKER, self.static
 
     def text(self, name: str) -> str | None:
-        """The value as text; None where the key is not set and has no default."""
+        """Return the value as text, or None if the key is not set and has no default."""
         for _, layer in self.layers():
             if name in layer:
                 return layer[name]
         return BROKER_KEYS[name].default
 
     def value(self, name: str) -> Any:
-        """The typed value; None where the key is not set and has no default."""
+        """Return the typed value, or None if the key is not set and has no default."""
         text = self.text(name)
         return None if text is None else BROKER_KEYS[name].parse(text)
 
     def throttle(self, name: str) -> int | None:
-        """Bytes a second for one of the rates that tools set while partitions move; None where it is not set."""
+        """Return a reassignment throttle in bytes per second, or None if it is not set."""
         text = next((layer[name].strip() for _, layer in self.layers() if name in layer), "")
         return int(text) if text.isdecimal() else None
 
@@ -160,15 +161,15 @@ class BrokerConfig:
         return value
 
     def names(self, name: str) -> tuple[str, ...]:
-        """The value of a key that is a list."""
+        """Return the value of a list key."""
         value = self.value(name)
         assert isinstance(value, tuple), name
         return value
 
     def settings(self, key: ConfigKey) -> list[Setting]:
-        """Every place where a broker key or one of its synonyms has a value, the winning one first, defaults last.
+        """Return all values of a broker key and its synonyms, highest precedence first and defaults last.
 
-        As in Kafka's answers, what a synonym says counts only below a place where the key itself has a value.
+        As in Kafka's responses, the list starts at the first value of the key itself, not of a synonym.
         """
         names = [name for name, _ in key.synonyms] or [key.name]
         found = [
@@ -187,7 +188,7 @@ class BrokerConfig:
 
 
 def topic_setting(key: ConfigKey, overrides: Mapping[str, str], config: BrokerConfig) -> tuple[Any, ConfigSource]:
-    """The effective value of a topic key and where it comes from."""
+    """Return the effective value of a topic key, and its source."""
     if key.name in overrides:
         return key.parse(overrides[key.name]), ConfigSource.TOPIC
     for source, layer in config.layers():
@@ -200,7 +201,7 @@ def topic_setting(key: ConfigKey, overrides: Mapping[str, str], config: BrokerCo
 
 @frozen
 class LogConfig:
-    """The effective configuration of a topic's logs, one field a key."""
+    """The effective configuration of a topic's logs, with one field per key."""
 
     cleanup_policy: tuple[str, ...]
     compression_gzip_level: int
@@ -242,9 +243,10 @@ class LogConfig:
 
     @classmethod
     def resolve(cls, overrides: Mapping[str, str], config: BrokerConfig) -> LogConfig:
-        """The configuration of a topic on which `overrides` are set, on a broker with this configuration.
+        """Resolve a topic's `overrides` against a broker's configuration.
 
-        Raises: InvalidConfig for text that no valid request could have put there.
+        Raises:
+            InvalidConfig: An override is invalid, which no validated request can cause.
         """
         values = {key.name.replace(".", "_"): topic_setting(key, overrides, config)[0] for key in DESCRIBED_TOPIC_KEYS}
         for_tests = overrides.get("internal.segment.bytes")
@@ -253,7 +255,7 @@ class LogConfig:
         return cls(**values)
 
     def texts(self) -> dict[str, str]:
-        """Every key with its effective value as text."""
+        """Return the effective value of every key, as text."""
         return {
             f.name.replace("_", "."): TOPIC_KEYS[f.name.replace("_", ".")].format(getattr(self, f.name)) or ""
             for f in fields(self)
@@ -261,11 +263,11 @@ class LogConfig:
 
 
 def check_broker_config(config: BrokerConfig) -> None:
-    """Check the keys of a broker that depend on each other. Raises InvalidConfig."""
+    """Raise `InvalidConfig` if broker settings conflict with each other."""
     if config.integer("log.cleaner.min.compaction.lag.ms") > config.integer("log.cleaner.max.compaction.lag.ms"):
-        raise InvalidConfig("log.cleaner.min.compaction.lag.ms must not be above log.cleaner.max.compaction.lag.ms.")
+        raise InvalidConfig("log.cleaner.min.compaction.lag.ms must not exceed log.cleaner.max.compaction.lag.ms.")
     if config.integer("group.min.session.timeout.ms") > config.integer("group.max.session.timeout.ms"):
-        raise InvalidConfig("group.min.session.timeout.ms must not be above group.max.session.timeout.ms.")
+        raise InvalidConfig("group.min.session.timeout.ms must not exceed group.max.session.timeout.ms.")
     if not config.names("log.dirs" if config.text("log.dirs") else "log.dir"):
         raise InvalidConfig("log.dirs must name a directory.")
     if config.names("process.roles") and config.integer("node.id") < 0:

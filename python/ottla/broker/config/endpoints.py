@@ -1,4 +1,4 @@
-"""Listener addresses as Kafka writes them: `PLAINTEXT://host:port`, several separated by commas. Pure."""
+"""Listener addresses in Kafka's notation: a comma-separated list of `NAME://host:port`."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ _ENDPOINT: Final = re.compile(
 
 
 class InvalidEndpoint(ValueError):
-    """A text that is no listener."""
+    """A malformed or duplicate listener."""
 
 
 @frozen
 class Endpoint:
-    """A listener: its name, the host ("" is every interface) and the port (0: any free one)."""
+    """A listener: its name, the host ("" for all interfaces) and the port (0 for any free port)."""
 
     name: str
     host: str
@@ -30,16 +30,19 @@ class Endpoint:
 
 
 def parse_endpoints(text: str, *, ports_shared: bool = False) -> tuple[Endpoint, ...]:
-    """Parse a comma-separated list. Raises InvalidEndpoint; a name may appear once, and a port of a host, too.
+    """Parse a comma-separated list of listeners.
 
     Args:
-        ports_shared: Several may have one address, as one that is only told to clients.
+        ports_shared: Whether listeners may share an address, as advertised listeners may.
+
+    Raises:
+        InvalidEndpoint: A listener is malformed, or a name or an address appears twice.
     """
     found: list[Endpoint] = []
     for part in filter(None, (part.strip() for part in text.split(","))):
         match = _ENDPOINT.fullmatch(part)
         if match is None or not 0 <= int(match["port"]) <= 65_535:
-            raise InvalidEndpoint(f"{part!r} is no listener: NAME://host:port is expected")
+            raise InvalidEndpoint(f"{part!r} is not a valid listener: expected NAME://host:port")
         endpoint = Endpoint(name=match["name"].upper(), host=match["v6"] or match["host"], port=int(match["port"]))
         if any(other.name == endpoint.name for other in found):
             raise InvalidEndpoint(f"two listeners are named {endpoint.name}")

@@ -1,4 +1,4 @@
-"""The configuration of groups and of client metrics subscriptions, which only exist dynamically."""
+"""The configuration of groups and of client metrics subscriptions, which is always dynamic."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
         _int(
             "consumer.assignment.interval.ms",
             1000,
-            "Shortest time between two computations of this consumer group's assignment.",
+            "Minimum interval between assignment computations for this consumer group.",
             low=0,
             honoured=True,
         ),
@@ -68,7 +68,7 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
         _int(
             "consumer.session.timeout.ms",
             45_000,
-            "Silence in milliseconds after which a member of this consumer group is taken for dead.",
+            "Time without heartbeats after which a member of this consumer group is removed.",
             low=1,
             honoured=True,
         ),
@@ -76,18 +76,18 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "errors.deadletterqueue.copy.record.enable",
             BOOLEAN,
             "false",
-            "Whether dead-letter records have the key and the value of the records that this share group gave up.",
+            "Whether this share group's dead-letter records include the key and value of the original record.",
         ),
         dynamic_key(
             DEAD_LETTER_TOPIC,
             STRING,
             "",
-            "The topic that gets a record for each one that this share group gives up; empty for none.",
+            "The dead-letter topic for records that this share group fails to process; empty for none.",
         ),
         _int(
             "share.assignment.interval.ms",
             1000,
-            "Shortest time between two computations of this share group's assignment.",
+            "Minimum interval between assignment computations for this share group.",
             low=0,
             honoured=True,
         ),
@@ -96,15 +96,14 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "share.auto.offset.reset",
             STRING,
             "latest",
-            "Where this share group begins in a partition that is new to it: at the end, at the start, or at the given "
-            "age.",
+            "Where this share group starts in a new partition: at the latest offset, the earliest, or a given age.",
             valid=Valid(_share_start, "[latest, earliest, by_duration:PnDTnHnMn.nS]"),
             honoured=True,
         ),
         _int(
             "share.delivery.count.limit",
             5,
-            "How often a record is delivered to this share group before it is given up.",
+            "Maximum number of delivery attempts for a record in this share group.",
             low=2,
             honoured=True,
         ),
@@ -126,14 +125,14 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
         _int(
             "share.partition.max.record.locks",
             2000,
-            "Most records of one partition that this share group may hold without having acknowledged them.",
+            "Maximum number of in-flight records per partition in this share group.",
             low=100,
             honoured=True,
         ),
         _int(
             "share.record.lock.duration.ms",
             30_000,
-            "How long a record delivered to this share group stays reserved before it goes to somebody else.",
+            "Duration of the acquisition lock on a record, after which the record can be redelivered.",
             low=1000,
             honoured=True,
         ),
@@ -141,13 +140,13 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "share.renew.acknowledge.enable",
             BOOLEAN,
             "true",
-            "Whether members of this share group may extend the reservation of a record.",
+            "Whether members of this share group may renew the acquisition lock on a record.",
             honoured=True,
         ),
         _int(
             "share.session.timeout.ms",
             45_000,
-            "Silence in milliseconds after which a member of this share group is taken for dead.",
+            "Time without heartbeats after which a member of this share group is removed.",
             low=1,
             honoured=True,
         ),
@@ -155,14 +154,14 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
         _int(
             "streams.assignment.interval.ms",
             1000,
-            "Shortest time between two computations of this streams group's assignment.",
+            "Minimum interval between assignment computations for this streams group.",
             low=0,
         ),
         dynamic_key(
             "streams.assignor.name",
             STRING,
             None,
-            "The assignor of this streams group; without one it is the first that the brokers have.",
+            "The assignor of this streams group; by default, the first of the brokers' assignors.",
             "group.streams.assignors",
             honoured=False,
         ),
@@ -183,7 +182,7 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
         _int(
             "streams.num.standby.replicas",
             0,
-            "Warm copies that this streams group keeps of each stateful task.",
+            "Number of standby replicas of each stateful task in this streams group.",
             low=0,
             honoured=True,
         ),
@@ -192,14 +191,14 @@ GROUP_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "streams.rack.aware.assignment.tags",
             LIST,
             "",
-            "Tags of clients over which this streams group spreads the copies of a task.",
+            "Client tags across which this streams group spreads the replicas of a task.",
             "group.streams.rack.aware.assignment.tags",
             honoured=False,
         )._replace(importance="LOW"),
         _int(
             "streams.session.timeout.ms",
             45_000,
-            "Silence in milliseconds after which a member of this streams group is taken for dead.",
+            "Time without heartbeats after which a member of this streams group is removed.",
             low=1,
             honoured=True,
         ),
@@ -220,7 +219,7 @@ CLIENT_METRICS_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "match",
             LIST,
             "",
-            "Which clients the subscription is for, as key=pattern pairs; empty means all.",
+            "The clients that the subscription applies to, as key=pattern pairs; empty means all.",
             valid=unique_list(),
             honoured=False,
         ),
@@ -228,7 +227,7 @@ CLIENT_METRICS_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "metrics",
             LIST,
             "",
-            "Prefixes of the metrics that are wanted; empty means none, * means all.",
+            "Prefixes of the requested metrics; empty means none, * means all.",
             valid=unique_list(),
             honoured=False,
         ),
@@ -237,7 +236,7 @@ CLIENT_METRICS_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
 
 
 def parse_configs(keys: Mapping[str, ConfigKey], configs: Mapping[str, str], *, what: str) -> dict[str, Any]:
-    """Parse what is set on a group or subscription. Raises InvalidConfig (also for unknown keys)."""
+    """Parse the settings of a group or subscription, or raise `InvalidConfig` for an unknown key or invalid value."""
     return read(keys, configs, owner=f"A {what}", suggest=False)
 
 
@@ -253,11 +252,11 @@ _BOUNDED: Final = {
     ),
     "streams": ("assignment.interval.ms", "heartbeat.interval.ms", "session.timeout.ms"),
 }
-"""Keys of a group that have broker keys with `min.` and `max.` put before the last part of the name."""
+"""Group keys `KIND.NAME` that are bounded by the broker keys `group.KIND.min.NAME` and `group.KIND.max.NAME`."""
 
 
 def check_group_bounds(values: Mapping[str, Any], config: BrokerConfig) -> None:
-    """Check a group's values against what the brokers allow, and against each other. Raises InvalidConfig."""
+    """Raise `InvalidConfig` if a group's values are outside the broker's bounds or conflict with each other."""
     for kind, names in _BOUNDED.items():
         for name in names:
             value = values.get(f"{kind}.{name}")
@@ -266,16 +265,16 @@ def check_group_bounds(values: Mapping[str, Any], config: BrokerConfig) -> None:
             low = config.integer(f"group.{kind}.min.{name}")
             high = config.integer(f"group.{kind}.max.{name}")
             if not low <= value <= high:
-                raise InvalidConfig(f"{kind}.{name} must be from {low} to {high}, which the brokers' bounds are.")
+                raise InvalidConfig(f"{kind}.{name} must be within the broker's bounds, {low} to {high}.")
         session, heartbeat = (
             values.get(f"{kind}.{name}", config.integer(f"group.{kind}.{name}"))
             for name in ("session.timeout.ms", "heartbeat.interval.ms")
         )
         if heartbeat >= session:
-            raise InvalidConfig(f"{kind}.heartbeat.interval.ms must be below {kind}.session.timeout.ms.")
+            raise InvalidConfig(f"{kind}.heartbeat.interval.ms must be less than {kind}.session.timeout.ms.")
     standbys = values.get("streams.num.standby.replicas")
     if standbys is not None and standbys > config.integer("group.streams.max.standby.replicas"):
-        raise InvalidConfig("streams.num.standby.replicas is above what the brokers allow.")
+        raise InvalidConfig("streams.num.standby.replicas exceeds group.streams.max.standby.replicas.")
 
 
 _PUSH_INTERVAL_MS: Final = (100, 3_600_000)
@@ -292,11 +291,16 @@ _CLIENT_LABELS: Final = frozenset(
 
 
 class InvalidSubscription(InvalidConfig):
-    """What a client metrics subscription does not have or allow, where Kafka blames the request."""
+    """An error in a client metrics subscription that Kafka reports as INVALID_REQUEST."""
 
 
 def parse_client_metrics(configs: Mapping[str, str]) -> dict[str, Any]:
-    """Parse what is set on a client metrics subscription (KIP-714). Raises InvalidConfig, InvalidSubscription."""
+    """Parse the settings of a client metrics subscription (KIP-714).
+
+    Raises:
+        InvalidSubscription: A key is unknown, or the interval is out of range.
+        InvalidConfig: Another value is invalid.
+    """
     unknown = configs.keys() - CLIENT_METRICS_KEYS.keys()
     if unknown:
         raise InvalidSubscription(f"A client metrics subscription has no setting {min(unknown)!r}")
@@ -307,5 +311,5 @@ def parse_client_metrics(configs: Mapping[str, str]) -> dict[str, Any]:
     for entry in parsed.get("match", ()):
         label, equals, pattern = entry.partition("=")
         if label.strip() not in _CLIENT_LABELS or not equals or not pattern.strip():
-            raise InvalidConfig(f"match has {entry!r}, which is not a client's label and a pattern.")
+            raise InvalidConfig(f"match entry {entry!r} must have the form client_label=pattern.")
     return parsed

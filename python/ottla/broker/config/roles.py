@@ -1,7 +1,6 @@
-"""What a configuration makes of this node, and what it cannot be: refused at start, in words, rather than served as
-something else.
+"""Derives a node's roles and listeners from its configuration, and rejects unsafe combinations at startup.
 
-A listener that says SSL must never speak plain text, and a node of a larger quorum must never decide alone.
+An SSL listener must never accept plaintext, and a member of a larger quorum must never act as its own controller.
 """
 
 from __future__ import annotations
@@ -35,35 +34,39 @@ _VOTER: Final = re.compile(r"(?P<id>[0-9]{1,9})@(?P<host>\[[^]]+\]|[^:@]+):(?P<p
 
 
 def client_listeners(config: BrokerConfig) -> tuple[Endpoint, ...]:
-    """The listeners that clients connect to; those of controllers are for the nodes of the cluster.
+    """Return the listeners for clients, which are all but the controller listeners.
 
-    Raises: InvalidEndpoint, InvalidConfig (none, or one whose protocol is unknown or not set up).
+    Raises:
+        InvalidEndpoint: A listener is malformed.
+        InvalidConfig: There is none, or a listener's protocol is unknown or not configured.
     """
     controllers = config.names("controller.listener.names")
     listeners = [e for e in parse_endpoints(config.text("listeners") or "") if e.name not in controllers]
     if not listeners:
-        raise InvalidConfig("listeners names nothing that clients could connect to.")
+        raise InvalidConfig("listeners has no listener for clients: add one.")
     _check_protocols(listeners, config)
     between_brokers = config.text("inter.broker.listener.name")
     if between_brokers and between_brokers.strip().upper() not in {listener.name for listener in listeners}:
-        raise InvalidConfig(f"inter.broker.listener.name is {between_brokers}, which is none of the listeners.")
+        raise InvalidConfig(f"inter.broker.listener.name is {between_brokers}, which is not in listeners.")
     return tuple(listeners)
 
 
 def advertised_listeners(config: BrokerConfig) -> dict[str, Endpoint]:
-    """What clients of a listener are told to connect to, by its name; those that are not in it need no telling.
+    """Return the explicitly advertised addresses, by listener name.
 
-    Raises: InvalidEndpoint, InvalidConfig (a listener that there is none of, an address that nobody can connect to).
+    Raises:
+        InvalidEndpoint: A listener is malformed.
+        InvalidConfig: A listener is unknown, or its address is not routable.
     """
     names = [e.name for e in parse_endpoints(config.text("listeners") or "")]
     advertised = parse_endpoints(config.text("advertised.listeners") or "", ports_shared=True)
     for endpoint in advertised:
         if endpoint.name not in names:
             raise InvalidConfig(
-                f"advertised.listeners names {endpoint.name}, which is none of the listeners: {', '.join(names)}."
+                f"advertised.listeners names {endpoint.name}, which is not in listeners: {', '.join(names)}."
             )
         if endpoint.host == "0.0.0.0":
-            raise InvalidConfig(f"advertised.listeners says {endpoint}, which no client can connect to.")
+            raise InvalidConfig(f"advertised.listeners has {endpoint}, which no client can connect to.")
     return {endpoint.name: endpoint for endpoint in advertised}
 
 
@@ -78,31 +81,31 @@ def _check_protocols(listeners: Iterable[Endpoint], config: BrokerConfig) -> Non
         security.check(config)
     names = [*(e.name for e in listeners), *controller_listener_names(config)]
     if config.text("ssl.client.auth") != "none" and not any(protocols.get(name) in (SSL, SASL_SSL) for name in names):
-        raise InvalidConfig("ssl.client.auth asks for certificates, and no listener speaks TLS.")
+        raise InvalidConfig("ssl.client.auth requests client certificates, but no listener uses TLS.")
     wanted = config.string("security.inter.broker.protocol")
     if wanted != PLAINTEXT and wanted not in {protocols[listener.name] for listener in listeners}:
-        raise InvalidConfig(f"security.inter.broker.protocol is {wanted}, which none of the listeners speaks.")
+        raise InvalidConfig(f"security.inter.broker.protocol is {wanted}, but no listener uses that protocol.")
 
 
 @frozen
 class Membership:
-    """What this node is in a cluster of several."""
+    """This node's roles and addresses in a multi-node cluster."""
 
     node_id: int
     is_broker: bool
     voters: Mapping[int, tuple[str, int]]
-    """The configured controllers, by node id: the first voters of a new cluster, and the way into an existing one."""
+    """The configured controllers, by node id: the initial voters of a new cluster, or the seeds of an existing one."""
     listener: Endpoint | None
-    """Where this node listens as a controller; None: it is none."""
+    """This node's controller listener; None if it is not a controller."""
     endpoints: tuple[Endpoint, ...] = ()
-    """Where other nodes reach that listener."""
+    """The advertised addresses of the controller listener."""
 
     @property
     def is_controller(self) -> bool:
         return self.listener is not None
 
     def listeners(self, config: BrokerConfig) -> list[Endpoint]:
-        """All listeners of this node's controller: a cluster that changes its protocol has two for a while."""
+        """Return all controller listeners of this node. There are two while a cluster changes its protocol."""
         return [] if self.listener is None else _controller_listeners(config) or [self.listener]
 
 
@@ -112,9 +115,11 @@ def _controller_listeners(config: BrokerConfig) -> list[Endpoint]:
 
 
 def membership(config: BrokerConfig, *, node_id: int) -> Membership | None:
-    """Return what the node is in its cluster; None: it is all there is, broker and controller, and nobody can join.
+    """Return the node's membership, or None for a standalone broker and controller that other nodes cannot join.
 
-    Raises: InvalidConfig, InvalidEndpoint.
+    Raises:
+        InvalidConfig: The roles, voters and listeners conflict.
+        InvalidEndpoint: A listener is malformed.
     """
     roles = config.names("process.roles")
     is_broker, is_controller = not roles or "broker" in roles, not roles or "controller" in roles
@@ -123,21 +128,21 @@ def membership(config: BrokerConfig, *, node_id: int) -> Membership | None:
     listener = next(iter(_controller_listeners(config)), None)
     if not voters:
         if len(config.names("controller.quorum.bootstrap.servers")) > 1 or not (is_broker and is_controller):
-            raise InvalidConfig("controller.quorum.voters is missing: it names all controllers, as id@host:port.")
+            raise InvalidConfig("controller.quorum.voters is missing: set it to all controllers, as id@host:port.")
         return None
     named = f"controller.quorum.voters names {', '.join(map(str, voters))}"
     if not is_controller and node_id in voters:
-        raise InvalidConfig(f"{named}, and process.roles of node {node_id} lacks the controller.")
+        raise InvalidConfig(f"{named}, but process.roles of node {node_id} lacks the controller role.")
     if is_controller and node_id not in voters and listener is None:
         raise InvalidConfig(
-            f"{named}, and process.roles of node {node_id} has the controller. "
+            f"{named}, but process.roles of node {node_id} has the controller role. "
             "Give it --roles broker, or a --controller-port to join as a new controller."
         )
     if is_controller and listener is None:
         if len(voters) == 1 and is_broker:
             return None
         first = next(iter(parse_endpoints(config.text("listeners") or "")), None)
-        address = first.host if first else "127.0.0.1"  # never more addresses than clients get
+        address = first.host if first else "127.0.0.1"  # no wider than the client listener
         listener = Endpoint(name=names[0] if names else "CONTROLLER", host=address, port=voters[node_id][1])
     controller_security(config)
     if not is_controller or listener is None:
@@ -149,9 +154,13 @@ def membership(config: BrokerConfig, *, node_id: int) -> Membership | None:
 
 
 def check_alone(config: BrokerConfig, node_id: int, directories: Sequence[str]) -> None:
-    """Check that a node may be its own controller. SLOW. Raises: InvalidConfig, InvalidEndpoint.
+    """Check that a node may be its own controller. Blocking: reads the data directories.
 
-    A cluster's broker has no metadata log. With a fresh one it would set all its partitions aside.
+    A cluster's broker has no metadata log. With an empty one, it would treat all its partitions as stray.
+
+    Raises:
+        InvalidConfig: The configuration or a directory belongs to a node of a cluster.
+        InvalidEndpoint: A listener is malformed.
     """
     membership(config, node_id=node_id)
     for directory in map(Path, directories):
@@ -168,7 +177,6 @@ def check_alone(config: BrokerConfig, node_id: int, directories: Sequence[str]) 
 
 
 def _voters(texts: Iterable[str]) -> dict[int, tuple[str, int]]:
-    """Raises: InvalidConfig."""
     voters: dict[int, tuple[str, int]] = {}
     for text in texts:
         found = _VOTER.fullmatch(text.strip())

@@ -1,4 +1,4 @@
-"""Where a broker's configuration comes from: a properties file, the environment, single keys; later ones win."""
+"""The sources of a broker's static configuration, in increasing precedence: a file, the environment, `--set`."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from ottla._config.providers import InvalidPlaceholder, fill_in
 
 ENVIRONMENT_PREFIX: Final = "OTTLA_"
 CLIENT_FILE: Final = "--secure"
-"""Not a setting of the broker: under this key `--secure` passes the path of `client.properties` to the startup."""
-OTHERS_VARIABLES: Final = frozenset({"OTTLA_BOOTSTRAP_SERVER", "OTTLA_CLIENT_CONFIG"})
-"""Read by the commands that are clients, and no key of a broker."""
+"""Not a broker setting: the key under which `--secure` passes the path of `client.properties` to the startup code."""
+CLIENT_VARIABLES: Final = frozenset({"OTTLA_BOOTSTRAP_SERVER", "OTTLA_CLIENT_CONFIG"})
+"""Variables for the client commands. They do not set broker keys."""
 
 
 class InvalidSetting(ValueError):
-    """A `key=value` or a variable that cannot be understood."""
+    """A malformed properties file, `key=value` assignment, option or placeholder."""
 
 
 def key_of_variable(name: str) -> str:
-    """The key that an environment variable sets, by the rule of Kafka's container images.
+    """Return the key that an environment variable sets, by the rule of Kafka's container images.
 
-    `OTTLA_LOG_RETENTION_MS` is `log.retention.ms`; a double underscore is an underscore, a triple one a dash.
+    `OTTLA_LOG_RETENTION_MS` is `log.retention.ms`; two underscores stand for an underscore, three for a dash.
     """
     text = name.removeprefix(ENVIRONMENT_PREFIX).lower()
     return text.replace("___", "-").replace("__", "\\0").replace("_", ".").replace("\\0", "_")
@@ -32,20 +32,22 @@ def key_of_variable(name: str) -> str:
 def load_settings(
     *, file: Path | None = None, environment: Mapping[str, str] | None = None, assignments: Iterable[str] = ()
 ) -> dict[str, str]:
-    """Return keys and values as given, placeholders filled in.
+    """Return the unparsed settings, with placeholders resolved.
 
     Args:
         file: A Kafka `server.properties`.
-        environment: Variables that start with OTTLA_ set keys, see `key_of_variable`; others fill placeholders in.
+        environment: OTTLA_ variables set keys (see `key_of_variable`). All are available to placeholders.
         assignments: `key=value`, from the command line.
-    Raises: OSError (the file), InvalidSetting.
+    Raises:
+        OSError: The file cannot be read.
+        InvalidSetting: The file, an assignment or a placeholder is invalid.
     """
     try:
         settings = parse_properties(decode_properties(file.read_bytes())) if file is not None else {}
     except ValueError as error:
         raise InvalidSetting(f"{file}: {error}") from error
     for name, value in (environment or {}).items():
-        if name.startswith(ENVIRONMENT_PREFIX) and name not in OTHERS_VARIABLES:
+        if name.startswith(ENVIRONMENT_PREFIX) and name not in CLIENT_VARIABLES:
             settings[key_of_variable(name)] = value
     for assignment in assignments:
         key, equals, value = assignment.partition("=")

@@ -1,4 +1,4 @@
-"""The configuration of a topic: Kafka's 37 keys, checked as it checks them."""
+"""Topic configuration: Kafka's 37 keys, with Kafka's validation."""
 
 from __future__ import annotations
 
@@ -83,8 +83,8 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "cleanup.policy",
             LIST,
             "delete",
-            "How old data leaves the log: delete drops whole segments by age and size, compact keeps the last record "
-            "of each key, both may be combined, and an empty list keeps everything.",
+            "The cleanup policy: delete removes whole segments by age and size, and compact retains the latest record "
+            "of each key. They may be combined; an empty list retains everything.",
             "log.cleanup.policy",
             valid=CLEANUP_POLICY,
         ),
@@ -92,7 +92,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "compression.gzip.level",
             INT,
             -1,
-            "Effort of gzip where the broker compresses; -1 is the library's default.",
+            "The gzip compression level when the broker compresses; -1 is the library's default.",
             "compression.gzip.level",
             valid=GZIP_LEVEL,
         ),
@@ -100,7 +100,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "compression.lz4.level",
             INT,
             9,
-            "Effort of lz4 where the broker compresses.",
+            "The lz4 compression level when the broker compresses.",
             "compression.lz4.level",
             valid=LZ4_LEVEL,
         ),
@@ -108,8 +108,8 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "compression.type",
             STRING,
             "producer",
-            "Codec of the stored batches: producer keeps what the producer sent, any other name recompresses what "
-            "comes in another codec.",
+            "Codec of stored batches: producer keeps the producer's codec; any other value recompresses batches that "
+            "arrive in a different codec.",
             "compression.type",
             valid=CODEC,
         ),
@@ -117,7 +117,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "compression.zstd.level",
             INT,
             3,
-            "Effort of zstd where the broker compresses.",
+            "The zstd compression level when the broker compresses.",
             "compression.zstd.level",
             valid=ZSTD_LEVEL,
         ),
@@ -125,8 +125,8 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "delete.retention.ms",
             LONG,
             86_400_000,
-            "How long a tombstone or transaction marker stays after the first compaction that saw it, so that a reader "
-            "from the start has this long to meet it.",
+            "How long a tombstone or transaction marker is retained after its first compaction. A consumer that reads "
+            "from the start must reach it within this time.",
             "log.cleaner.delete.retention.ms",
             valid=at_least(0),
         ),
@@ -134,13 +134,13 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "errors.deadletterqueue.group.enable",
             BOOLEAN,
             "false",
-            "Whether share groups may use the topic for records that they give up.",
+            "Whether share groups may use the topic as a dead-letter topic.",
         ),
         dynamic_key(
             "file.delete.delay.ms",
             LONG,
             60_000,
-            "Time between taking a segment out of the log and removing its files.",
+            "Delay between removing a segment from the log and deleting its files.",
             "log.segment.delete.delay.ms",
             valid=at_least(0),
         ),
@@ -148,8 +148,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "flush.messages",
             LONG,
             LONG_MAX,
-            "Sync the log to disk after this many records; 1 makes an acknowledgement wait until its records would "
-            "survive a power failure.",
+            "Sync the log to disk after this many records; with 1, acknowledged records survive a power failure.",
             "log.flush.interval.messages",
             valid=at_least(1),
         ),
@@ -157,7 +156,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "flush.ms",
             LONG,
             LONG_MAX,
-            "Longest time in milliseconds that records wait for a sync to disk.",
+            "Maximum time in milliseconds before records are synced to disk.",
             "log.flush.interval.ms",
             "log.flush.scheduler.interval.ms",
             valid=at_least(0),
@@ -166,14 +165,14 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "follower.replication.throttled.replicas",
             LIST,
             "",
-            "Replicas whose fetching as a follower is throttled, each as partition:broker, or * for all.",
+            "Replicas that are throttled on the follower side, as partition:broker, or * for all.",
             valid=_THROTTLE,
         ),
         dynamic_key(
             "index.interval.bytes",
             INT,
             4096,
-            "Bytes of log between two entries of the offset index: fewer find an offset faster and make larger files.",
+            "Bytes of log between entries of the offset index; smaller values give faster lookups and larger indexes.",
             "log.index.interval.bytes",
             valid=at_least(0),
         ),
@@ -181,14 +180,14 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "leader.replication.throttled.replicas",
             LIST,
             "",
-            "Replicas whose leader throttles what they fetch, each as partition:broker, or * for all.",
+            "Replicas that are throttled on the leader side, as partition:broker, or * for all.",
             valid=_THROTTLE,
         ),
         dynamic_key(
             "local.retention.bytes",
             LONG,
             -2,
-            "Bytes of a tiered partition that stay on the local disk; -2 means as many as retention.bytes.",
+            "Local retention size of a tiered partition; -2 uses retention.bytes.",
             "log.local.retention.bytes",
             valid=at_least(-2),
             honoured=False,
@@ -197,7 +196,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "local.retention.ms",
             LONG,
             -2,
-            "Time that a tiered partition's records stay on the local disk; -2 means as long as retention.ms.",
+            "Local retention time of a tiered partition; -2 uses retention.ms.",
             "log.local.retention.ms",
             valid=at_least(-2),
             honoured=False,
@@ -206,7 +205,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "max.compaction.lag.ms",
             LONG,
             LONG_MAX,
-            "Longest time that a record may wait for compaction, whatever the share of the log still to clean.",
+            "Maximum time that a record remains ineligible for compaction, regardless of the dirty ratio.",
             "log.cleaner.max.compaction.lag.ms",
             valid=at_least(1),
         ),
@@ -214,7 +213,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "max.decompressed.message.bytes",
             INT,
             2**31 - 9,
-            "Size in bytes of the largest record that is taken in a compressed batch, once it is unpacked.",
+            "Maximum decompressed size in bytes of a record in a compressed batch.",
             "max.decompressed.message.bytes",
             valid=DECOMPRESSED_MESSAGE_BYTES,
         ),
@@ -222,7 +221,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "max.message.bytes",
             INT,
             1_048_588,
-            "Size in bytes of the largest record batch that is taken, after compression.",
+            "Maximum size in bytes of a record batch, after compression.",
             "message.max.bytes",
             valid=at_least(0),
         ),
@@ -230,8 +229,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "message.timestamp.after.max.ms",
             LONG,
             _HOUR_MS,
-            "How far a record's timestamp may lie ahead of the broker's clock before it is refused; only for "
-            "CreateTime.",
+            "Maximum time by which a record's timestamp may be later than the broker's clock; only for CreateTime.",
             "log.message.timestamp.after.max.ms",
             valid=at_least(0),
         ),
@@ -239,7 +237,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "message.timestamp.before.max.ms",
             LONG,
             LONG_MAX,
-            "How far a record's timestamp may lie behind the broker's clock before it is refused; only for CreateTime.",
+            "Maximum time by which a record's timestamp may be earlier than the broker's clock; only for CreateTime.",
             "log.message.timestamp.before.max.ms",
             valid=at_least(0),
         ),
@@ -247,8 +245,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "message.timestamp.type",
             STRING,
             "CreateTime",
-            "Whose clock stamps the records: the producer's (CreateTime) or the broker's at the append "
-            "(LogAppendTime).",
+            "Source of record timestamps: the producer (CreateTime) or the broker when it appends (LogAppendTime).",
             "log.message.timestamp.type",
             valid=TIMESTAMP_TYPE,
         ),
@@ -256,7 +253,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "min.cleanable.dirty.ratio",
             DOUBLE,
             0.5,
-            "Share of a log that must be uncompacted before compaction takes it on: higher saves work and costs disk.",
+            "Minimum uncompacted fraction of a log before it is compacted; higher values save work but use more disk.",
             "log.cleaner.min.cleanable.ratio",
             valid=between(0, 1),
         ),
@@ -264,7 +261,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "min.compaction.lag.ms",
             LONG,
             0,
-            "Time for which a record is safe from compaction, so that readers within it see every version.",
+            "Minimum time that a record remains uncompacted, so that consumers with less lag see every update.",
             "log.cleaner.min.compaction.lag.ms",
             valid=at_least(0),
         ),
@@ -272,7 +269,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "min.insync.replicas",
             INT,
             1,
-            "Replicas that must be in sync for a write with acks=all to be taken; never more than the partition has.",
+            "In-sync replicas that a write with acks=all requires; capped at the replication factor.",
             "min.insync.replicas",
             valid=at_least(1),
         ),
@@ -280,7 +277,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "preallocate",
             BOOLEAN,
             "false",
-            "Whether a new segment's file is made at its full size at once.",
+            "Whether the file of a new segment is preallocated.",
             "log.preallocate",
             honoured=False,
         ),
@@ -288,7 +285,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "remote.copy.lag.bytes",
             LONG,
             -1,
-            "Bytes behind the end of a tiered partition that are not copied to remote storage yet; -1 is no limit.",
+            "Bytes at the end of a tiered partition that are not yet copied to remote storage; -1 means no limit.",
             "log.remote.copy.lag.bytes",
             valid=at_least(-1),
             honoured=False,
@@ -297,7 +294,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "remote.copy.lag.ms",
             LONG,
             0,
-            "Age from which on segments of a tiered partition are copied to remote storage.",
+            "Age at which segments of a tiered partition are copied to remote storage.",
             "log.remote.copy.lag.ms",
             valid=at_least(-1),
             honoured=False,
@@ -313,28 +310,28 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "remote.log.delete.on.disable",
             BOOLEAN,
             "false",
-            "Whether switching tiering off for a topic deletes what it has in remote storage.",
+            "Whether disabling tiered storage for a topic deletes its remote segments.",
             honoured=False,
         ),
         dynamic_key(
             "remote.storage.enable",
             BOOLEAN,
             "false",
-            "Whether the topic is tiered; refused, as there is no remote storage here.",
+            "Whether the topic uses tiered storage; true is rejected, because Ottla has no remote storage.",
             honoured=False,
         ),
         dynamic_key(
             "retention.bytes",
             LONG,
             -1,
-            "Bytes that each partition keeps under the delete policy; the oldest segments go first, -1 is no limit.",
+            "Retention size per partition under the delete policy; the oldest segments go first. -1 means no limit.",
             "log.retention.bytes",
         ),
         dynamic_key(
             "retention.ms",
             LONG,
             604_800_000,
-            "Age in milliseconds after which a segment goes under the delete policy; -1 is never.",
+            "Age in milliseconds at which a segment is deleted under the delete policy; -1 means no limit.",
             "log.retention.ms",
             ("log.retention.minutes", 60_000),
             ("log.retention.hours", _HOUR_MS),
@@ -344,8 +341,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "segment.bytes",
             INT,
             1024**3,
-            "Size in bytes at which a segment is closed and a new one begun; deletion and compaction work on closed "
-            "segments.",
+            "Size in bytes at which a new segment is rolled; retention and compaction apply to closed segments.",
             "log.segment.bytes",
             valid=SEGMENT_BYTES,
         ),
@@ -353,7 +349,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "segment.index.bytes",
             INT,
             10 * 1024 * 1024,
-            "Largest size of a segment's offset index; the segment is closed when it is full.",
+            "Maximum size of a segment's offset index; the segment is rolled when its index is full.",
             "log.index.size.max.bytes",
             valid=at_least(4),
         ),
@@ -361,7 +357,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "segment.jitter.ms",
             LONG,
             0,
-            "Random time taken off segment.ms for each segment, so that partitions do not all roll at one moment.",
+            "Maximum random jitter subtracted from segment.ms, so that partitions do not all roll at the same time.",
             "log.roll.jitter.ms",
             ("log.roll.jitter.hours", _HOUR_MS),
             valid=at_least(0),
@@ -370,7 +366,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "segment.ms",
             LONG,
             604_800_000,
-            "Age in milliseconds at which a segment is closed even if it is not full.",
+            "Age in milliseconds at which a segment is rolled even if it is not full.",
             "log.roll.ms",
             ("log.roll.hours", _HOUR_MS),
             valid=at_least(1),
@@ -379,8 +375,7 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
             "unclean.leader.election.enable",
             BOOLEAN,
             "false",
-            "Whether a replica that may lack acknowledged records can lead when no other is left: availability over "
-            "data.",
+            "Whether an out-of-sync replica may become leader as a last resort, which can lose acknowledged records.",
             "unclean.leader.election.enable",
         ),
         dynamic_key(
@@ -388,20 +383,21 @@ TOPIC_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
         ),
     ]
 )
-"""Keys by name, the internal one included."""
+"""Keys by name, including the internal key."""
 
 DESCRIBED_TOPIC_KEYS: Final = tuple(key for name, key in sorted(TOPIC_KEYS.items()) if not key.internal)
 
 
 def validate_topic_configs(configs: Mapping[str, str], *, effective: Mapping[str, Any] | None = None) -> None:
-    """Check what is set on a topic, also together: `effective` holds the values of keys that are not set.
+    """Validate a topic's overrides, individually and in combination. `effective` provides the other keys' values.
 
-    Raises: InvalidConfig, naming the key.
+    Raises:
+        InvalidConfig: A key is unknown or a value is invalid.
     """
     values: dict[str, Any] = {**(effective or {}), **read(TOPIC_KEYS, configs, owner="A topic", suggest=False)}
     if values.get("min.compaction.lag.ms", 0) > values.get("max.compaction.lag.ms", LONG_MAX):
         raise InvalidConfig(
-            f"min.compaction.lag.ms ({values['min.compaction.lag.ms']}) must not be above max.compaction.lag.ms "
+            f"min.compaction.lag.ms ({values['min.compaction.lag.ms']}) must not exceed max.compaction.lag.ms "
             f"({values.get('max.compaction.lag.ms', LONG_MAX)})."
         )
     if values.get("remote.storage.enable", False):

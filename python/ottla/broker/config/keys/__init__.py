@@ -1,4 +1,7 @@
-"""The configuration of a broker: Kafka's 360 keys, a few of our own, and where a default differs on purpose."""
+"""The broker's keys: Kafka's 360, a few of Ottla's, and the defaults that differ deliberately.
+
+Names, types, defaults and bounds were recorded from Apache Kafka 4.3.1. The documentation is Ottla's.
+"""
 
 from __future__ import annotations
 
@@ -36,15 +39,15 @@ BROKER_KEYS: Final[Mapping[str, ConfigKey]] = by_name(
         *OWN_KEYS,
     )
 )
-"""Keys by name, internal ones included."""
+"""Keys by name, including internal keys."""
 
 SETTABLE_BROKER_KEYS: Final[Mapping[str, ConfigKey]] = by_name((*BROKER_KEYS.values(), *RATE_KEYS))
-"""These and the keys that a broker has only where they are set."""
+"""`BROKER_KEYS`, and the keys that a broker describes only if they are set."""
 
 
 @frozen
 class Deviation:
-    """A default that differs from Kafka's; `kafka` is None where Kafka demands that the key is set."""
+    """A default that differs from Kafka's; `kafka` is None if Kafka requires the key."""
 
     name: str
     kafka: str | None
@@ -59,7 +62,7 @@ DEVIATIONS: Final = (
     Deviation(
         name="group.initial.rebalance.delay.ms",
         kafka="3000",
-        reason="Programs and tests that start a lone consumer would wait three seconds for nothing. Raise it where "
+        reason="Programs and tests that start a lone consumer would wait three seconds needlessly. Raise it if "
         "many members start at once, so that the first rebalance sees them all.",
     ),
     Deviation(name="node.id", kafka=None, reason="A single broker runs without a configuration file."),

@@ -21,7 +21,7 @@ DEAD_LETTER_KEYS: Final[tuple[ConfigKey, ...]] = (
         STRING,
         "dlq.",
         MEDIUM,
-        "What the name of every dead-letter topic begins with; empty allows any name.",
+        "Required prefix of dead-letter topic names; empty allows any name.",
         mode=CLUSTER_WIDE,
     ),
     internal(

@@ -13,14 +13,14 @@ OWN_KEYS: Final[tuple[ConfigKey, ...]] = (
         LIST,
         "",
         MEDIUM,
-        "Where /metrics, /livez and /readyz are served, as NAME://host:port; empty means nowhere.",
+        "The addresses that serve /metrics, /livez and /readyz, as NAME://host:port; empty disables them.",
     ),
     key(
         "ottla.log.dir.tail.max.bytes",
         LONG,
         "67108864",
         LOW,
-        "Bytes that a log directory may have taken and not yet written; beyond that, producers wait.",
+        "Maximum bytes that a log directory has accepted but not yet written; above it, producers wait.",
         valid=at_least(1),
     ),
     key(
@@ -28,7 +28,7 @@ OWN_KEYS: Final[tuple[ConfigKey, ...]] = (
         STRING,
         "text",
         LOW,
-        "Form of the broker's own log, one line an event: text or json.",
+        "Format of the broker's application log, one line per event: text or json.",
         valid=one_of("text", "json"),
     ),
     key(
@@ -36,8 +36,8 @@ OWN_KEYS: Final[tuple[ConfigKey, ...]] = (
         STRING,
         "info",
         LOW,
-        "The least important events that the broker's own log shows.",
+        "Minimum level of the events in the broker's application log.",
         valid=one_of("DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL", any_case=True),
     ),
-    key("ottla.sasl.oauthbearer.required.scopes", LIST, "", LOW, "Scopes that an OAuth token must all have."),
+    key("ottla.sasl.oauthbearer.required.scopes", LIST, "", LOW, "Scopes that every OAuth token must have."),
 )

@@ -9,7 +9,14 @@ from ottla.broker.config.keys.row import HIGH, LOW, MEDIUM, internal, key, unuse
 
 QUORUM_KEYS: Final[tuple[ConfigKey, ...]] = (
     key("broker.id", INT, "-1", HIGH, "The old name of node.id."),
-    key("controller.listener.names", LIST, "CONTROLLER", HIGH, "The listeners of controllers.", valid=unique_list()),
+    key(
+        "controller.listener.names",
+        LIST,
+        "CONTROLLER",
+        HIGH,
+        "The names of the listeners that controllers use.",
+        valid=unique_list(),
+    ),
     internal("controller.performance.always.log.threshold.ms", LONG, "2000", valid=at_least(0)),
     internal("controller.performance.sample.period.ms", LONG, "60000", valid=at_least(100)),
     unused(
@@ -21,15 +28,19 @@ QUORUM_KEYS: Final[tuple[ConfigKey, ...]] = (
         valid=at_least(0),
     ),
     unused(
-        "controller.quorum.auto.join.enable", BOOLEAN, "false", LOW, "Whether a controller joins the voters by itself."
+        "controller.quorum.auto.join.enable",
+        BOOLEAN,
+        "false",
+        LOW,
+        "Whether a controller joins the set of voters automatically.",
     ),
-    key("controller.quorum.bootstrap.servers", LIST, "", HIGH, "Where a node finds the quorum."),
+    key("controller.quorum.bootstrap.servers", LIST, "", HIGH, "The addresses at which a node discovers the quorum."),
     unused(
         "controller.quorum.election.backoff.max.ms",
         INT,
         "1000",
         HIGH,
-        "Longest random pause before another election.",
+        "Maximum random backoff before a new election.",
         valid=at_least(0),
     ),
     unused(
@@ -45,7 +56,7 @@ QUORUM_KEYS: Final[tuple[ConfigKey, ...]] = (
         INT,
         "1048576",
         LOW,
-        "Bytes of the metadata log in one fetch.",
+        "Maximum bytes of the metadata log per fetch.",
         valid=at_least(1),
     ),
     unused(
@@ -53,7 +64,7 @@ QUORUM_KEYS: Final[tuple[ConfigKey, ...]] = (
         INT,
         "1048576",
         LOW,
-        "Bytes of a metadata snapshot in one fetch.",
+        "Maximum bytes of a metadata snapshot per fetch.",
         valid=at_least(1),
     ),
     unused(
@@ -61,7 +72,7 @@ QUORUM_KEYS: Final[tuple[ConfigKey, ...]] = (
         INT,
         "2000",
         HIGH,
-        "Silence of the leader after which a voter becomes a candidate.",
+        "Time without a response from the leader after which a voter becomes a candidate.",
         valid=at_least(0),
     ),
     unused(
@@ -69,7 +80,7 @@ QUORUM_KEYS: Final[tuple[ConfigKey, ...]] = (
         INT,
         "2000",
         MEDIUM,
-        "How long a controller waits for an answer of another.",
+        "How long a controller waits for a response from another controller.",
         valid=at_least(0),
     ),
     unused(
@@ -77,33 +88,38 @@ QUORUM_KEYS: Final[tuple[ConfigKey, ...]] = (
         INT,
         "20",
         LOW,
-        "Pause before a failed request to the quorum is repeated.",
+        "Backoff before a failed request to the quorum is retried.",
         valid=at_least(0),
     ),
-    key("controller.quorum.voters", LIST, "", HIGH, "The voters of a quorum with fixed members, as id@host:port."),
+    key("controller.quorum.voters", LIST, "", HIGH, "The voters of a static quorum, as id@host:port."),
     unused(
         "controller.quota.window.num",
         INT,
         "11",
         LOW,
-        "Samples kept for the quota on changes of metadata.",
+        "Number of samples for the controller mutation quota.",
         valid=at_least(1),
     ),
-    unused("controller.quota.window.size.seconds", INT, "1", LOW, "Length of each such sample.", valid=at_least(1)),
+    unused(
+        "controller.quota.window.size.seconds",
+        INT,
+        "1",
+        LOW,
+        "Length of each sample for the controller mutation quota.",
+        valid=at_least(1),
+    ),
     unused("controller.socket.timeout.ms", INT, "30000", MEDIUM, "How long a broker waits for the controller."),
     unused(
         "initial.broker.registration.timeout.ms",
         INT,
         "60000",
         MEDIUM,
-        "How long a starting broker tries to register before it gives up.",
+        "How long a starting broker tries to register before it fails.",
     ),
     internal("internal.metadata.delete.delay.millis", LONG, "60000"),
     internal("internal.metadata.log.segment.bytes", INT, None),
     internal("internal.metadata.max.batch.size.in.bytes", INT, "8388608"),
-    key(
-        "metadata.log.dir", STRING, None, HIGH, "The directory of the metadata log; where unset, the first of log.dirs."
-    ),
+    key("metadata.log.dir", STRING, None, HIGH, "The directory of the metadata log; if unset, the first of log.dirs."),
     key(
         "metadata.log.max.record.bytes.between.snapshots",
         LONG,
@@ -128,26 +144,28 @@ QUORUM_KEYS: Final[tuple[ConfigKey, ...]] = (
         "Segment size of the metadata log.",
         valid=at_least(8388608),
     ),
-    unused("metadata.log.segment.ms", LONG, "604800000", HIGH, "Age at which a segment of the metadata log is closed."),
+    unused("metadata.log.segment.ms", LONG, "604800000", HIGH, "Age at which a segment of the metadata log is rolled."),
     unused(
         "metadata.max.idle.interval.ms",
         INT,
         "500",
         LOW,
-        "How often an idle quorum writes a record that says nothing; 0 is never.",
+        "Interval at which an idle quorum writes a no-op record; 0 disables it.",
         valid=at_least(0),
     ),
     unused(
-        "metadata.max.retention.bytes", LONG, "104857600", HIGH, "Bytes of metadata log and snapshots that are kept."
+        "metadata.max.retention.bytes", LONG, "104857600", HIGH, "Retention size of the metadata log and its snapshots."
     ),
-    unused("metadata.max.retention.ms", LONG, "604800000", HIGH, "Age at which old metadata log and snapshots go."),
-    key("node.id", INT, "1", HIGH, "The number of this node, its own in the cluster.", valid=at_least(0)),
+    unused(
+        "metadata.max.retention.ms", LONG, "604800000", HIGH, "Retention time of the metadata log and its snapshots."
+    ),
+    key("node.id", INT, "1", HIGH, "The id of this node, which must be unique in the cluster.", valid=at_least(0)),
     key(
         "process.roles",
         LIST,
         "broker,controller",
         HIGH,
-        "What the node is: broker, controller or both.",
+        "The roles of this node: broker, controller or both.",
         valid=unique_list("broker", "controller"),
     ),
     internal("unstable.feature.versions.enable", BOOLEAN, "false"),

@@ -13,7 +13,7 @@ REPLICATION_KEYS: Final[tuple[ConfigKey, ...]] = (
         INT,
         "11",
         LOW,
-        "Samples kept for the quota on moves between log directories.",
+        "Number of samples for the quota on moves between log directories.",
         valid=at_least(1),
     ),
     unused(
@@ -21,7 +21,7 @@ REPLICATION_KEYS: Final[tuple[ConfigKey, ...]] = (
         INT,
         "1",
         LOW,
-        "Length of each such sample.",
+        "Length of each sample for the quota on moves between log directories.",
         valid=at_least(1),
     ),
     key(
@@ -29,33 +29,39 @@ REPLICATION_KEYS: Final[tuple[ConfigKey, ...]] = (
         BOOLEAN,
         "true",
         HIGH,
-        "Whether leadership goes back to preferred leaders by itself.",
+        "Whether leadership moves back to preferred leaders automatically.",
     ),
     key(
-        "broker.heartbeat.interval.ms", INT, "2000", MEDIUM, "How often a broker tells the controller that it is there."
+        "broker.heartbeat.interval.ms", INT, "2000", MEDIUM, "Interval between a broker's heartbeats to the controller."
     ),
     key(
         "broker.rack",
         STRING,
         None,
         MEDIUM,
-        "Where the broker stands; replicas are spread over racks, and consumers may read from their own.",
+        "The broker's rack. Replicas are spread across racks, and consumers may fetch from a replica in their rack.",
     ),
-    key("broker.session.timeout.ms", INT, "9000", MEDIUM, "Silence after which the controller fences a broker."),
+    key(
+        "broker.session.timeout.ms",
+        INT,
+        "9000",
+        MEDIUM,
+        "Time without heartbeats after which the controller fences a broker.",
+    ),
     unused(
         "controlled.shutdown.enable",
         BOOLEAN,
         "true",
         MEDIUM,
-        "Whether a stopping broker hands its partitions over first.",
+        "Whether a broker transfers the leadership of its partitions before it shuts down.",
     ),
-    key("default.replication.factor", INT, "1", MEDIUM, "Replicas of a topic that is created without a number."),
+    key("default.replication.factor", INT, "1", MEDIUM, "Default replication factor of a new topic."),
     unused(
         "follower.fetch.last.tiered.offset.enable",
         BOOLEAN,
         "false",
         MEDIUM,
-        "Whether a new follower of a tiered partition begins where remote storage ends.",
+        "Whether a new follower of a tiered partition starts after the last tiered offset.",
         mode=CLUSTER_WIDE,
     ),
     key(
@@ -63,32 +69,41 @@ REPLICATION_KEYS: Final[tuple[ConfigKey, ...]] = (
         LONG,
         "300",
         HIGH,
-        "How often it is looked whether leaders should go back to preferred replicas.",
+        "Interval between checks for partitions that are not led by their preferred leader.",
         valid=at_least(1),
     ),
     unused(
-        "num.replica.alter.log.dirs.threads", INT, None, HIGH, "Threads that move replicas between log directories."
+        "num.replica.alter.log.dirs.threads",
+        INT,
+        None,
+        HIGH,
+        "Number of threads that move replicas between log directories.",
     ),
     unused(
         "num.replica.fetchers",
         INT,
         "1",
         HIGH,
-        "Fetchers for each broker that is followed.",
+        "Number of fetchers per source broker.",
         valid=at_least(1),
         mode=CLUSTER_WIDE,
     ),
-    key("quota.window.num", INT, "11", LOW, "Samples kept for client quotas.", valid=at_least(1)),
-    key("quota.window.size.seconds", INT, "1", LOW, "Length of each such sample.", valid=at_least(1)),
+    key("quota.window.num", INT, "11", LOW, "Number of samples for client quotas.", valid=at_least(1)),
+    key("quota.window.size.seconds", INT, "1", LOW, "Length of each sample for client quotas.", valid=at_least(1)),
     key(
-        "replica.fetch.backoff.ms", INT, "1000", MEDIUM, "Pause of a follower after a failed fetch.", valid=at_least(0)
+        "replica.fetch.backoff.ms",
+        INT,
+        "1000",
+        MEDIUM,
+        "Backoff of a follower after a failed fetch.",
+        valid=at_least(0),
     ),
     key(
         "replica.fetch.max.bytes",
         INT,
         "1048576",
         MEDIUM,
-        "Bytes that a follower asks for in each partition.",
+        "Maximum bytes that a follower requests per partition.",
         valid=at_least(0),
     ),
     key(
@@ -96,37 +111,37 @@ REPLICATION_KEYS: Final[tuple[ConfigKey, ...]] = (
         INT,
         "1",
         HIGH,
-        "Bytes that must be there before a follower's fetch is answered early.",
+        "Minimum bytes for which the leader responds to a follower's fetch without waiting.",
     ),
     key(
         "replica.fetch.response.max.bytes",
         INT,
         "10485760",
         MEDIUM,
-        "Bytes that a follower asks for in one fetch.",
+        "Maximum bytes that a follower requests per fetch.",
         valid=at_least(0),
     ),
-    key("replica.fetch.wait.max.ms", INT, "500", HIGH, "How long the leader may hold a follower's fetch."),
+    key("replica.fetch.wait.max.ms", INT, "500", HIGH, "Maximum time that the leader delays a follower's fetch."),
     unused(
         "replica.high.watermark.checkpoint.interval.ms",
         LONG,
         "5000",
         HIGH,
-        "How often high watermarks are written down.",
+        "Interval between checkpoints of the high watermarks.",
     ),
     key(
         "replica.lag.time.max.ms",
         LONG,
         "30000",
         HIGH,
-        "How long a follower may lag before it drops out of the in-sync replicas.",
+        "How long a follower may lag before it is removed from the in-sync replicas.",
     ),
     key(
         "replica.selector.class",
         STRING,
         None,
         MEDIUM,
-        "With org.apache.kafka.common.replica.RackAwareReplicaSelector consumers read from a replica in their rack.",
+        "With org.apache.kafka.common.replica.RackAwareReplicaSelector, consumers fetch from a replica in their rack.",
     ),
     unused("replica.socket.receive.buffer.bytes", INT, "65536", HIGH, "Receive buffer of a follower's sockets."),
     key(
@@ -134,18 +149,27 @@ REPLICATION_KEYS: Final[tuple[ConfigKey, ...]] = (
         INT,
         "30000",
         HIGH,
-        "How long a follower waits for an answer; at least replica.fetch.wait.max.ms.",
+        "How long a follower waits for a response; at least replica.fetch.wait.max.ms.",
     ),
-    unused("replication.quota.window.num", INT, "11", LOW, "Samples kept for replication quotas.", valid=at_least(1)),
-    unused("replication.quota.window.size.seconds", INT, "1", LOW, "Length of each such sample.", valid=at_least(1)),
+    unused(
+        "replication.quota.window.num", INT, "11", LOW, "Number of samples for replication quotas.", valid=at_least(1)
+    ),
+    unused(
+        "replication.quota.window.size.seconds",
+        INT,
+        "1",
+        LOW,
+        "Length of each sample for replication quotas.",
+        valid=at_least(1),
+    ),
 )
 
 RATE_KEYS: Final[tuple[ConfigKey, ...]] = tuple(
     key(name, LONG, None, MEDIUM, documentation, valid=at_least(0), mode=PER_BROKER)
     for name, documentation in (
-        ("follower.replication.throttled.rate", "Bytes a second that throttled followers may fetch."),
-        ("leader.replication.throttled.rate", "Bytes a second that throttled leaders may send to followers."),
-        ("replica.alter.log.dirs.io.max.bytes.per.second", "Bytes a second for moves between log directories."),
+        ("follower.replication.throttled.rate", "Fetch rate of throttled followers, in bytes per second."),
+        ("leader.replication.throttled.rate", "Send rate of throttled leaders, in bytes per second."),
+        ("replica.alter.log.dirs.io.max.bytes.per.second", "Bytes per second for moves between log directories."),
     )
 )
-"""Limits that tools set while partitions move; Kafka shows them only where they are set."""
+"""Throttles that tools set during reassignments. Kafka describes them only if they are set."""

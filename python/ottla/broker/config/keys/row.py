@@ -1,4 +1,4 @@
-"""How the tables of broker keys are written: one row a key."""
+"""Helpers for the tables of broker keys."""
 
 from __future__ import annotations
 
