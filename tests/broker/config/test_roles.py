@@ -50,7 +50,7 @@ def test_listeners_may_have_names_of_their_own() -> None:
         ({"listeners": "PLAINTEXT://:1", "ssl_client_auth": "required"}, "no listener uses TLS"),
         ({"listeners": "PLAINTEXT://:1", "security_inter_broker_protocol": "SSL"}, "no listener uses that protocol"),
         ({"listeners": "INSIDE://:1"}, "no protocol for listener INSIDE"),
-        ({"listeners": "CONTROLLER://:1", "controller_listener_names": "CONTROLLER"}, "nothing that clients"),
+        ({"listeners": "CONTROLLER://:1", "controller_listener_names": "CONTROLLER"}, "no listener for clients"),
     ],
 )
 def test_a_listener_that_cannot_be_served_as_it_says_is_refused(changes: dict[str, str], complaint: str) -> None:

@@ -30,9 +30,9 @@ def client_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @pytest.mark.parametrize(
     ("content", "error"),
     [
-        (b"\xef\xbb\xbfsecurity.protocol=TLS", "security_protocol='TLS': must be one of"),
+        (b"\xef\xbb\xbfsecurity.protocol=TLS", "security_protocol='TLS': it is one of"),
         (b"# caf\xe9\nsecurity.protocol=SSL \nsasl.username=a", "sasl_username has no effect"),
-        (b"security.protocol=", "security_protocol='': must be one of"),
+        (b"security.protocol=", "security_protocol='': it is one of"),
         (b"sasl.password=a\\uSECRET", "\\u needs four hexadecimal digits"),
         (b"ssl.keystore.key=-----BEGIN\nSECRET+line/of=key\n", "ssl_key_pem has no effect"),
     ],
