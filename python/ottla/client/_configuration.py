@@ -21,9 +21,9 @@ from typing import (
     get_type_hints,
 )
 
-from ottla._config.definition import BOOLEAN, CLASS, DOUBLE, INT, LIST, LONG, STRING, ConfigKey, by_name, parse_type
+from ottla._config.definition import BOOLEAN, CLASS, DOUBLE, INT, LIST, LONG, STRING, ConfigKey, parse_type
 from ottla._config.reader import did_you_mean, read
-from ottla.client._security_settings import SECURITY, key
+from ottla.client._security_settings import SECURITY, extend, key
 
 P = ParamSpec("P")
 S = TypeVar("S")
@@ -48,6 +48,10 @@ def _acks(value: object) -> object:
     return "all" if str(value) in ("all", "-1") else parse_type(INT, value)
 
 
+def _millis(value: object) -> int:
+    return int(parse_type(DOUBLE, value))
+
+
 def _assignors(names: tuple[str, ...]) -> list[str]:
     """Accept librdkafka's names and the Java client's class names."""
     short = (name.rpartition(".")[2].removesuffix("Assignor").lower() for name in names or ("",))
@@ -57,88 +61,86 @@ def _assignors(names: tuple[str, ...]) -> list[str]:
 Table = Mapping[str, ConfigKey]
 """The settings of one kind of client, by property name and alias."""
 
-ADMIN: Final[Table] = {**SECURITY} | by_name(
-    [
-        key("bootstrap.servers", LIST, "Brokers to contact first.", "metadata.broker.list", parser=_as_is),
-        key("client.id", STRING, "The client's name in requests, for logs and quotas."),
-        key("request.timeout.ms", LONG, "Maximum time to wait for a response."),
-    ]
+ADMIN: Final[Table] = extend(
+    SECURITY,
+    key("bootstrap.servers", LIST, "Brokers to contact first.", "metadata.broker.list", parser=_as_is),
+    key("client.id", STRING, "The client's name in requests, for logs and quotas."),
+    key("request.timeout.ms", LONG, "Maximum time to wait for a response."),
 )
 _METADATA_AGE: Final = key("metadata.max.age.ms", LONG, "Interval at which metadata is refreshed.")
-PRODUCER: Final[Table] = {**ADMIN} | by_name(
-    [
-        _METADATA_AGE,
-        key("key.serializer", CLASS, "A function that converts keys to bytes.", parser=_as_is),
-        key("value.serializer", CLASS, "A function that converts values to bytes.", parser=_as_is),
-        key("retries", LONG, "Maximum number of retries of a batch.", "message.send.max.retries"),
-        key("retry.backoff.ms", LONG, "Delay before a retry."),
-        key("max.block.ms", LONG, "Maximum time that sending waits for metadata or buffer space."),
-        key("acks", STRING, "Acknowledgements to wait for: all, 1 or 0.", "request.required.acks", parser=_acks),
-        key("enable.idempotence", BOOLEAN, "Whether brokers discard duplicates caused by retries."),
-        key("compression.type", STRING, "The compression codec of batches.", "compression.codec"),
-        key("compression.level", LONG, "The compression level of the codec."),
-        key(
-            "linger.ms",
-            DOUBLE,
-            "Maximum time a batch waits for records.",
-            "queue.buffering.max.ms",
-            parser=lambda value: int(parse_type(DOUBLE, value)),
-        ),
-        key("batch.size", LONG, "Size in bytes at which a batch is sent without waiting."),
-        key("buffer.memory", LONG, "Maximum bytes of buffered records.", field="buffer_memory_bytes"),
-        key(
-            "queue.buffering.max.kbytes",
-            LONG,
-            "buffer.memory in KiB.",
-            field="buffer_memory_bytes",
-            convert=lambda kib: 1024 * kib,
-        ),
-        key("max.request.size", LONG, "Maximum size of a request in bytes.", "message.max.bytes"),
-        key("delivery.timeout.ms", LONG, "Maximum time to deliver a record, including retries."),
-        key(
-            "message.timeout.ms",
-            LONG,
-            "delivery.timeout.ms, with 0 for no limit.",
-            field="delivery_timeout_ms",
-            convert=lambda ms: ms or INT32_MAX,
-        ),
-        key("transactional.id", STRING, "Enables transactions, and fences older producers with this id."),
-        key("transaction.timeout.ms", LONG, "Time after which the coordinator aborts an open transaction."),
-    ]
+PRODUCER: Final[Table] = extend(
+    ADMIN,
+    _METADATA_AGE,
+    key("key.serializer", CLASS, "A function that converts keys to bytes.", parser=_as_is),
+    key("value.serializer", CLASS, "A function that converts values to bytes.", parser=_as_is),
+    key("retries", LONG, "Maximum number of retries of a batch.", "message.send.max.retries"),
+    key("retry.backoff.ms", LONG, "Delay before a retry."),
+    key("max.block.ms", LONG, "Maximum time that sending waits for metadata or buffer space."),
+    key("acks", STRING, "Acknowledgements to wait for: all, 1 or 0.", "request.required.acks", parser=_acks),
+    key("enable.idempotence", BOOLEAN, "Whether brokers discard duplicates caused by retries."),
+    key("compression.type", STRING, "The compression codec of batches.", "compression.codec"),
+    key("compression.level", LONG, "The compression level of the codec."),
+    key(
+        "linger.ms",
+        DOUBLE,
+        "Maximum time a batch waits.",
+        "queue.buffering.max.ms",
+        parser=_millis,
+    ),
+    key("batch.size", LONG, "Size in bytes at which a batch is sent without waiting."),
+    key("buffer.memory", LONG, "Maximum bytes of buffered records.", field="buffer_memory_bytes"),
+    key(
+        "queue.buffering.max.kbytes",
+        LONG,
+        "buffer.memory in KiB.",
+        field="buffer_memory_bytes",
+        convert=lambda kib: 1024 * kib,
+    ),
+    key("max.request.size", LONG, "Maximum size of a request in bytes.", "message.max.bytes"),
+    key("delivery.timeout.ms", LONG, "Maximum time to deliver a record, including retries."),
+    key(
+        "message.timeout.ms",
+        LONG,
+        "delivery.timeout.ms, with 0 for no limit.",
+        field="delivery_timeout_ms",
+        convert=lambda ms: ms or INT32_MAX,
+    ),
+    key("transactional.id", STRING, "Enables transactions, and fences older producers with this id."),
+    key("transaction.timeout.ms", LONG, "Time after which the coordinator aborts an open transaction."),
 )
-_READING: Final[Table] = {**ADMIN} | by_name(
-    [
-        key("group.id", STRING, "The group to join."),
-        key("key.deserializer", CLASS, "A function that converts bytes to keys.", parser=_as_is),
-        key("value.deserializer", CLASS, "A function that converts bytes to values.", parser=_as_is),
-        key("max.poll.records", LONG, "Maximum number of records per poll."),
-        key("fetch.min.bytes", LONG, "Bytes that a broker waits for before it responds to a fetch."),
-        key("fetch.max.bytes", LONG, "Maximum bytes per fetch response."),
-        key("client.rack", STRING, "The rack that the client runs in."),
-    ]
+_READING: Final[Table] = extend(
+    ADMIN,
+    key("group.id", STRING, "The group to join."),
+    key("key.deserializer", CLASS, "A function that converts bytes to keys.", parser=_as_is),
+    key("value.deserializer", CLASS, "A function that converts bytes to values.", parser=_as_is),
+    key("max.poll.records", LONG, "Maximum number of records per poll."),
+    key("fetch.min.bytes", LONG, "Bytes that a broker waits for before it responds to a fetch."),
+    key("fetch.max.bytes", LONG, "Maximum bytes per fetch response."),
+    key("client.rack", STRING, "The rack that the client runs in."),
 )
 _FETCH_WAIT: Final = key("fetch.max.wait.ms", LONG, "Maximum time that a broker waits for fetch.min.bytes.")
-CONSUMER: Final[Table] = {**_READING} | by_name(
-    [
-        _METADATA_AGE,
-        _FETCH_WAIT._replace(aliases=("fetch.wait.max.ms",)),
-        key("group.instance.id", STRING, "Enables static membership (KIP-345)."),
-        key("group.protocol", STRING, "The group protocol: classic or consumer (KIP-848).", convert=str.lower),
-        key("auto.offset.reset", STRING, "Where to start without an offset.", convert=lambda v: _RESETS.get(v, v)),
-        key("enable.auto.commit", BOOLEAN, "Whether offsets are committed automatically."),
-        key("auto.commit.interval.ms", LONG, "Interval between automatic commits."),
-        key("partition.assignment.strategy", LIST, "Classic assignors.", field="assignors", convert=_assignors),
-        key("group.remote.assignor", STRING, "The broker-side assignor, for the consumer protocol."),
-        key("session.timeout.ms", LONG, "Time without heartbeats after which the member is removed."),
-        key("heartbeat.interval.ms", LONG, "Interval between heartbeats."),
-        key("max.poll.interval.ms", LONG, "Time without a poll after which the member leaves the group."),
-        key("max.partition.fetch.bytes", LONG, "Maximum bytes per partition in a fetch response."),
-        key("isolation.level", STRING, "read_committed hides open and aborted transactions."),
-        key("allow.auto.create.topics", BOOLEAN, "Whether subscribing may create a missing topic."),
-    ]
+CONSUMER: Final[Table] = extend(
+    _READING,
+    _METADATA_AGE,
+    _FETCH_WAIT._replace(aliases=("fetch.wait.max.ms",)),
+    key("group.instance.id", STRING, "Enables static membership (KIP-345)."),
+    key("group.protocol", STRING, "The group protocol: classic or consumer (KIP-848).", convert=str.lower),
+    key("auto.offset.reset", STRING, "Where to start without an offset.", convert=lambda v: _RESETS.get(v, v)),
+    key("enable.auto.commit", BOOLEAN, "Whether offsets are committed automatically."),
+    key("auto.commit.interval.ms", LONG, "Interval between automatic commits."),
+    key("partition.assignment.strategy", LIST, "Classic assignors.", field="assignors", convert=_assignors),
+    key("group.remote.assignor", STRING, "The broker-side assignor, for the consumer protocol."),
+    key("session.timeout.ms", LONG, "Time without heartbeats after which the member is removed."),
+    key("heartbeat.interval.ms", LONG, "Interval between heartbeats."),
+    key("max.poll.interval.ms", LONG, "Time without a poll after which the member leaves the group."),
+    key("max.partition.fetch.bytes", LONG, "Maximum bytes per partition in a fetch response."),
+    key("isolation.level", STRING, "read_committed hides open and aborted transactions."),
+    key("allow.auto.create.topics", BOOLEAN, "Whether subscribing may create a missing topic."),
 )
-SHARE_CONSUMER: Final[Table] = {**_READING} | by_name(
-    [_FETCH_WAIT, key("share.acknowledgement.mode", STRING, "How records are acknowledged: implicit or explicit.")]
+SHARE_CONSUMER: Final[Table] = extend(
+    _READING,
+    _FETCH_WAIT,
+    key("share.acknowledgement.mode", STRING, "How records are acknowledged: implicit or explicit."),
 )
 WITHOUT_EFFECT: Final = frozenset({"key.serializer", "value.serializer", "key.deserializer", "value.deserializer"})
 """These settings are ignored unless they are callables. With a Java class name, keys and values stay bytes."""

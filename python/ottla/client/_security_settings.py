@@ -71,9 +71,8 @@ def key(
 ) -> ConfigKey:
     """Define a client setting. Its default is the default of the constructor's keyword `field`.
 
-    Args:
-        field: By default, the name with underscores. If empty, the parsed value is a mapping of several keywords.
-        options: Other attributes of the `ConfigKey`.
+    `field` defaults to the name with underscores. If it is empty, the parsed value is a mapping of several keywords.
+    `options` are other attributes of the `ConfigKey`.
     """
     if kind in (STRING, PASSWORD):
         options.setdefault("parser", str)  # whitespace is significant in ids and passwords
@@ -81,12 +80,14 @@ def key(
     return ConfigKey(name, kind, documentation=documentation, aliases=aliases, field=keyword, strict=False, **options)
 
 
+def extend(base: Mapping[str, ConfigKey], *keys: ConfigKey) -> dict[str, ConfigKey]:
+    """Return a table with additional keys."""
+    return {**base, **by_name(keys)}
+
+
 def _store_type(name: str) -> ConfigKey:
-    text, valid = (
-        "The format of the store. It is detected from the file.",
-        one_of("PEM", "PKCS12", "JKS", any_case=True),
-    )
-    return key(name, STRING, text, field="", valid=valid, convert=lambda _: {})
+    valid = one_of("PEM", "PKCS12", "JKS", any_case=True)
+    return key(name, STRING, "The format of the store; it is detected.", field="", valid=valid, convert=lambda _: {})
 
 
 def _pairs(value: object) -> object:
@@ -120,59 +121,56 @@ def _jaas(value: object) -> dict[str, object]:
     return settings
 
 
-SECURITY: Final[Mapping[str, ConfigKey]] = by_name(
-    [
-        key("security.protocol", STRING, "PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL.", convert=str.upper),
-        key("ssl.ca.location", STRING, "CA certificates or a trust store.", "ssl.truststore.location"),
-        key("ssl.ca.pem", STRING, "CA certificates, in PEM.", "ssl.truststore.certificates"),
-        key("ssl.certificate.location", STRING, "A certificate chain or a key store.", "ssl.keystore.location"),
-        key("ssl.certificate.pem", STRING, "The certificate chain, in PEM.", "ssl.keystore.certificate.chain"),
-        key("ssl.key.location", STRING, "The file with the private key."),
-        key("ssl.key.pem", PASSWORD, "The private key, in PEM.", "ssl.keystore.key"),
-        key("ssl.key.password", PASSWORD, "The password of the private key."),
-        key(
-            "ssl.endpoint.identification.algorithm",
-            STRING,
-            "https verifies the broker's host name; none or an empty value does not.",
-            field="ssl_check_hostname",
-            valid=one_of("https", "none", "", any_case=True),
-            convert=lambda text: text.lower() == "https",
-        ),
-        key("enable.ssl.certificate.verification", BOOLEAN, "Whether to verify the broker.", field="ssl_verify"),
-        _store_type("ssl.truststore.type"),
-        key("ssl.truststore.password", PASSWORD, "The password of the trust store."),
-        _store_type("ssl.keystore.type"),
-        key("ssl.keystore.password", PASSWORD, "The password of the key store."),
-        key("sasl.mechanism", STRING, "The SASL mechanism.", "sasl.mechanisms"),
-        key("sasl.username", STRING, "The username for PLAIN and SCRAM."),
-        key("sasl.password", PASSWORD, "The password for PLAIN and SCRAM."),
-        key("sasl.kerberos.service.name", STRING, "The first part of the brokers' Kerberos principals."),
-        key("sasl.kerberos.principal", STRING, "The client's Kerberos principal."),
-        key("sasl.kerberos.keytab", STRING, "The keytab for obtaining and renewing tickets."),
-        key("sasl.jaas.config", PASSWORD, "Credentials as a JAAS entry.", field="", parser=_jaas),
-        key(
-            "sasl.oauthbearer.token.endpoint.url",
-            STRING,
-            "The OAuth 2 token endpoint.",
-            field="sasl_token_endpoint_url",
-        ),
-        key(
-            "sasl.oauthbearer.client.id",
-            STRING,
-            "The OAuth client id.",
-            "sasl.oauthbearer.client.credentials.client.id",
-            field="sasl_client_id",
-        ),
-        key(
-            "sasl.oauthbearer.client.secret",
-            PASSWORD,
-            "The OAuth client secret.",
-            "sasl.oauthbearer.client.credentials.client.secret",
-            field="sasl_client_secret",
-        ),
-        key("sasl.oauthbearer.scope", STRING, "The scope to request with a token.", field="sasl_scope"),
-        key(
-            "sasl.oauthbearer.extensions", STRING, "name=value pairs (KIP-342).", field="sasl_extensions", parser=_pairs
-        ),
-    ]
+SECURITY: Final[Mapping[str, ConfigKey]] = extend(
+    {},
+    key("security.protocol", STRING, "PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL.", convert=str.upper),
+    key("ssl.ca.location", STRING, "CA certificates or a trust store.", "ssl.truststore.location"),
+    key("ssl.ca.pem", STRING, "CA certificates, in PEM.", "ssl.truststore.certificates"),
+    key("ssl.certificate.location", STRING, "A certificate chain or a key store.", "ssl.keystore.location"),
+    key("ssl.certificate.pem", STRING, "The certificate chain, in PEM.", "ssl.keystore.certificate.chain"),
+    key("ssl.key.location", STRING, "The file with the private key."),
+    key("ssl.key.pem", PASSWORD, "The private key, in PEM.", "ssl.keystore.key"),
+    key("ssl.key.password", PASSWORD, "The password of the private key."),
+    key(
+        "ssl.endpoint.identification.algorithm",
+        STRING,
+        "https verifies the broker's host name; none or an empty value does not.",
+        field="ssl_check_hostname",
+        valid=one_of("https", "none", "", any_case=True),
+        convert=lambda text: text.lower() == "https",
+    ),
+    key("enable.ssl.certificate.verification", BOOLEAN, "Whether to verify the broker.", field="ssl_verify"),
+    _store_type("ssl.truststore.type"),
+    key("ssl.truststore.password", PASSWORD, "The password of the trust store."),
+    _store_type("ssl.keystore.type"),
+    key("ssl.keystore.password", PASSWORD, "The password of the key store."),
+    key("sasl.mechanism", STRING, "The SASL mechanism.", "sasl.mechanisms"),
+    key("sasl.username", STRING, "The username for PLAIN and SCRAM."),
+    key("sasl.password", PASSWORD, "The password for PLAIN and SCRAM."),
+    key("sasl.kerberos.service.name", STRING, "The first part of the brokers' Kerberos principals."),
+    key("sasl.kerberos.principal", STRING, "The client's Kerberos principal."),
+    key("sasl.kerberos.keytab", STRING, "The keytab for obtaining and renewing tickets."),
+    key("sasl.jaas.config", PASSWORD, "Credentials as a JAAS entry.", field="", parser=_jaas),
+    key(
+        "sasl.oauthbearer.token.endpoint.url",
+        STRING,
+        "The OAuth 2 token endpoint.",
+        field="sasl_token_endpoint_url",
+    ),
+    key(
+        "sasl.oauthbearer.client.id",
+        STRING,
+        "The OAuth client id.",
+        "sasl.oauthbearer.client.credentials.client.id",
+        field="sasl_client_id",
+    ),
+    key(
+        "sasl.oauthbearer.client.secret",
+        PASSWORD,
+        "The OAuth client secret.",
+        "sasl.oauthbearer.client.credentials.client.secret",
+        field="sasl_client_secret",
+    ),
+    key("sasl.oauthbearer.scope", STRING, "The scope to request with a token.", field="sasl_scope"),
+    key("sasl.oauthbearer.extensions", STRING, "name=value pairs (KIP-342).", field="sasl_extensions", parser=_pairs),
 )
