@@ -80,13 +80,7 @@ PRODUCER: Final[Table] = extend(
     key("enable.idempotence", BOOLEAN, "Whether brokers discard duplicates caused by retries."),
     key("compression.type", STRING, "The compression codec of batches.", "compression.codec"),
     key("compression.level", LONG, "The compression level of the codec."),
-    key(
-        "linger.ms",
-        DOUBLE,
-        "Maximum time a batch waits.",
-        "queue.buffering.max.ms",
-        parser=_millis,
-    ),
+    key("linger.ms", DOUBLE, "Maximum time a batch waits.", "queue.buffering.max.ms", parser=_millis),
     key("batch.size", LONG, "Size in bytes at which a batch is sent without waiting."),
     key("buffer.memory", LONG, "Maximum bytes of buffered records.", field="buffer_memory_bytes"),
     key(

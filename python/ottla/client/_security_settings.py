@@ -151,12 +151,7 @@ SECURITY: Final[Mapping[str, ConfigKey]] = extend(
     key("sasl.kerberos.principal", STRING, "The client's Kerberos principal."),
     key("sasl.kerberos.keytab", STRING, "The keytab for obtaining and renewing tickets."),
     key("sasl.jaas.config", PASSWORD, "Credentials as a JAAS entry.", field="", parser=_jaas),
-    key(
-        "sasl.oauthbearer.token.endpoint.url",
-        STRING,
-        "The OAuth 2 token endpoint.",
-        field="sasl_token_endpoint_url",
-    ),
+    key("sasl.oauthbearer.token.endpoint.url", STRING, "The OAuth 2 token endpoint.", field="sasl_token_endpoint_url"),
     key(
         "sasl.oauthbearer.client.id",
         STRING,

@@ -135,13 +135,7 @@ SECURITY_KEYS: Final[tuple[ConfigKey, ...]] = (
     ),
     unused("sasl.login.callback.handler.class", CLASS, None, MEDIUM, "The SASL login callback handler class."),
     unused("sasl.login.class", CLASS, None, MEDIUM, "The class that performs a SASL login."),
-    unused(
-        "sasl.login.connect.timeout.ms",
-        INT,
-        None,
-        LOW,
-        "Timeout for connecting to an external identity provider.",
-    ),
+    unused("sasl.login.connect.timeout.ms", INT, None, LOW, "Timeout for connecting to an external identity provider."),
     unused("sasl.login.read.timeout.ms", INT, None, LOW, "Timeout for a response from an external identity provider."),
     unused(
         "sasl.login.refresh.buffer.seconds",
@@ -277,11 +271,7 @@ SECURITY_KEYS: Final[tuple[ConfigKey, ...]] = (
         "Whether tokens are accepted without verifying their issuer.",
     ),
     key(
-        "sasl.oauthbearer.clock.skew.seconds",
-        INT,
-        "30",
-        LOW,
-        "Clock skew that is tolerated when a token is validated.",
+        "sasl.oauthbearer.clock.skew.seconds", INT, "30", LOW, "Clock skew that is tolerated when a token is validated."
     ),
     key(
         "sasl.oauthbearer.expected.audience",
