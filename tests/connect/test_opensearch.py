@@ -51,7 +51,7 @@ def test_what_is_refused_what_is_old_and_what_may_be_sent_again() -> None:
     items = [{kind: {"status": status, "error": error}} for kind, status in zip(kinds, statuses, strict=True)]
     found = outcome(actions, {"errors": True, "items": items})
     assert list(found.again) == [actions[3]]
-    assert list(found.refused) == [(actions[4], "failed to parse: not a date")]
+    assert list(found.rejected) == [(actions[4], "failed to parse: not a date")]
     assert list(found.outdated) == [actions[1]]
     error["type"] = "index_closed_exception"
     with pytest.raises(ConnectError, match=r"index\.name"):

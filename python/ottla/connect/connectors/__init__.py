@@ -1,1 +1,1 @@
-"""One module or folder a system: its configuration, what is pure of it, and its driver."""
+"""The built-in connectors, with one module or package for each external system."""

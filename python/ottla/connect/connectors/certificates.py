@@ -1,4 +1,4 @@
-"""The setting that names the certificates which a connector trusts."""
+"""The setting for the CA certificates that a connector trusts."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from ottla.connect.paths import local_path
 
 
 def check_certificates(path: str) -> str | None:
-    """For `Setting(check=...)`. The ssl module's own error names neither the file nor the setting."""
+    """Validate a certificate file. The ssl module's error would name neither the file nor the setting."""
     try:
         client_context(path)
     except OSError as error:
-        return f"it must be a PEM file with certificates on the worker's machine: {error.strerror}"
+        return f"it must be a PEM file with certificates on the worker's host: {error.strerror}"
     return None
 
 
-TRUSTED: Final = Setting("The certificates that are trusted, a PEM file.", check=check_certificates, paths=local_path)
+TRUSTED: Final = Setting("A PEM file with the trusted CA certificates.", check=check_certificates, paths=local_path)

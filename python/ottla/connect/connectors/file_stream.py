@@ -1,4 +1,4 @@
-"""Kafka's FileStream connectors: lines of a file into a topic, records of topics as lines into a file."""
+"""Kafka's FileStream connectors, which copy lines from a file to a topic and from topics to a file."""
 
 from __future__ import annotations
 
@@ -36,22 +36,22 @@ FILENAME, POSITION = "filename", "position"
 class FileStreamSourceConfig:
     file: Annotated[
         str | None,
-        Setting("The file to read; standard input where it is not set.", importance="HIGH", paths=local_path),
+        Setting("The file to read; standard input if not set.", importance="HIGH", paths=local_path),
     ] = None
     topic: Annotated[str, Setting("The topic to write to.", check=not_empty)]
-    batch_size: Annotated[int, Setting("At most so many lines at a time.", importance="LOW", kind=ConfigType.INT)] = (
+    batch_size: Annotated[int, Setting("Maximum number of lines per poll.", importance="LOW", kind=ConfigType.INT)] = (
         2000
     )
 
 
 class FileStreamSourceTask(SourceTask[FileStreamSourceConfig]):
-    """Follows one file. A last line without its end waits for it; a missing file is waited for."""
+    """A task that tails one file. It waits for an incomplete last line to end, and for a missing file to appear."""
 
     _file: IO[bytes] | None = None
     _rest = b""
-    """What was read behind the last whole line."""
+    """The bytes read after the last complete line."""
     _position = 0
-    """Behind the last line that was returned."""
+    """The byte position after the last line returned."""
 
     def poll(self) -> Sequence[SourceRecord]:
         path = self.config.file
@@ -90,7 +90,11 @@ class FileStreamSourceTask(SourceTask[FileStreamSourceConfig]):
         return True
 
     def _lines(self) -> list[bytes]:
-        """Whole lines with their ends: LF, CR LF, or CR alone, as in Kafka. Raises ConnectError."""
+        """Return complete lines with their terminators: LF, CR LF or CR, as in Kafka.
+
+        Raises:
+            ConnectError: The file was truncated.
+        """
         assert self._file is not None
         size = self.config.batch_size
         while len(self._ahead) < size and (data := os.read(self._file.fileno(), READ_BYTES)):
@@ -112,7 +116,7 @@ class FileStreamSourceTask(SourceTask[FileStreamSourceConfig]):
 
 
 class FileStreamSource(Connector[FileStreamSourceConfig]):
-    """Lines of a file into a topic."""
+    """Reads the lines of a file into a topic."""
 
     config_type = FileStreamSourceConfig
     task_type = FileStreamSourceTask
@@ -122,22 +126,22 @@ class FileStreamSource(Connector[FileStreamSourceConfig]):
         if self.config.file is None:
             raise ConnectError("standard input has no offsets")
         if not isinstance(partition.get(FILENAME), str):
-            raise ConnectError(f"a partition is {{{FILENAME!r}: ...}}, and not {dict(partition)}")
+            raise ConnectError(f"a partition must be {{{FILENAME!r}: ...}}, not {dict(partition)}")
         position = offset.get(POSITION) if offset is not None else 0
         if not isinstance(position, int) or isinstance(position, bool) or position < 0:
-            raise ConnectError(f"an offset is {{{POSITION!r}: ...}} with a number from 0 on, and not {offset}")
+            raise ConnectError(f"an offset must be {{{POSITION!r}: ...}} with a non-negative integer, not {offset}")
 
 
 @dataclass(frozen=True, kw_only=True)
 class FileStreamSinkConfig:
     file: Annotated[
         str | None,
-        Setting("The file to append to; standard output where it is not set.", importance="HIGH", paths=local_path),
+        Setting("The file to append to; standard output if not set.", importance="HIGH", paths=local_path),
     ] = None
 
 
 class FileStreamSinkTask(SinkTask[FileStreamSinkConfig]):
-    """Appends a line a record."""
+    """A task that appends one line per record."""
 
     def start(self) -> None:
         path = self.config.file
@@ -149,7 +153,7 @@ class FileStreamSinkTask(SinkTask[FileStreamSinkConfig]):
     def put(self, records: Sequence[SinkRecord]) -> None:
         lines = [r.value if type(r.value) is str else text_of(r.value, r.value_schema) for r in records]
         try:
-            self._file.write("\n".join([*lines, ""]).encode(errors="replace"))  # half a surrogate pair is ?, as in Java
+            self._file.write("\n".join([*lines, ""]).encode(errors="replace"))  # a lone surrogate becomes ?, as in Java
             self._file.flush()  # a reader that follows the file sees the lines at once
         except OSError as error:
             text = f"file {self.config.file} cannot be written: {error.strerror}; free space there, or set another file"
@@ -161,7 +165,7 @@ class FileStreamSinkTask(SinkTask[FileStreamSinkConfig]):
 
 
 class FileStreamSink(Connector[FileStreamSinkConfig]):
-    """Records of topics as lines of a file."""
+    """Writes records as lines to a file."""
 
     config_type = FileStreamSinkConfig
     task_type = FileStreamSinkTask

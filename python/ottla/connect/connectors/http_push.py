@@ -1,4 +1,4 @@
-"""HTTP push: POST requests become records, and are answered when those are written."""
+"""The HTTP push source: turns POST requests into records and responds once they are written."""
 
 from __future__ import annotations
 
@@ -28,20 +28,20 @@ class EndpointConfig:
     topic: Annotated[str, Setting("The topic to write to.")]
     host: Annotated[str, Setting("The address to listen on.")] = "127.0.0.1"
     port: Annotated[int, Setting("The port.", minimum=1, maximum=65_535)] = 8090
-    token: Annotated[Secret | None, Setting("Requests need `Authorization: Bearer TOKEN`.")] = None
-    max_request_bytes: Annotated[int, Setting("Larger requests are refused.", minimum=1)] = 1_000_000
+    token: Annotated[Secret | None, Setting("If set, requests need `Authorization: Bearer TOKEN`.")] = None
+    max_request_bytes: Annotated[int, Setting("Maximum size of a request body.", minimum=1)] = 1_000_000
 
 
 @dataclass(frozen=True, kw_only=True)
 class HttpPushConfig(EndpointConfig):
-    key_field: Annotated[str | None, Setting("The field of the JSON that becomes the key.")] = None
+    key_field: Annotated[str | None, Setting("The JSON field to use as the record key.")] = None
 
 
 C = TypeVar("C", bound=EndpointConfig)
 
 
 class Refused(Exception):
-    """A request that gives no records, with its HTTP status."""
+    """A rejected request, with its HTTP status."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
@@ -49,10 +49,14 @@ class Refused(Exception):
 
 
 class EndpointTask(SourceTask[C]):
-    """An HTTP server that answers a request when the brokers have acknowledged its records."""
+    """An HTTP server that responds to a request once the brokers have acknowledged its records."""
 
     def records(self, request: Request, body: bytes) -> list[SourceRecord]:
-        """Raises Refused."""
+        """Return the records for a request.
+
+        Raises:
+            Refused: The request is invalid.
+        """
         raise NotImplementedError
 
     def answer(self, request: Request, refused: Refused | None) -> Any:
@@ -62,16 +66,16 @@ class EndpointTask(SourceTask[C]):
         config = self.config
         self._send, self._receive = trio.open_memory_channel[tuple[list[SourceRecord], trio.Event]](REQUESTS_MAX)
         self._waiting: dict[int, trio.Event] = {}
-        """The waiting requests, by the id of their last record."""
+        """The pending requests, by the id of their last record."""
         self._skipped: dict[int, SourceRecord] = {}
-        """By their ids, until their request is answered."""
+        """The skipped records by id, kept until the response to their request is sent."""
         self._stop, self._ended = trio.Event(), trio.Event()
         http = Config()
         http.bind = [f"[{config.host}]:{config.port}" if ":" in config.host else f"{config.host}:{config.port}"]
         http.accesslog, http.loglevel, http.graceful_timeout = None, "WARNING", 1
         http.keep_alive_max_requests, http.keep_alive_timeout = 2**31, 120
         try:
-            http.create_sockets().insecure_sockets[0].close()  # `serve` would fail where no caller sees it
+            http.create_sockets().insecure_sockets[0].close()  # an error in `serve` would not reach the caller
         except OSError as error:
             raise ConnectError(f"{http.bind[0]} (host, port) cannot be listened on: {error.strerror}") from error
         trio.lowlevel.spawn_system_task(self._run, http)
@@ -94,14 +98,15 @@ class EndpointTask(SourceTask[C]):
             await written.wait()
         if skipped := [n for n, record in enumerate(records) if self._skipped.pop(id(record), None) is not None]:
             text = f"{len(skipped)} of {len(records)} records cannot be written, the first at index {skipped[0]}"
-            return self.answer(request, Refused(400, f"{text}: the worker's log says why"))
+            return self.answer(request, Refused(400, f"{text}: see the worker's log"))
         return self.answer(request, None)
 
     async def _body(self, request: Request) -> bytes:
         token, given = self.config.token, request.headers.get("authorization", "")
         is_allowed = token is None or compare_digest(given.encode(), f"Bearer {token.reveal()}".encode())
         body = bytearray()
-        async for part in request.stream():  # to its end: a client that is still sending would miss the refusal
+        # read to the end: a client that is still sending would miss the error response
+        async for part in request.stream():
             if is_allowed and len(body) <= self.config.max_request_bytes:
                 body += part
         if not is_allowed:
@@ -114,7 +119,11 @@ class EndpointTask(SourceTask[C]):
             raise Refused(413, f"a request may have {self.config.max_request_bytes} bytes (max.request.bytes)")
 
     def inflated(self, body: bytes, encoding: str | None) -> bytes:
-        """Raises Refused."""
+        """Decompress a request body.
+
+        Raises:
+            Refused: The encoding is unsupported, or the body is corrupt or too large.
+        """
         if encoding in (None, "identity"):
             return body
         if encoding not in ("gzip", "deflate"):
@@ -156,7 +165,7 @@ class EndpointTask(SourceTask[C]):
 
 
 class HttpPushTask(EndpointTask[HttpPushConfig]):
-    """A JSON list gives a record for each element, other JSON one record, and anything else one of text."""
+    """A task that creates one record per element of a JSON array, and a single record for other JSON or text."""
 
     def records(self, request: Request, body: bytes) -> list[SourceRecord]:
         is_json = "json" in request.headers.get("content-type", "")
@@ -173,7 +182,7 @@ class HttpPushTask(EndpointTask[HttpPushConfig]):
 
 
 class HttpPushSource(Connector[HttpPushConfig]):
-    """Receives POST requests, and answers 204 when their records are written."""
+    """Receives POST requests and responds with 204 once their records are written."""
 
     config_type = HttpPushConfig
     task_type = HttpPushTask

@@ -1,4 +1,4 @@
-"""Records as HTTP requests: webhooks, and the base of other sinks that speak HTTP."""
+"""The HTTP sink for webhooks, and the base classes of other HTTP-based sinks."""
 
 from __future__ import annotations
 
@@ -27,37 +27,37 @@ from ottla.connect.convert.json_values import write_json
 
 
 def check_url(text: str) -> str | None:
-    """For `Setting(check=...)`."""
+    """Validate a URL setting."""
     return None if text.startswith(("http://", "https://")) else "it must begin with http:// or https://"
 
 
 @dataclass(frozen=True, kw_only=True)
 class HttpConfig:
-    url: Annotated[str, Setting("Where to send.", check=check_url)]
-    batch_size: Annotated[int, Setting("At most so many records a request.", minimum=1)] = 500
-    headers: Annotated[tuple[str, ...], Setting("`Name: value`, separated by commas.")] = ()
+    url: Annotated[str, Setting("The URL to send records to.", check=check_url)]
+    batch_size: Annotated[int, Setting("Maximum number of records per request.", minimum=1)] = 500
+    headers: Annotated[tuple[str, ...], Setting("Additional headers as `Name: value`, separated by commas.")] = ()
     token: Annotated[Secret | None, Setting("Sent as `Authorization: Bearer TOKEN`.")] = None
     user: Annotated[str | None, Setting("The name for basic authentication.")] = None
     password: Annotated[Secret | None, Setting("The password for basic authentication.")] = None
     ssl_ca: Annotated[str | None, TRUSTED] = None
-    timeout_ms: Annotated[int, Setting("How long an answer may take.", minimum=1)] = 30_000
+    timeout_ms: Annotated[int, Setting("Maximum time to wait for a response.", minimum=1)] = 30_000
 
     def __post_init__(self) -> None:
         if any(":" not in header for header in self.headers):
-            raise ConfigError("headers", "headers are `Name: value`")
+            raise ConfigError("headers", "headers must have the form `Name: value`")
 
 
 C = TypeVar("C", bound=HttpConfig)
 
 
 class HttpTask(SinkTask[C]):
-    """Sends batches in order. A repeated `put` resumes at the batch that failed.
+    """A task that sends batches in order. A retried `put` resumes at the batch that failed.
 
-    A refused batch is halved until the records at fault are found, and only those are reported.
+    A rejected batch is bisected to find the records at fault, and only those are reported.
     """
 
     _batches: list[Sequence[SinkRecord]]
-    """What is left of the present `put`, the next batch last."""
+    """The unsent batches of the current `put`, in reverse order."""
 
     async def start(self) -> None:
         config, self._batches = self.config, []
@@ -72,7 +72,11 @@ class HttpTask(SinkTask[C]):
         )
 
     async def send(self, records: Sequence[SinkRecord]) -> None:
-        """Send one batch. Raises DataError if a record is at fault."""
+        """Send one batch.
+
+        Raises:
+            DataError: A record is at fault.
+        """
         raise NotImplementedError
 
     async def put(self, records: Sequence[SinkRecord]) -> None:
@@ -91,24 +95,30 @@ class HttpTask(SinkTask[C]):
             self.context.request_commit()
 
     async def request(self, method: str, url: str, content: bytes, headers: Mapping[str, str]) -> httpx.Response:
-        """Return a successful answer. Raises RetriableError, ConnectError (a setting), DataError (the content)."""
+        """Send a request and return the successful response.
+
+        Raises:
+            RetriableError: The server is unreachable or has a transient error.
+            ConnectError: A setting is wrong.
+            DataError: The server rejected the content.
+        """
         host = urlsplit(url).netloc.rpartition("@")[2]  # the path of a webhook is often its secret
         try:
-            answer = await self._client.request(method, url, content=content, headers=headers)
+            response = await self._client.request(method, url, content=content, headers=headers)
         except httpx.TransportError as error:
             if "CERTIFICATE_VERIFY_FAILED" in str(error):
                 raise ConnectError(f"the certificate of {host} is not trusted: set ssl.ca") from error
-            raise RetriableError(f"{host} (url) does not answer: {error!r}") from error
-        if answer.is_success:
-            return answer
-        said = f"{host} answers {answer.status_code} {answer.text[:500].strip()}"
-        if answer.status_code in (408, 429) or answer.is_server_error:
-            raise RetriableError(said)
-        if answer.status_code in (401, 403, 407):
-            raise ConnectError(f"{said}: check token, or user and password")
-        if answer.status_code in (404, 405, 410, 415) or not answer.is_client_error:
-            raise ConnectError(f"{said}: check url")
-        raise DataError(said)
+            raise RetriableError(f"{host} (url) does not respond: {error!r}") from error
+        if response.is_success:
+            return response
+        message = f"{host} responded with {response.status_code} {response.text[:500].strip()}"
+        if response.status_code in (408, 429) or response.is_server_error:
+            raise RetriableError(message)
+        if response.status_code in (401, 403, 407):
+            raise ConnectError(f"{message}: check token, or user and password")
+        if response.status_code in (404, 405, 410, 415) or not response.is_client_error:
+            raise ConnectError(f"{message}: check url")
+        raise DataError(message)
 
     async def stop(self) -> None:
         await self._client.aclose()
@@ -117,11 +127,13 @@ class HttpTask(SinkTask[C]):
 @dataclass(frozen=True, kw_only=True)
 class HttpSinkConfig(HttpConfig):
     method: Annotated[str, Setting("POST, PUT or PATCH.", choices=("POST", "PUT", "PATCH"))] = "POST"
-    batch_size: Annotated[int, Setting("With more than 1 a request has a JSON list of so many at most.", minimum=1)] = 1
+    batch_size: Annotated[
+        int, Setting("Maximum records per request. Above 1, the body is a JSON array.", minimum=1)
+    ] = 1
 
 
 class HttpSinkTask(HttpTask[HttpSinkConfig]):
-    """`Idempotency-Key` is `TOPIC-PARTITION-OFFSET`; for a list it is a hash of the keys of all its records."""
+    """The task of the HTTP sink. `Idempotency-Key` is `TOPIC-PARTITION-OFFSET`, or a hash of those for a list."""
 
     async def send(self, records: Sequence[SinkRecord]) -> None:
         key = ",".join(f"{r.original_topic}-{r.original_partition}-{r.offset}" for r in records)
@@ -139,7 +151,7 @@ class HttpSinkTask(HttpTask[HttpSinkConfig]):
 
 
 class HttpSink(Connector[HttpSinkConfig]):
-    """Records as HTTP requests."""
+    """Sends records as HTTP requests."""
 
     config_type = HttpSinkConfig
     task_type = HttpSinkTask

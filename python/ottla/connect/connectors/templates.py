@@ -1,4 +1,4 @@
-"""PURE. Fields and times of records, and templates that name them: `{topic}`, `{value.user.name}`."""
+"""Access to record fields and times, and templates with placeholders such as `{topic}` and `{value.user.name}`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def field_of(value: Any, path: str) -> Any:
-    """The field `a.b` of a value; None if it is missing."""
+    """Return the field at a path such as `a.b`, or None if it is missing."""
     if not isinstance(value, Mapping):
         return None
     if path in value:
@@ -25,7 +25,7 @@ def field_of(value: Any, path: str) -> Any:
 
 
 def filled(template: str, record: SinkRecord, escape: Callable[[str], str] = str) -> str:
-    """The template with the record's parts in its placeholders. A missing field is empty, and invalid Unicode is ?."""
+    """Fill a template's placeholders from a record. Missing fields are empty, and invalid Unicode becomes `?`."""
 
     def text(found: re.Match[str]) -> str:
         whole = getattr(record, found[1])
@@ -36,7 +36,11 @@ def filled(template: str, record: SinkRecord, escape: Callable[[str], str] = str
 
 
 def time_of(record: SinkRecord, field: str | None) -> datetime:
-    """The record's timestamp, or its field: a timestamp, Unix milliseconds, or ISO 8601. Raises DataError."""
+    """Return the time in `field`, or the record timestamp if `field` is None.
+
+    Raises:
+        DataError: The value is not a timestamp, Unix milliseconds or ISO 8601.
+    """
     value = record.timestamp_ms if field is None else field_of(record.value, field)
     try:
         moment: Any = datetime.fromisoformat(value) if isinstance(value, str) else value
@@ -48,5 +52,5 @@ def time_of(record: SinkRecord, field: str | None) -> datetime:
 
 
 def time_ms_of(record: SinkRecord, field: str | None) -> int:
-    """`time_of` in Unix milliseconds."""
+    """Return `time_of` in Unix milliseconds."""
     return (time_of(record, field) - EPOCH) // timedelta(milliseconds=1)

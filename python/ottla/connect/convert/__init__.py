@@ -1,4 +1,4 @@
-"""Between Connect's values and the bytes of records. All pure, but those that ask a schema registry."""
+"""Converters between Connect values and record bytes. All are sans-I/O, except those that use a schema registry."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from ottla.connect.schema import Schema
 
 
 class Converter(Protocol):
-    """Both ways for keys or values. Raises DataError for what it cannot convert."""
+    """A two-way converter for keys or values. Both methods raise DataError for data that they cannot convert."""
 
     def to_bytes(self, topic: str, schema: Schema | None, value: Any) -> bytes | None: ...
     def from_bytes(self, topic: str, data: bytes | None) -> tuple[Schema | None, Any]: ...

@@ -1,4 +1,4 @@
-"""PURE. Connect's schemas as Avro schemas, named and annotated as Confluent's converter does it, and back."""
+"""Conversion between Connect and Avro schemas, with the names and annotations of Confluent's converter."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ _NAMES: Final = {avro: name for name, avro in _LOGICAL.items()}
 
 
 class _Writer:
-    """Makes one Avro schema. A record is spelled out once, and named after that."""
+    """A builder of one Avro schema. Each record type is defined once, and referenced by name after that."""
 
     def __init__(self) -> None:
         self._written: dict[str, tuple[Field, ...]] = {}
@@ -78,7 +78,7 @@ class _Writer:
         if schema.type is SchemaType.MAP:
             if schema.key is not None and schema.key.type is SchemaType.STRING and not schema.key.optional:
                 return {"type": "map", "values": self.write(schema.element)} | extra
-            raise DataError("a map whose keys are no texts cannot be written in Avro")
+            raise DataError("a map with non-string keys cannot be written in Avro")
         if schema.type is SchemaType.STRUCT:
             return self._record(schema, extra)
         name = _PRIMITIVES[schema.type]
@@ -124,7 +124,11 @@ class _Writer:
 
 
 def to_avro(schema: Schema) -> Any:
-    """The Avro schema, as JSON has it. Raises DataError."""
+    """Return the Avro schema in its JSON form.
+
+    Raises:
+        DataError: Avro cannot express the schema.
+    """
     return _Writer().write(schema)
 
 
@@ -140,7 +144,7 @@ class _Reader:
                 return Schema(_TYPES[avro])
             found = self._named.get(avro) or self._named.get(f"{namespace}.{avro}")
             if found is None:
-                raise DataError(f"an Avro schema names {avro!r}, which it does not have")
+                raise DataError(f"an Avro schema names {avro!r}, which it does not define")
             return found
         kind = avro["type"]
         if isinstance(kind, dict | list):
@@ -190,19 +194,19 @@ class _Reader:
     def _union(self, avro: list[Any], namespace: str) -> Schema:
         branches = [branch for branch in avro if branch != "null"]
         if len(branches) != 1:
-            raise DataError("a choice of several types in an Avro schema cannot be read")
+            raise DataError("a union of several types in an Avro schema cannot be read")
         schema = self.read(branches[0], namespace)
         return optional(schema) if "null" in avro else schema
 
 
 def _default(schema: Schema, written: Any) -> Any:
-    """Avro's schemas have bytes as Latin-1, and a logical type as its carrier."""
+    """Convert an Avro default, which has bytes as Latin-1 and a logical type as its underlying type."""
     plain = written.encode("latin-1") if schema.type is SchemaType.BYTES else written
     return logical[2](plain) if (logical := plain_form(schema)) else plain
 
 
 def _without_other_logical_types(avro: Any) -> Any:
-    """Fastavro would return a UUID or a datetime where Connect's schema says text or int64."""
+    """Strip logical types that Connect lacks. Fastavro would return a UUID or datetime for a string or int64."""
     if isinstance(avro, list):
         return list(map(_without_other_logical_types, avro))
     if not isinstance(avro, dict):
@@ -215,7 +219,7 @@ def _without_other_logical_types(avro: Any) -> Any:
 
 
 def avro_writer(schema: Schema) -> tuple[Any, Callable[[Any], bytes]]:
-    """The Avro schema, and what writes values of it."""
+    """Return the Avro schema and a serializer for its values."""
     avro = to_avro(schema)
     parsed = fastavro.parse_schema(avro)
 
@@ -224,16 +228,16 @@ def avro_writer(schema: Schema) -> tuple[Any, Callable[[Any], bytes]]:
         try:
             fastavro.schemaless_writer(out, parsed, value)
         except (ValueError, TypeError, AttributeError, OverflowError, KeyError) as error:
-            raise DataError(f"a value is not what its schema says: {error}") from None
+            raise DataError(f"a value does not match its schema: {error}") from None
         return out.getvalue()
 
     return avro, write
 
 
 def avro_reader(avro: Any, referenced: Sequence[Any] = ()) -> Callable[[bytes], tuple[Schema | None, Any]]:
-    """What reads values of an Avro schema. One with a choice of types, or that holds itself, gives no schema."""
+    """Return a deserializer for an Avro schema. Multi-type unions and recursive schemas give schemaless values."""
     named, reader = dict[str, Any](), _Reader()
-    # The bytes are the same within a record, and fastavro keeps the referenced schemas only with one.
+    # Fastavro keeps referenced schemas only for a record. Wrapping the value in one does not change its encoding.
     wrapped = {"type": "record", "name": "OttlaValue", "fields": [{"name": "value", "type": avro}]}
     *_, parsed = [fastavro.parse_schema(_without_other_logical_types(part), named) for part in (*referenced, wrapped)]
     try:
@@ -246,6 +250,6 @@ def avro_reader(avro: Any, referenced: Sequence[Any] = ()) -> Callable[[bytes], 
             found: Any = fastavro.schemaless_reader(io.BytesIO(data), parsed, None)
             return schema, found["value"]
         except (ValueError, TypeError, EOFError, IndexError, OverflowError, StopIteration) as error:
-            raise DataError(f"the bytes are not what their schema says: {error or type(error).__name__}") from None
+            raise DataError(f"the bytes do not match their schema: {error or type(error).__name__}") from None
 
     return read

@@ -1,4 +1,4 @@
-"""PURE. The header converter that is used unless another is named."""
+"""The default header converter."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ottla.connect.schema import Schema
 
 
 class Simple:
-    """Text on the wire, read as the smallest type that it fits."""
+    """Writes headers as strings, and reads each as the narrowest type that fits."""
 
     config_type = NoConfig
 

@@ -1,4 +1,4 @@
-"""PURE. JSON with and without schemas, as Kafka's JsonConverter writes and reads it."""
+"""JSON with or without schemas, compatible with Kafka's JsonConverter."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class JsonConfig:
     schemas_enable: Annotated[
         bool,
         Setting(
-            "Each value comes with its schema.",
+            "Include the schema in each serialized value.",
             importance="HIGH",
             group="Schemas",
             width="MEDIUM",
@@ -39,7 +39,7 @@ class JsonConfig:
     schemas_cache_size: Annotated[
         int,
         Setting(
-            "So many schemas are kept ready.",
+            "Maximum number of cached schemas.",
             importance="HIGH",
             kind=ConfigType.INT,
             group="Schemas",
@@ -50,7 +50,7 @@ class JsonConfig:
     schema_content: Annotated[
         str | None,
         Setting(
-            "The schema of all values that are read, which then come without one.",
+            "A fixed schema for reading values that do not include one.",
             importance="HIGH",
             group="Schemas",
             width="MEDIUM",
@@ -73,7 +73,7 @@ class JsonConfig:
     replace_null_with_default: Annotated[
         bool,
         Setting(
-            "A null of a field with a default is written as the default.",
+            "Replace a null with the field's default, if it has one.",
             importance="LOW",
             group="Serialization",
             width="MEDIUM",
@@ -108,7 +108,7 @@ class JsonConverter:
         try:
             written = self._writers(schema)(value).encode()
         except UnicodeEncodeError as error:
-            raise DataError(f"a text is not valid Unicode: {error}") from None
+            raise DataError(f"a string is not valid Unicode: {error}") from None
         return self._beginnings(schema) + written + b"}" if self._with_schemas else written
 
     def from_bytes(self, topic: str, data: bytes | None) -> tuple[Schema | None, Any]:
@@ -119,7 +119,7 @@ class JsonConverter:
             try:
                 payload, end = _scan(text := data[len(beginning) :].decode())
             except (ValueError, RecursionError):
-                text, end = "", 0  # `read_json` explains the error
+                text, end = "", 0  # `read_json` below reports the error
             if text[end:] == "}":
                 return schema, decode(payload)
         found = read_json(data)
@@ -129,7 +129,7 @@ class JsonConverter:
             return self._fixed[0], self._fixed[1](found)
         if not isinstance(found, dict) or found.keys() != {"schema", "payload"}:
             raise DataError(
-                "with schemas.enable=true a value is a JSON object with just 'schema' and 'payload': "
+                "with schemas.enable=true a value must be a JSON object with only 'schema' and 'payload': "
                 "plain JSON needs schemas.enable=false in the converter's configuration"
             )
         schema, decode = self._decoder(found["schema"])

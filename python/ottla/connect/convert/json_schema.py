@@ -1,4 +1,4 @@
-"""PURE. Connect's schemas as JSON Schema, annotated as Confluent's converter does it, and back."""
+"""Conversion between Connect schemas and JSON Schema, with the annotations of Confluent's converter."""
 
 from __future__ import annotations
 
@@ -31,7 +31,11 @@ _FROM_NAMES: Final = {name: kind for kind, name in _NAMES.items()} | {kind.value
 
 
 def to_json_schema(schema: Schema | None, index: int | None = None, *, is_open: bool) -> dict[str, Any]:
-    """`is_open`: objects may have other fields than theirs. Raises DataError."""
+    """Convert a Connect schema. With `is_open`, objects allow additional properties.
+
+    Raises:
+        DataError: JSON Schema cannot express the schema.
+    """
     if schema is None:
         raise DataError("JSON Schema needs a schema for each value: this one has none")
     made: dict[str, Any]
@@ -39,7 +43,7 @@ def to_json_schema(schema: Schema | None, index: int | None = None, *, is_open: 
         made = {"type": "array", "items": to_json_schema(schema.element, is_open=is_open)}
     elif schema.type is SchemaType.MAP:
         if schema.key is None or schema.key.type is not SchemaType.STRING:
-            raise DataError("a map whose keys are no texts cannot be written with JSON Schema")
+            raise DataError("a map with non-string keys cannot be written with JSON Schema")
         element = to_json_schema(schema.element, is_open=is_open)
         made = {"type": "object", "connect.type": "map", "additionalProperties": element}
     elif schema.type is SchemaType.STRUCT:
@@ -62,7 +66,11 @@ def to_json_schema(schema: Schema | None, index: int | None = None, *, is_open: 
 
 
 def from_json_schema(found: Any) -> Schema | None:
-    """None where anything goes. Raises DataError."""
+    """Convert a JSON Schema. Return None if it allows any value.
+
+    Raises:
+        DataError: Connect cannot express the schema.
+    """
     if not isinstance(found, Mapping) or not found:
         return None
     for choice in ("oneOf", "anyOf"):
@@ -102,6 +110,6 @@ def _struct(found: Mapping[str, Any], name: str | None) -> Schema:
     for field_name, part in properties:
         schema = from_json_schema(part)
         if schema is None:
-            raise DataError(f"the JSON Schema does not say what {field_name!r} is")
+            raise DataError(f"the JSON Schema gives no type for {field_name!r}")
         fields.append(Field(field_name, schema if field_name in required else replace(schema, optional=True)))
     return Schema(SchemaType.STRUCT, name=name, version=found.get("connect.version"), fields=tuple(fields))

@@ -1,4 +1,4 @@
-"""PURE. Connect's schemas as JSON: `{"type": "struct", "fields": [...], "optional": false}`."""
+"""The JSON form of Connect schemas: `{"type": "struct", "fields": [...], "optional": false}`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _DEPTH_MAX: Final = 100
 
 
 def to_json(schema: Schema | None) -> dict[str, Any] | None:
-    """The JSON that says this schema."""
+    """Return the JSON form of a schema."""
     if schema is None:
         return None
     found: dict[str, Any] = {"type": schema.type.value}
@@ -35,15 +35,19 @@ def to_json(schema: Schema | None) -> dict[str, Any] | None:
 
 
 def from_json(value: Any, *, depth: int = 0) -> Schema | None:
-    """Read a schema. Raises DataError, which says what is wrong with it."""
+    """Parse the JSON form of a schema.
+
+    Raises:
+        DataError: The schema is malformed.
+    """
     if value is None:
         return None
     if not isinstance(value, dict) or depth > _DEPTH_MAX:
-        raise DataError("a schema is a JSON object with a type")
+        raise DataError("a schema must be a JSON object with a type")
     try:
         kind = SchemaType(str(value.get("type")))
     except ValueError:
-        raise DataError(f"a schema has the type {value.get('type')!r}, which there is not") from None
+        raise DataError(f"a schema has the unknown type {value.get('type')!r}") from None
 
     def inner(name: str) -> Schema:
         found = from_json(value.get(name), depth=depth + 1)
@@ -65,7 +69,7 @@ def from_json(value: Any, *, depth: int = 0) -> Schema | None:
     parameters = value.get("parameters") or {}
     version = value.get("version")
     if not isinstance(parameters, dict) or not (version is None or isinstance(version, int)):
-        raise DataError("a schema's 'parameters' are texts by name, and its 'version' is a number")
+        raise DataError("a schema's 'parameters' must be an object of strings, and its 'version' an integer")
     schema = Schema(
         kind,
         optional=value.get("optional", False) is True,

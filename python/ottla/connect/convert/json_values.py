@@ -1,4 +1,4 @@
-"""PURE. Values of a schema as JSON, and back. What is made of a schema is a function, so that records cost little."""
+"""Conversion of Connect values to and from JSON. A function is built once per schema, to keep records cheap."""
 
 from __future__ import annotations
 
@@ -33,21 +33,21 @@ _PYTHON: Final[Mapping[SchemaType, type | tuple[type, ...]]] = {
 
 
 def float_to_json(value: float) -> Any:
-    """JSON has no infinity: it is text."""
+    """Convert a float for JSON. Infinities and NaN become strings."""
     if math.isfinite(value):
         return float(value)
     return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
 
 
 def mismatch(value: Any, schema: Schema, name: str) -> DataError:
-    """The error of a value that is not what its schema says."""
+    """Return the error for a value that does not match its schema."""
     of = f"the field {name!r}" if name else "the value"
     shown = type(value).__name__ if value is not None else "null"
-    return DataError(f"{of} is {shown}, where its schema says {schema.name or schema.type}")
+    return DataError(f"{of} is {shown}, but its schema requires {schema.name or schema.type}")
 
 
 def checker(schema: Schema, name: str = "") -> Convert:
-    """A function that returns a value that is not None as it is, or raises DataError."""
+    """Return a function that returns a non-null value unchanged if it matches the schema, or raises DataError."""
     if (bits := _BITS.get(schema.type)) is not None:
         bound = 1 << bits
 
@@ -56,7 +56,7 @@ def checker(schema: Schema, name: str = "") -> Convert:
                 raise (
                     mismatch(value, schema, name)
                     if type(value) is not int
-                    else DataError(f"the field {name!r} is {value}, which is no {schema.type}")
+                    else DataError(f"the field {name!r} is {value}, which is out of range for {schema.type}")
                 )
             return value
 
@@ -71,21 +71,22 @@ def checker(schema: Schema, name: str = "") -> Convert:
     return check
 
 
-def _as_it_is(value: Any) -> Any:
-    """For what has no schema, as the elements of a list that are of several types."""
+def _identity(value: Any) -> Any:
+    """Pass through a value without a schema, such as an element of a mixed-type list."""
     return value
 
 
 def encoder(schema: Schema | None, *, numeric: bool = False, keep_null: bool = False, name: str = "") -> Convert:
-    """A function from a value to what `json` can write.
+    """Return a function that prepares a value for `json`, or raises DataError if it does not match the schema.
 
     Args:
-        numeric: Decimals are numbers instead of base64.
-        keep_null: A null is written as such, also where the schema has a default.
-    Raises: DataError where a value is not what the schema says.
+        schema: The schema of the values.
+        numeric: Write decimals as numbers instead of base64.
+        keep_null: Write nulls even if the schema has a default.
+        name: The field name for error messages.
     """
     if schema is None:
-        return _as_it_is
+        return _identity
     inner = _encoder(schema, numeric, keep_null, name)
     default = None if keep_null or schema.default is None else inner(schema.default)
 
@@ -147,9 +148,7 @@ def _decimal_number(check: Convert) -> Convert:
 
 
 def _number(value: Decimal) -> str:
-    """`json` writes floating-point numbers with 17 digits at most: a decimal passes it as text, and `write_json`
-    unwraps it.
-    """
+    """Wrap a decimal as a marked string that `write_json` unwraps, since `json` writes at most 17 digits."""
     return f"\0{value:f}\0"
 
 
@@ -157,9 +156,9 @@ _WRAPPED_NUMBER: Final = re.compile(r'"\\u0000(-?[0-9.]+)\\u0000"')
 
 
 def decoder(schema: Schema | None, name: str = "", *, keep_null: bool = False) -> Convert:
-    """A function from what `json` has read to a value of the schema. Raises DataError where it does not fit."""
+    """Return a function that converts parsed JSON to a value of the schema, or raises DataError on a mismatch."""
     if schema is None:
-        return _as_it_is
+        return _identity
     inner = _decoder(schema, name, keep_null)
     default = None if keep_null else schema.default
 
@@ -223,7 +222,7 @@ def _decimal_decoder(schema: Schema, from_bytes: Convert, name: str) -> Convert:
 
 
 def _plain(value: Any) -> Any:
-    """What `json` cannot write by itself."""
+    """Convert a type that `json` cannot serialize."""
     if isinstance(value, bytes):
         return base64.b64encode(value).decode()
     if isinstance(value, datetime):
@@ -234,7 +233,7 @@ def _plain(value: Any) -> Any:
         return ms_of_day(value)
     if isinstance(value, Decimal):
         return _number(value)
-    raise DataError(f"a value without a schema has {type(value).__name__}, which JSON cannot say")
+    raise DataError(f"a value without a schema has {type(value).__name__}, which JSON cannot represent")
 
 
 def _without_infinity(value: Any) -> Any:
@@ -249,27 +248,36 @@ _encode = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=
 
 
 def write_json(value: Any) -> bytes:
-    """Compact JSON in UTF-8. Raises DataError."""
+    """Serialize a value as compact JSON in UTF-8.
+
+    Raises:
+        DataError: The value cannot be represented.
+    """
     try:
         text = _encode(value)
     except ValueError:
         text = json.dumps(_without_infinity(value), separators=(",", ":"), ensure_ascii=False, default=_plain)
     except (TypeError, RecursionError) as error:
-        raise DataError(f"a value cannot be said in JSON: {error}") from None
+        raise DataError(f"a value cannot be represented in JSON: {error}") from None
     if "\\u0000" in text:
         text = _WRAPPED_NUMBER.sub(r"\1", text)
     try:
         return text.encode()
     except UnicodeEncodeError as error:
-        raise DataError(f"a text is none in UTF-8: {error}") from None
+        raise DataError(f"a string cannot be encoded as UTF-8: {error}") from None
 
 
 def read_json(data: bytes) -> Any:
-    """Raises DataError, also beyond `DEPTH_MAX` levels: transforms and sinks walk a value by recursion."""
+    """Parse JSON.
+
+    Raises:
+        DataError: The JSON is malformed, or nested deeper than `DEPTH_MAX`: transforms and sinks walk values
+            recursively.
+    """
     try:
         found = json.loads(data)
     except (ValueError, RecursionError) as error:
-        raise DataError(f"the bytes are no JSON: {error}") from None
+        raise DataError(f"the bytes are not valid JSON: {error}") from None
     if len(data) > 2 * DEPTH_MAX and data.count(b"[") + data.count(b"{") > DEPTH_MAX and _is_too_deep(found):
         raise DataError(f"the JSON has more than {DEPTH_MAX} levels")
     return found

@@ -1,6 +1,6 @@
-"""PURE. Writes structs as JSON text with a function that is compiled for their schema.
+"""Fast JSON serialization of structs, with a function compiled for each schema.
 
-It covers the usual values. Any other value goes to `json_values.encoder`, which defines the format and the errors.
+It covers common values. All others go to `json_values.encoder`, which defines the format and the errors.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _NESTED: Final = (SchemaType.STRUCT, SchemaType.ARRAY, SchemaType.MAP)
 
 
 def writer(schema: Schema, *, numeric: bool, keep_null: bool, name: str = "") -> Write:
-    """The arguments are those of `encoder`. The function raises DataError."""
+    """Return a serializer, which can raise DataError. The arguments are those of `encoder`."""
     encode = encoder(schema, numeric=numeric, keep_null=keep_null, name=name)
 
     def general(value: Any) -> str:
@@ -36,7 +36,7 @@ def writer(schema: Schema, *, numeric: bool, keep_null: bool, name: str = "") ->
         )
     if schema.type is not SchemaType.STRUCT or not schema.fields or plain_form(schema):
         return general
-    # No text of the schema gets into the code: it refers to names and labels by number.
+    # No string from the schema appears in the generated code, which refers to names and labels by index.
     scope: dict[str, Any] = {"general": general, "quoted": encode_basestring}
     lines, text = ["def write(value):", "if type(value) is not dict: return general(value)"], ""
     for at, (field, part) in enumerate(schema.field_schemas.items()):
@@ -50,7 +50,7 @@ def writer(schema: Schema, *, numeric: bool, keep_null: bool, name: str = "") ->
 
 
 def _shortcuts(v: str, schema: Schema) -> str:
-    """The beginning of a conditional expression for the variable `v`."""
+    """Return the fast-path branches of a conditional expression for the variable `v`."""
     null = f'"null" if {v} is None else ' if schema.optional and schema.default is None else ""
     if plain_form(schema):
         return null
@@ -63,7 +63,7 @@ def _shortcuts(v: str, schema: Schema) -> str:
 
 
 def _remembering(write: Write) -> Write:
-    """Records often share a struct, such as the `source` of a snapshot's rows. A copy shows if it was changed."""
+    """Cache the last output, since records often share a struct such as `source`. A copy detects mutation."""
     unknown: Any = object()
     last = copy = unknown
     text = ""

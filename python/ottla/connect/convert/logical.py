@@ -1,4 +1,4 @@
-"""PURE. Logical types and what carries them: decimals, dates and times as integers and bytes."""
+"""Logical types (decimals, dates and times) and their underlying integers and bytes."""
 
 from __future__ import annotations
 
@@ -18,15 +18,19 @@ _MS: Final = timedelta(milliseconds=1)
 
 
 def timestamp_of(ms: int) -> datetime:
-    """Raises DataError beyond the years 1 to 9999, which is all that Python's times have."""
+    """Convert Unix milliseconds to a datetime.
+
+    Raises:
+        DataError: The time is outside Python's range, the years 1 to 9999.
+    """
     try:
         return EPOCH + timedelta(milliseconds=ms)
     except OverflowError:
-        raise DataError(f"{ms} ms since 1970 is no time between the years 1 and 9999") from None
+        raise DataError(f"{ms} ms since 1970 is not a time between the years 1 and 9999") from None
 
 
 def ms_of(moment: datetime) -> int:
-    """Since 1970; a time without a zone is in UTC."""
+    """Return Unix milliseconds. A naive datetime is treated as UTC."""
     return ((moment if moment.tzinfo else moment.replace(tzinfo=UTC)) - EPOCH) // _MS
 
 
@@ -34,7 +38,7 @@ def date_of(days: int) -> date:
     try:
         return date.fromordinal(_EPOCH_DAY + days)
     except (ValueError, OverflowError):
-        raise DataError(f"{days} days since 1970 is no date between the years 1 and 9999") from None
+        raise DataError(f"{days} days since 1970 is not a date between the years 1 and 9999") from None
 
 
 def days_of(day: date) -> int:
@@ -43,7 +47,7 @@ def days_of(day: date) -> int:
 
 def time_of(ms: int) -> time_of_day:
     if not 0 <= ms < 86_400_000:
-        raise DataError(f"{ms} ms are no time of a day")
+        raise DataError(f"{ms} ms is not a time of day")
     return (EPOCH + timedelta(milliseconds=ms)).time()
 
 
@@ -59,20 +63,27 @@ def scale_of(schema: Schema) -> int:
 
 
 def decimal_of(data: bytes, scale: int) -> Decimal:
-    """`data` is the unscaled number: big-endian, in two's complement."""
+    """Decode a decimal. `data` is the unscaled number in big-endian two's complement."""
     return Decimal(int.from_bytes(data, "big", signed=True)).scaleb(-scale, _EXACT)
 
 
 def unscaled(value: Decimal, scale: int) -> bytes:
-    """Raises DataError where the value has more digits behind the point than the schema."""
+    """Encode a decimal as its unscaled number.
+
+    Raises:
+        DataError: The value has more decimal places than `scale`.
+    """
     number = value.scaleb(scale, _EXACT)
     if not number.is_finite() or number != (whole := int(number)):
-        raise DataError(f"{value} has more than {scale} digits behind the point, which its schema says")
+        raise DataError(f"{value} has more than {scale} decimal places, the scale of its schema")
     return whole.to_bytes((whole if whole >= 0 else ~whole).bit_length() // 8 + 1, "big", signed=True)
 
 
 def plain_form(schema: Schema) -> tuple[type | tuple[type, ...], Callable[[Any], Any], Callable[[Any], Any]] | None:
-    """Of a logical type: its Python type, from it to what carries it, and back. None: it is not one of Connect's."""
+    """Return a logical type's Python type and its conversions to and from the underlying type.
+
+    Return None if the schema is not one of Connect's logical types.
+    """
     if schema.name == TIMESTAMP_NAME:
         return datetime, ms_of, timestamp_of
     if schema.name == DATE_NAME:

@@ -1,4 +1,4 @@
-"""PURE. Schemas with the names that Avro and Protobuf allow: a table `order-lines` may have a column `unit price`."""
+"""Sanitizing of names for Avro and Protobuf, which do not allow `order-lines` or `unit price`."""
 
 from __future__ import annotations
 
@@ -22,9 +22,12 @@ def _same(value: Any) -> Any:
 
 
 def with_allowed_names(schema: Schema) -> tuple[Schema, Rename]:
-    """The schema with `_` for other characters and before a leading digit, and the same change for its values.
+    """Return the schema with valid names, and a function that renames the fields of its values.
 
-    Raises: DataError if two fields get one name.
+    Invalid characters become `_`, and a leading digit gets `_` as a prefix.
+
+    Raises:
+        DataError: Two fields would get the same name.
     """
     if schema.element is not None:
         element, inner = with_allowed_names(schema.element)

@@ -1,4 +1,4 @@
-"""PURE. Converters for values that are not structured: text, bytes, booleans and numbers."""
+"""Converters for primitive values: strings, bytes, booleans and numbers."""
 
 from __future__ import annotations
 
@@ -45,11 +45,11 @@ class StringConfig:
 
 @dataclass(frozen=True, kw_only=True)
 class NoConfig:
-    """A converter without settings of its own."""
+    """The configuration of a converter without settings."""
 
 
 class StringConverter:
-    """The text form of any value; what is read is text."""
+    """Writes any value in its string form, and reads strings."""
 
     config_type = StringConfig
     _SCHEMA: ClassVar = optional(STRING)
@@ -67,7 +67,7 @@ class StringConverter:
 
 
 class BytesConverter:
-    """Binary data, as it is."""
+    """Passes bytes through unchanged."""
 
     config_type = NoConfig
     _SCHEMA: ClassVar = optional(BYTES)
@@ -85,7 +85,7 @@ class BytesConverter:
 
 
 class NumberConverter:
-    """Numbers in so many bytes, big-endian. Its subclasses say which."""
+    """The base class of converters for fixed-size, big-endian numbers."""
 
     config_type = NoConfig
     format: ClassVar[struct.Struct]
@@ -107,36 +107,36 @@ class NumberConverter:
 
 
 class BooleanConverter(NumberConverter):
-    """One byte: 1 or 0."""
+    """A boolean as one byte, 1 or 0."""
 
     format, schema = struct.Struct(">?"), BOOLEAN
 
 
 class ShortConverter(NumberConverter):
-    """Two bytes."""
+    """A 16-bit integer."""
 
     format, schema = struct.Struct(">h"), INT16
 
 
 class IntegerConverter(NumberConverter):
-    """Four bytes."""
+    """A 32-bit integer."""
 
     format, schema = struct.Struct(">i"), INT32
 
 
 class LongConverter(NumberConverter):
-    """Eight bytes."""
+    """A 64-bit integer."""
 
     format, schema = struct.Struct(">q"), INT64
 
 
 class FloatConverter(NumberConverter):
-    """Four bytes."""
+    """A 32-bit float."""
 
     format, schema = struct.Struct(">f"), FLOAT32
 
 
 class DoubleConverter(NumberConverter):
-    """Eight bytes."""
+    """A 64-bit float."""
 
     format, schema = struct.Struct(">d"), FLOAT64

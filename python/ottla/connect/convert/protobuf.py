@@ -1,4 +1,4 @@
-"""PURE. Connect's schemas as Protobuf messages, and back. Schemas cross the registry as descriptors in base64."""
+"""Conversion between Connect schemas and Protobuf messages. The registry exchanges descriptors in base64."""
 
 from __future__ import annotations
 
@@ -85,12 +85,12 @@ def _describe_field(field: Field, number: int, into: Any, path: str) -> None:
 
 def _known(schema: Schema | None, name: str) -> Schema:
     if schema is None:
-        raise DataError(f"Protobuf needs a schema for what {name!r} holds")
+        raise DataError(f"Protobuf needs a schema for the elements of {name!r}")
     return schema
 
 
 def _filler(schema: Schema) -> Callable[[Any, Mapping[str, Any]], None]:
-    """What fills a message from a struct."""
+    """Return a function that fills a message from a struct."""
     setters = [(f.name, _setter(f)) for f in schema.fields]
 
     def fill(message: Any, value: Mapping[str, Any]) -> None:
@@ -148,7 +148,11 @@ def _setter(field: Field) -> Callable[[Any, Any], None]:
 
 
 def protobuf_writer(schema: Schema) -> tuple[str, Callable[[Any], bytes]]:
-    """The schema for the registry, and what writes values of it. Raises DataError."""
+    """Return the schema for the registry and a serializer for its values.
+
+    Raises:
+        DataError: Protobuf cannot express the schema.
+    """
     if schema.type is not SchemaType.STRUCT:
         raise DataError(f"Protobuf has messages only: {schema.type} needs a struct around it (HoistField)")
     package, _, name = (schema.name or "ConnectDefault1").rpartition(".")
@@ -165,8 +169,8 @@ def protobuf_writer(schema: Schema) -> tuple[str, Callable[[Any], bytes]]:
         try:
             fill(message, value)
         except (TypeError, ValueError, AttributeError) as error:
-            raise DataError(f"a value is not what its schema says: {error}") from None
-        # Which message of the file it is: a zero stands for the first.
+            raise DataError(f"a value does not match its schema: {error}") from None
+        # The message index: a single zero selects the first message of the file.
         written: bytes = b"\x00" + message.SerializeToString()
         return written
 
@@ -182,7 +186,11 @@ def _pool(files: list[Any]) -> Any:
 
 
 def _read_varint(data: bytes, position: int) -> tuple[int, int]:
-    """A number in zigzag, and the position behind it. Raises IndexError."""
+    """Read a zigzag varint and return it with the position after it.
+
+    Raises:
+        IndexError: The data is truncated.
+    """
     shift = found = 0
     while True:
         byte = data[position]
@@ -195,7 +203,7 @@ def _read_varint(data: bytes, position: int) -> tuple[int, int]:
 
 def _schema_of(message_type: Any, depth: int = 0) -> Schema:
     if depth > 50:
-        raise DataError(f"the message {message_type.full_name} holds itself, which a schema of Connect cannot say")
+        raise DataError(f"the message {message_type.full_name} is recursive, which a Connect schema cannot express")
     fields = []
     for field in message_type.fields:
         if field.message_type is not None and field.message_type.GetOptions().map_entry:
@@ -247,7 +255,7 @@ def _part(field: Any, value: Any) -> Any:
 
 
 def protobuf_reader(files: Mapping[str, str]) -> Callable[[bytes], tuple[Schema, Any]]:
-    """What reads values of a schema: descriptors in base64 by name, each behind those that it needs, itself last."""
+    """Return a deserializer. `files` maps names to base64 descriptors in dependency order, the main schema last."""
     parsed = []
     for name, text in files.items():
         file = descriptor_pb2.FileDescriptorProto.FromString(base64.b64decode(text))
@@ -268,7 +276,7 @@ def protobuf_reader(files: Mapping[str, str]) -> Callable[[bytes], tuple[Schema,
                 message_type = message_type.nested_types[index]
             message = message_factory.GetMessageClass(message_type).FromString(data[position:])
         except (IndexError, DecodeError) as error:
-            raise DataError(f"the bytes are not what their schema says: {error}") from None
+            raise DataError(f"the bytes do not match their schema: {error}") from None
         if message_type.full_name not in schemas:
             schemas[message_type.full_name] = _schema_of(message_type)
         return schemas[message_type.full_name], _value_of(message, message_type)

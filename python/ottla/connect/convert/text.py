@@ -1,7 +1,6 @@
-"""PURE. Values as text: as Java prints them, and as headers have them.
+"""String forms of values: Java's `toString` format, and the header format.
 
-`text_of` is what the string converter and the file sink write; `header_text` and `parse_header` are the two ways of the
-header converter.
+The string converter and the file sink write `text_of`. The header converter uses `header_text` and `parse_header`.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ from ottla.connect.schema import (
 
 
 def float_text(value: float) -> str:
-    """A floating-point number as Java prints it: `1.0`, `1.0E10`, `1.0E-5`, `NaN`, `-Infinity`."""
+    """Format a float as Java does: `1.0`, `1.0E10`, `1.0E-5`, `NaN`, `-Infinity`."""
     if math.isnan(value):
         return "NaN"
     if math.isinf(value):
@@ -54,7 +53,7 @@ def float_text(value: float) -> str:
 
 
 def to_float32(value: float) -> float:
-    """The nearest number of 32 bits, written with as few digits as it needs."""
+    """Round to the nearest 32-bit float, using as few decimal digits as identify it."""
     try:
         packed = struct.pack(">f", value)
     except OverflowError:
@@ -74,12 +73,12 @@ def _pack(value: float) -> bytes:
 
 
 def timestamp_text(value: datetime) -> str:
-    """`2024-05-01T12:00:00.000Z`."""
+    """Format a timestamp as `2024-05-01T12:00:00.000Z`."""
     return value.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.") + f"{value.microsecond // 1000:03}Z"
 
 
 def java_order(keys: Collection[Any]) -> list[Any]:
-    """Keys in the order in which Java's HashMap has them, so that the text is the same."""
+    """Sort keys in the iteration order of Java's HashMap, so that the output matches Kafka's."""
     buckets = 16
     while len(keys) > buckets * 3 // 4:
         buckets *= 2
@@ -96,7 +95,7 @@ def java_order(keys: Collection[Any]) -> list[Any]:
 
 
 def text_of(value: Any, schema: Schema | None = None) -> str:
-    """A value as Java's `toString` has it; binary data, which has no text there, in UTF-8, or else in base64."""
+    """Format a value like Java's `toString`. Bytes, which have no such form, are UTF-8 if valid and else base64."""
     if isinstance(value, str):
         return value[:]
     if value is None:
@@ -128,7 +127,7 @@ def text_of(value: Any, schema: Schema | None = None) -> str:
 
 
 def header_text(value: Any, *, embedded: bool = False) -> str:
-    """A value as the text of a header: lists and maps as JSON, times in ISO 8601."""
+    """Format a header value: lists and maps as JSON, times in ISO 8601."""
     if isinstance(value, str):
         return json.dumps(value, ensure_ascii=False) if embedded else value[:]
     if isinstance(value, bytes):
@@ -190,7 +189,7 @@ def _parse_time(text: str) -> tuple[Schema, Any] | None:
 
 
 def _schema_of_json(value: Any) -> Schema | None:
-    """What a list's elements have in common; None where that is nothing."""
+    """Infer the schema of a JSON value, or return None if it has none."""
     if isinstance(value, bool):
         return BOOLEAN
     if isinstance(value, str):
@@ -215,7 +214,7 @@ def _common(values: list[Any], make: Callable[[Schema | None], Schema]) -> Schem
 
 
 def parse_header(text: str) -> tuple[Schema | None, Any]:
-    """Read the smallest type that a header's text fits: `5` is an int8, `[1,2]` a list, and the rest text."""
+    """Parse a header as the narrowest type that fits: `5` is an int8, `[1,2]` a list, and the rest are strings."""
     stripped = text.strip()
     if not stripped:
         return STRING, text

@@ -1,6 +1,6 @@
-"""PURE. Transforms and predicates: Kafka's, under its class names and with its behaviour, and some of our own.
+"""Single message transforms and predicates: Kafka's, with the same class names and behaviour, and a few more.
 
-A transform has a typed configuration and `apply`, which returns the record, another one, or None to drop it.
+A transform has a typed configuration and `apply`, which returns the record, a new one, or None to drop it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ R = TypeVar("R", bound=ConnectRecord)
 
 
 class Transform(Generic[C]):
-    """The base of transforms. `DataError` says that a record cannot be transformed."""
+    """The base class of transforms. `apply` raises DataError if a record cannot be transformed."""
 
     config_type: ClassVar[type]
 
@@ -28,7 +28,7 @@ class Transform(Generic[C]):
 
 
 class Predicate(Generic[C]):
-    """The base of predicates."""
+    """The base class of predicates."""
 
     config_type: ClassVar[type]
 
@@ -40,7 +40,7 @@ class Predicate(Generic[C]):
 
 
 class PartTransform(Transform[C]):
-    """Changes the key or the value, by `change`."""
+    """A transform that applies `change` to either the key or the value."""
 
     is_key: ClassVar[bool]
 
@@ -57,31 +57,31 @@ class PartTransform(Transform[C]):
 
 @dataclass(frozen=True, kw_only=True)
 class NoConfig:
-    """Nothing to set."""
+    """The configuration of a transform without settings."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class KeepNulls:
-    """What many transforms share."""
+    """The `replace.null.with.default` setting, which many transforms share."""
 
     replace_null_with_default: Annotated[
-        bool, Setting("A null field with a default counts as the default.", importance="MEDIUM")
+        bool, Setting("Replace a null with the field's default, if it has one.", importance="MEDIUM")
     ] = True
 
 
 def field_value(schema: Schema, value: Any, name: str, *, replace_null: bool = True) -> Any:
-    """A struct's field; a null is the default, where there is one and `replace_null`."""
+    """Return a struct's field. With `replace_null`, a null is replaced by the field's default."""
     found = value.get(name)
     return schema.field_schemas[name].default if found is None and replace_null else found
 
 
 def copied(schema: Schema, value: dict[str, Any], *, replace_null: bool = True) -> dict[str, Any]:
-    """All fields of a struct, as Kafka's transforms copy them."""
+    """Copy all fields of a struct, as Kafka's transforms do."""
     return {name: field_value(schema, value, name, replace_null=replace_null) for name in schema.field_schemas}
 
 
 def need_struct(schema: Schema, value: Any, what: str) -> dict[str, Any]:
-    """The value as a struct. Raises DataError, which names the transform."""
+    """Return the value if it is a struct. Otherwise raise DataError, naming the transform `what`."""
     if schema.type is not SchemaType.STRUCT or not isinstance(value, dict):
         raise DataError(f"{what} needs a struct, and got {schema.type}")
     return value

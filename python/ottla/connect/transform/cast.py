@@ -1,4 +1,4 @@
-"""PURE. Cast: fields, or the whole value, to another primitive type."""
+"""Cast, which converts fields or the whole value to another primitive type."""
 
 from __future__ import annotations
 
@@ -46,15 +46,19 @@ _BITS: Final = {"int8": 8, "int16": 16, "int32": 32, "int64": 64}
 
 
 def _spec(parts: tuple[str, ...]) -> dict[str | None, str]:
-    """Type by field; the field None is the whole value. Raises ValueError."""
+    """Parse `spec` into target types by field. The key None means the whole value.
+
+    Raises:
+        ValueError: The spec is invalid.
+    """
     found: dict[str | None, str] = {}
     for part in parts:
         name, colon, kind = part.rpartition(":")
         if kind.lower() not in TARGETS:
-            raise ValueError(f"{kind!r} is no type to cast to: {', '.join(TARGETS)}")
+            raise ValueError(f"{kind!r} is not a valid target type: {', '.join(TARGETS)}")
         found[name if colon else None] = kind.lower()
     if not found or (None in found and len(found) > 1):
-        raise ValueError("it is either one type for the whole value, or pairs of field:type")
+        raise ValueError("it must be either one type for the whole value, or pairs of field:type")
     return found
 
 
@@ -87,7 +91,7 @@ def _to_int(value: Any, bits: int) -> int:
         return _wrap(min(max(whole, -bound), bound - 1), bits)
     if isinstance(value, str):
         if not re.fullmatch(r"[+-]?[0-9]+", value) or not -(1 << (bits - 1)) <= int(value) < 1 << (bits - 1):
-            raise DataError(f"{value!r} is no number of the type int{bits}")
+            raise DataError(f"{value!r} is not a valid int{bits}")
         return int(value)
     if isinstance(value, int | Decimal):
         return _wrap(int(value), bits)
@@ -99,7 +103,7 @@ def _to_float(value: Any) -> float:
         try:
             return float(value.replace("_", "?"))
         except ValueError:
-            raise DataError(f"{value!r} is no number") from None
+            raise DataError(f"{value!r} is not a number") from None
     if isinstance(value, int | float | Decimal):
         return float(value)
     raise DataError(f"{type(value).__name__} cannot be cast to a floating-point number")
@@ -112,7 +116,11 @@ def _to_text(value: Any) -> str:
 
 
 def cast(value: Any, target: str) -> Any:
-    """A value as one of another type; None stays None. Raises DataError."""
+    """Cast a value to another type. None stays None.
+
+    Raises:
+        DataError: The value cannot be cast.
+    """
     if value is None:
         return None
     if target == "string":
@@ -155,9 +163,9 @@ class _Cast(PartTransform[CastConfig]):
         if None in self._types:
             kind = self._types[None]
             if schema is not None and schema.type in (SchemaType.STRUCT, SchemaType.MAP, SchemaType.ARRAY):
-                raise DataError(f"Cast cannot make {kind} of a whole {schema.type}")
+                raise DataError(f"Cast cannot convert a whole {schema.type} to {kind}")
             if isinstance(value, dict | list):
-                raise DataError(f"Cast cannot make {kind} of {type(value).__name__}")
+                raise DataError(f"Cast cannot convert {type(value).__name__} to {kind}")
             return (None if schema is None else self._target(schema, kind)), cast(value, kind)
         if value is None:
             return schema, value
@@ -182,12 +190,12 @@ class _Cast(PartTransform[CastConfig]):
 
 
 class CastKey(_Cast):
-    """Casts the key, or fields of it."""
+    """Casts the key or some of its fields."""
 
     is_key = True
 
 
 class CastValue(_Cast):
-    """Casts the value, or fields of it."""
+    """Casts the value or some of its fields."""
 
     is_key = False

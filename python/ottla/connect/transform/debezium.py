@@ -1,4 +1,4 @@
-"""PURE. Debezium's ExtractNewRecordState: of an envelope, the row as it is now."""
+"""Debezium's ExtractNewRecordState, which extracts the new row from a change event envelope."""
 
 from __future__ import annotations
 
@@ -15,25 +15,25 @@ class ExtractNewRecordStateConfig:
     delete_tombstone_handling_mode: Annotated[
         str,
         Setting(
-            "What becomes of a deletion and of the tombstone behind it. tombstone: one tombstone. drop: nothing. "
-            "rewrite: the row as it was, with a field __deleted, which is text.",
+            "How to handle a deletion and its tombstone. tombstone: emit one tombstone. drop: emit nothing. "
+            "rewrite: emit the old row with the string field __deleted.",
             choices=("drop", "tombstone", "rewrite", "rewrite-with-tombstone", "delete-to-tombstone"),
         ),
     ] = "tombstone"
     add_fields: Annotated[
         tuple[str, ...],
-        Setting("More fields: op, ts_ms, or those of the source, such as table or source.ts_ms."),
+        Setting("Fields to add: op, ts_ms, or source fields such as table or source.ts_ms."),
     ] = ()
-    add_fields_prefix: Annotated[str, Setting("What their names begin with.")] = "__"
-    add_headers: Annotated[tuple[str, ...], Setting("The same as headers.")] = ()
-    add_headers_prefix: Annotated[str, Setting("What their names begin with.")] = "__"
+    add_fields_prefix: Annotated[str, Setting("The name prefix of added fields.")] = "__"
+    add_headers: Annotated[tuple[str, ...], Setting("Like add.fields, but added as headers.")] = ()
+    add_headers_prefix: Annotated[str, Setting("The name prefix of added headers.")] = "__"
 
 
 _OUTER: Final = ("op", "ts_ms", "ts_us", "ts_ns")
 
 
 def _found(wanted: str, schema: Schema | None, envelope: dict[str, Any]) -> tuple[str, Schema, Any]:
-    """The name, schema and value of an added field, `field` or `field:name`: of the envelope, else of its source."""
+    """Look up `field` or `field:name` in the envelope or its source. Return the name, schema and value."""
     name, _, shown = wanted.partition(":")
     part, _, rest = name.rpartition(".")
     if not part:
@@ -45,7 +45,7 @@ def _found(wanted: str, schema: Schema | None, envelope: dict[str, Any]) -> tupl
 
 
 class ExtractNewRecordState(Transform[ExtractNewRecordStateConfig]):
-    """Of a change with before and after, the row as it is now. Other records stay as they are."""
+    """Replaces a change event with the new state of the row. Other records pass through unchanged."""
 
     config_type = ExtractNewRecordStateConfig
 

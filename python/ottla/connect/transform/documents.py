@@ -1,4 +1,4 @@
-"""PURE. Debezium's ExtractNewDocumentState. It needs no driver, so a worker with only sinks can use it."""
+"""Debezium's ExtractNewDocumentState. It needs no MongoDB driver, so a sink-only worker can use it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def _parsed(text: str | None) -> Any:
 
 
 class ExtractNewDocumentState(ExtractNewRecordState):
-    """Replaces a change from MongoDB with the document, without a schema. Ids are text, dates are ms since 1970."""
+    """Replaces a MongoDB change event with the schemaless document. Ids become strings, dates Unix milliseconds."""
 
     def apply(self, record: R) -> R | None:
         value = record.value

@@ -1,4 +1,4 @@
-"""PURE. ExtractField, HoistField, ValueToKey and SetSchemaMetadata."""
+"""ExtractField, HoistField, ValueToKey and SetSchemaMetadata."""
 
 from __future__ import annotations
 
@@ -12,7 +12,11 @@ from ottla.connect.transform import KeepNulls, PartTransform, R, Transform, copi
 
 
 def path_of(field: str) -> list[str]:
-    """The steps of `a.b.c`; backticks hold dots together: `` `a.b`.c ``. Raises ValueError."""
+    """Split a field path such as `a.b.c`. Backticks quote a name that contains dots: `` `a.b`.c ``.
+
+    Raises:
+        ValueError: A backtick is not closed.
+    """
     steps, step, position = [], "", 0
     while position < len(field):
         if field[position] == "`" and not step:
@@ -39,13 +43,13 @@ def path_of(field: str) -> list[str]:
 
 @dataclass(frozen=True, kw_only=True)
 class ExtractFieldConfig:
-    field: Annotated[str, Setting("The field that takes the place of the whole.", importance="MEDIUM")]
+    field: Annotated[str, Setting("The field to extract.", importance="MEDIUM")]
     replace_null_with_default: Annotated[
-        bool, Setting("A null field with a default counts as the default.", importance="MEDIUM")
+        bool, Setting("Replace a null with the field's default, if it has one.", importance="MEDIUM")
     ] = True
     field_syntax_version: Annotated[
         str,
-        Setting("With V2 dots lead into fields of fields.", choices=("V1", "V2"), importance="HIGH", any_case=True),
+        Setting("With V2, dots address nested fields.", choices=("V1", "V2"), importance="HIGH", any_case=True),
     ] = "V1"
 
 
@@ -73,20 +77,20 @@ class _ExtractField(PartTransform[ExtractFieldConfig]):
 
 
 class ExtractFieldKey(_ExtractField):
-    """One field becomes the key."""
+    """Replaces the key with one of its fields."""
 
     is_key = True
 
 
 class ExtractFieldValue(_ExtractField):
-    """One field becomes the value."""
+    """Replaces the value with one of its fields."""
 
     is_key = False
 
 
 @dataclass(frozen=True, kw_only=True)
 class HoistFieldConfig:
-    field: Annotated[str, Setting("The name of the field that the whole becomes.", importance="MEDIUM")]
+    field: Annotated[str, Setting("The name of the field that wraps the key or value.", importance="MEDIUM")]
 
 
 class _HoistField(PartTransform[HoistFieldConfig]):
@@ -101,24 +105,24 @@ class _HoistField(PartTransform[HoistFieldConfig]):
 
 
 class HoistFieldKey(_HoistField):
-    """The key becomes the only field of a struct."""
+    """Wraps the key in a struct with one field."""
 
     is_key = True
 
 
 class HoistFieldValue(_HoistField):
-    """The value becomes the only field of a struct."""
+    """Wraps the value in a struct with one field."""
 
     is_key = False
 
 
 @dataclass(frozen=True, kw_only=True)
 class ValueToKeyConfig(KeepNulls):
-    fields: Annotated[tuple[str, ...], Setting("The fields of the value that make the key.")]
+    fields: Annotated[tuple[str, ...], Setting("The fields of the value that form the key.")]
 
 
 class ValueToKey(Transform[ValueToKeyConfig]):
-    """Makes the key of some fields of the value."""
+    """Replaces the key with some fields of the value."""
 
     config_type = ValueToKeyConfig
 
@@ -175,12 +179,12 @@ class _SetSchemaMetadata(PartTransform[SetSchemaMetadataConfig]):
 
 
 class SetSchemaMetadataKey(_SetSchemaMetadata):
-    """Names the schema of the key."""
+    """Sets the name and version of the key schema."""
 
     is_key = True
 
 
 class SetSchemaMetadataValue(_SetSchemaMetadata):
-    """Names the schema of the value."""
+    """Sets the name and version of the value schema."""
 
     is_key = False

@@ -1,4 +1,4 @@
-"""PURE. Flatten: fields of fields become fields, `a.b` by name."""
+"""Flatten, which turns nested fields into top-level fields with names such as `a.b`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ottla.connect.transform import PartTransform, field_value, need_map, need_s
 
 @dataclass(frozen=True, kw_only=True)
 class FlattenConfig:
-    delimiter: Annotated[str, Setting("What stands between the names.", importance="MEDIUM")] = "."
+    delimiter: Annotated[str, Setting("The separator between nested field names.", importance="MEDIUM")] = "."
 
 
 class _Flatten(PartTransform[FlattenConfig]):

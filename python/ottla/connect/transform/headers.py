@@ -1,4 +1,4 @@
-"""PURE. DropHeaders, InsertHeader and HeaderFrom."""
+"""DropHeaders, InsertHeader and HeaderFrom."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ def not_empty(value: Any) -> str | None:
 
 @dataclass(frozen=True, kw_only=True)
 class DropHeadersConfig:
-    headers: Annotated[tuple[str, ...], Setting("The names of the headers to leave out.")]
+    headers: Annotated[tuple[str, ...], Setting("The names of the headers to remove.")]
 
 
 class DropHeaders(Transform[DropHeadersConfig]):
-    """Leaves headers out."""
+    """Removes headers."""
 
     config_type = DropHeadersConfig
 
@@ -33,7 +33,7 @@ class DropHeaders(Transform[DropHeadersConfig]):
 @dataclass(frozen=True, kw_only=True)
 class InsertHeaderConfig:
     header: Annotated[str, Setting("The header's name.")]
-    value_literal: Annotated[str, Setting("Its value, read as headers are: `5` is a number.")]
+    value_literal: Annotated[str, Setting("The header's value, parsed like a header: `5` is a number.")]
 
 
 class InsertHeader(Transform[InsertHeaderConfig]):
@@ -54,11 +54,11 @@ class InsertHeader(Transform[InsertHeaderConfig]):
 class HeaderFromConfig(KeepNulls):
     fields: Annotated[tuple[str, ...], Setting("The fields to take values from.", check=not_empty)]
     headers: Annotated[tuple[str, ...], Setting("A header's name for each field.", check=not_empty)]
-    operation: Annotated[str, Setting("Whether the fields stay.", choices=("move", "copy"))]
+    operation: Annotated[str, Setting("Whether the fields are moved or copied.", choices=("move", "copy"))]
 
     def __post_init__(self) -> None:
         if len(self.fields) != len(self.headers):
-            raise ConfigError("headers", "fields and headers must name equally many")
+            raise ConfigError("headers", "fields and headers must have the same number of entries")
 
 
 class _HeaderFrom(PartTransform[HeaderFromConfig]):
@@ -100,12 +100,12 @@ class _HeaderFrom(PartTransform[HeaderFromConfig]):
 
 
 class HeaderFromKey(_HeaderFrom):
-    """Makes headers of fields of the key."""
+    """Copies or moves fields of the key to headers."""
 
     is_key = True
 
 
 class HeaderFromValue(_HeaderFrom):
-    """Makes headers of fields of the value."""
+    """Copies or moves fields of the value to headers."""
 
     is_key = False

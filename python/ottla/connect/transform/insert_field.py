@@ -1,4 +1,4 @@
-"""PURE. InsertField: where a record is from, and a fixed text, as fields."""
+"""InsertField, which adds record metadata or a static string as fields."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ottla.connect.schema import INT32, INT64, STRING, TIMESTAMP, Field, PerSche
 from ottla.connect.settings import ConfigError
 from ottla.connect.transform import KeepNulls, PartTransform, copied, need_map, need_struct
 
-_HOW = "`!` behind the name makes the field required, `?` optional, which it is anyway."
+_HOW = "The suffix `!` makes the field required, and `?` optional (the default)."
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -21,9 +21,9 @@ class InsertFieldConfig(KeepNulls):
     topic_field: Annotated[str | None, Setting(f"The field for the topic. {_HOW}")] = None
     partition_field: Annotated[str | None, Setting(f"The field for the partition. {_HOW}")] = None
     offset_field: Annotated[str | None, Setting(f"The field for the offset; only on sinks. {_HOW}")] = None
-    timestamp_field: Annotated[str | None, Setting(f"The field for the time. {_HOW}")] = None
+    timestamp_field: Annotated[str | None, Setting(f"The field for the timestamp. {_HOW}")] = None
     static_field: Annotated[str | None, Setting(f"The field for `static.value`. {_HOW}")] = None
-    static_value: Annotated[str | None, Setting("A text for `static.field`.")] = None
+    static_value: Annotated[str | None, Setting("The value of `static.field`.")] = None
 
     def __post_init__(self) -> None:
         names = (self.topic_field, self.partition_field, self.offset_field, self.timestamp_field, self.static_field)
@@ -75,7 +75,7 @@ class _InsertField(PartTransform[InsertFieldConfig]):
         if schema is None:
             need_map(value, "InsertField")
             made = {name: found for name, found in self._values(record) if found is not None or name in value}
-            # Without a schema a time is a number.
+            # Without a schema, a timestamp is written as Unix milliseconds.
             return None, {**value, **{n: ms_of(v) if isinstance(v, datetime) else v for n, v in made.items()}}
         need_struct(schema, value, "InsertField")
         found = copied(schema, value, replace_null=self.config.replace_null_with_default)

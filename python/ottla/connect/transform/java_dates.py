@@ -1,4 +1,4 @@
-"""PURE. Dates as Java's SimpleDateFormat writes and reads them, in English and UTC."""
+"""Date formatting and parsing compatible with Java's SimpleDateFormat, in English and UTC."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ _KNOWN: Final = frozenset("GyYMdDEuHkKhmsSazZX")
 
 
 class JavaDateFormat:
-    """`yyyy-MM-dd'T'HH:mm:ss.SSSX`. Raises ValueError for a pattern that it cannot read."""
+    """A date pattern such as `yyyy-MM-dd'T'HH:mm:ss.SSSX`. An invalid pattern raises ValueError."""
 
     def __init__(self, pattern: str) -> None:
         self._parts: list[tuple[str, int] | str] = []
-        """Letters with how often they stand there, and fixed texts."""
+        """Pattern letters with their repeat counts, and literal strings."""
         position = 0
         while position < len(pattern):
             char = pattern[position]
@@ -33,7 +33,7 @@ class JavaDateFormat:
                 position = end + 1
             elif char.isascii() and char.isalpha():
                 if char not in _KNOWN:
-                    raise ValueError(f"{pattern!r} has the letter {char!r}, which means nothing in a date")
+                    raise ValueError(f"{pattern!r} has the letter {char!r}, which is not a supported pattern letter")
                 count = len(next("".join(group) for _, group in groupby(pattern[position:])))
                 self._parts.append((char, count))
                 position += count
@@ -82,7 +82,7 @@ class JavaDateFormat:
                 continue
             letter, count = part
             follows = self._parts[index + 1] if index + 1 < len(self._parts) else None
-            # Numbers that touch each other have just their own digits.
+            # A number directly followed by another has a fixed width.
             digits = f"{{{count}}}" if isinstance(follows, tuple) and follows[0] not in "azZXE" else "+"
             found.append(
                 {
@@ -98,14 +98,15 @@ class JavaDateFormat:
         return found
 
     def parse(self, text: str) -> datetime:
-        """Read a date from the beginning of a text; as in Java the 32nd of January is the 1st of February.
+        """Parse a date from the start of a string. Parsing is lenient, as in Java: January 32 is February 1.
 
-        Raises DataError.
+        Raises:
+            DataError: The string does not match the pattern, or the date is out of range.
         """
         found = self._expression.match(text)
         letters = [part for part in self._parts if isinstance(part, tuple)]
         if found is None:
-            raise DataError(f"{text!r} is no date of the format that is set")
+            raise DataError(f"{text!r} does not match the configured date format")
         values: dict[str, int] = {}
         zone = UTC
         for (letter, count), written in zip(letters, found.groups(), strict=True):
@@ -116,12 +117,12 @@ class JavaDateFormat:
             elif letter == "M" and count > 2:
                 months = [m for m, name in enumerate(_MONTHS, 1) if name.lower().startswith(written.lower()[:3])]
                 if not months:
-                    raise DataError(f"{written!r} is no month")
+                    raise DataError(f"{written!r} is not a month")
                 values["M"] = months[0]
             elif letter == "a":
                 values["a"] = int(written.lower() == "pm")
             elif letter in "yY" and count == 2 and len(written) == 2:
-                # Java takes the hundred years from 80 before now on; the present century does until 2099.
+                # Java uses the century that starts 80 years ago. This uses a fixed one, 1947 to 2046.
                 values["y"] = 2000 + int(written) if int(written) < 47 else 1900 + int(written)
             elif letter not in "EGzZXu":
                 values["y" if letter == "Y" else letter] = int(written)
@@ -145,4 +146,4 @@ class JavaDateFormat:
             )
             return (start + clock).astimezone(UTC)
         except (ValueError, OverflowError):
-            raise DataError(f"{text!r} is no date between the years 1 and 9999") from None
+            raise DataError(f"{text!r} is not a date between the years 1 and 9999") from None

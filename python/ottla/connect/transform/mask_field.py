@@ -1,4 +1,4 @@
-"""PURE. MaskField: fields become empty, or another text or number."""
+"""MaskField, which replaces fields with an empty value or a given string or number."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class MaskFieldConfig(KeepNulls):
     replacement: Annotated[
         str | None,
         Setting(
-            "What stands there instead: a text, or a number for fields with numbers.",
+            "The replacement value: a string, or a number for numeric fields.",
             importance="LOW",
             check=lambda text: None if text is None or text else "it may not be empty",
         ),
@@ -50,13 +50,13 @@ class _MaskField(PartTransform[MaskFieldConfig]):
         kind, text = type(value), self.config.replacement
         if text is not None:
             if kind not in (str, int, float, Decimal):
-                raise DataError(f"MaskField: a replacement is for texts and numbers, not for {kind.__name__}")
+                raise DataError(f"MaskField: a replacement is for strings and numbers, not for {kind.__name__}")
             try:
                 return kind(text)
             except ArithmeticError:
-                raise DataError(f"MaskField: {text!r} is no number") from None
+                raise DataError(f"MaskField: {text!r} is not a number") from None
             except ValueError:
-                raise DataError(f"MaskField: {text!r} is no {kind.__name__}") from None
+                raise DataError(f"MaskField: {text!r} is not a valid {kind.__name__}") from None
         if kind not in _EMPTY:
             raise DataError(f"MaskField: {kind.__name__} cannot be masked")
         return _EMPTY[kind]()

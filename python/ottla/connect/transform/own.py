@@ -1,4 +1,4 @@
-"""PURE. Transforms that Kafka has not: a function in Python, and a statement in SQL."""
+"""Transforms that Kafka does not have: a Python function and an SQL statement."""
 
 from __future__ import annotations
 
@@ -17,13 +17,17 @@ from ottla.connect.transform import R, Transform
 
 
 def _function(place: str) -> Callable[..., Any]:
-    """Raises ValueError, which says what is missing."""
+    """Load `package.module:function`.
+
+    Raises:
+        ValueError: It does not exist or is not callable.
+    """
     try:
         found = load_named(place)
     except ImportError as error:
         raise ValueError(f"there is no function {place!r}, as package.module:function: {error}") from None
     if not callable(found):
-        raise ValueError(f"{place!r} is no function")
+        raise ValueError(f"{place!r} is not a function")
     made: Callable[..., Any] = found
     return made
 
@@ -44,7 +48,7 @@ class PythonTransformConfig:
 
 
 class PythonTransform(Transform[PythonTransformConfig]):
-    """Calls a function with each record: it returns the record, another one (`record.derive(value=...)`), or None."""
+    """Calls a function for each record. It returns the record, a new one (`record.derive(value=...)`), or None."""
 
     config_type = PythonTransformConfig
 
@@ -55,7 +59,7 @@ class PythonTransform(Transform[PythonTransformConfig]):
     def apply(self, record: R) -> R | None:
         made = self._call(record)
         if made is not None and not isinstance(made, ConnectRecord):
-            raise DataError(f"{self.config.function} returned {type(made).__name__}, which is no record")
+            raise DataError(f"{self.config.function} returned {type(made).__name__}, which is not a record")
         return made  # type: ignore[return-value]
 
 
@@ -65,7 +69,7 @@ _TYPES: Final = {int: optional(INT64), float: optional(FLOAT64), str: optional(S
 def _check_statement(statement: str) -> str | None:
     if statement.split(None, 1)[:1] and statement.split(None, 1)[0].upper() == "SELECT":
         return None
-    return "it begins with SELECT"
+    return "it must begin with SELECT"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -81,10 +85,10 @@ class SqlTransformConfig:
 
 
 class SqlTransform(Transform[SqlTransformConfig]):
-    """The row of a SELECT becomes the value; without a row the record is dropped. The language is SQLite's.
+    """Replaces the value with the row of an SQLite SELECT, and drops the record if there is no row.
 
-    Lists, maps and structs are JSON there (`address ->> 'city'`), and come back as such where a column keeps its name.
-    So do decimals, which are doubles there.
+    In the query, lists, maps and structs are JSON (`address ->> 'city'`), and decimals are doubles. A column that keeps
+    its name and value gets its original type back.
     """
 
     config_type = SqlTransformConfig
@@ -92,9 +96,9 @@ class SqlTransform(Transform[SqlTransformConfig]):
     def __init__(self, config: SqlTransformConfig) -> None:
         super().__init__(config)
         self._database = sqlite3.connect(":memory:", check_same_thread=False)
-        weakref.finalize(self, self._database.close)  # a transform has no shutdown
+        weakref.finalize(self, self._database.close)  # transforms have no shutdown hook
         self._columns: dict[str, Schema] = {}
-        """The types that computed columns had last, for when they are null."""
+        """The last type of each computed column, used when its value is null."""
         self._schemas: dict[tuple[int, tuple[tuple[str, Schema], ...]], Schema] = {}
 
     def apply(self, record: R) -> R | None:
@@ -115,7 +119,7 @@ class SqlTransform(Transform[SqlTransformConfig]):
         if not rows:
             return None
         if len(rows) > 1:
-            raise DataError("SqlTransform: the statement makes several rows of one record")
+            raise DataError("SqlTransform: the statement returns several rows for one record")
         found = dict(zip([column[0] for column in cursor.description], rows[0], strict=True))
         made = {name: _from_sql(v, value.get(name)) for name, v in found.items()}
         return record.derive(value=made, value_schema=self._schema(record.value_schema, value, made))
@@ -141,11 +145,11 @@ class SqlTransform(Transform[SqlTransformConfig]):
 def _to_sql(value: Any) -> Any:
     if value is None or isinstance(value, int | float | str | bytes):
         return value
-    if isinstance(value, Decimal):  # as text it would be greater than every number
+    if isinstance(value, Decimal):  # as text it would compare greater than every number
         return float(value)
     return json.dumps(value, default=str) if isinstance(value, dict | list) else str(value)
 
 
 def _from_sql(value: Any, old: Any) -> Any:
-    """A column that passed through unchanged is what it was."""
+    """Restore the original value of a column that passed through unchanged."""
     return old if old is not None and value == _to_sql(old) else value

@@ -1,4 +1,4 @@
-"""PURE. Kafka's predicates."""
+"""Kafka's predicates."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class HasHeaderKeyConfig:
 
 
 class HasHeaderKey(Predicate[HasHeaderKeyConfig]):
-    """Records with at least one header of that name."""
+    """Matches records that have a header with the given name."""
 
     config_type = HasHeaderKeyConfig
 
@@ -26,7 +26,7 @@ class HasHeaderKey(Predicate[HasHeaderKeyConfig]):
 
 
 class RecordIsTombstone(Predicate[NoConfig]):
-    """Records without a value."""
+    """Matches records with a null value."""
 
     config_type = NoConfig
 
@@ -43,7 +43,7 @@ class TopicNameMatchesConfig:
     pattern: Annotated[
         str,
         Setting(
-            "What the whole name of the topic has to match.",
+            "A regular expression that must match the whole topic name.",
             importance="MEDIUM",
             check=_check_pattern,
         ),
@@ -51,7 +51,7 @@ class TopicNameMatchesConfig:
 
 
 class TopicNameMatches(Predicate[TopicNameMatchesConfig]):
-    """Records of topics with such names."""
+    """Matches records whose topic name matches a regular expression."""
 
     config_type = TopicNameMatchesConfig
 

@@ -1,4 +1,4 @@
-"""PURE. Java's regular expressions and replacements, as far as Python's are the same."""
+"""Java's regular expressions and replacement strings, to the extent that Python's `re` is compatible."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _NAMED: Final = re.compile(r"\(\?<([a-zA-Z][a-zA-Z0-9]*)>")
 
 
 def check_regex(text: str) -> str | None:
-    """What is wrong with an expression."""
+    """Return the error message for an invalid expression, or None."""
     try:
         compile_regex(text)
     except re.error as error:
@@ -18,14 +18,19 @@ def check_regex(text: str) -> str | None:
 
 
 def compile_regex(text: str) -> re.Pattern[str]:
-    """Raises re.error."""
+    """Compile a Java regular expression.
+
+    Raises:
+        re.error: The expression is invalid.
+    """
     return re.compile(_NAMED.sub(r"(?P<\1>", text))
 
 
 def expand(found: re.Match[str], replacement: str) -> str:
-    """Fill `$1` and `${name}` in, as Java's Matcher does; a backslash takes the next character as it is.
+    """Expand `$1` and `${name}` as Java's Matcher does. A backslash escapes the next character.
 
-    Raises ValueError for a group that there is not.
+    Raises:
+        ValueError: The replacement refers to a group that does not exist.
     """
     out, position = "", 0
     while position < len(replacement):
@@ -43,7 +48,7 @@ def expand(found: re.Match[str], replacement: str) -> str:
                 digits = re.compile(r"[0-9]+").match(replacement, position)
                 if digits is None:
                     raise ValueError(f"{replacement!r} has a $ without a group")
-                # As many digits as make a group that exists.
+                # Use the longest run of digits that names an existing group.
                 text = digits[0]
                 while len(text) > 1 and int(text) > (found.re.groups or 0):
                     text = text[:-1]
@@ -51,7 +56,7 @@ def expand(found: re.Match[str], replacement: str) -> str:
             try:
                 out += found[group] or ""
             except IndexError:
-                raise ValueError(f"{replacement!r} names the group {group}, which there is not") from None
+                raise ValueError(f"{replacement!r} names the group {group}, which does not exist") from None
         else:
             out += char
     return out

@@ -1,4 +1,4 @@
-"""PURE. ReplaceField: fields are left out, or get another name."""
+"""ReplaceField, which drops or renames fields."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from ottla.connect.transform import KeepNulls, PartTransform, field_value, need_
 
 
 def _check_renames(pairs: tuple[str, ...]) -> str | None:
-    return None if all(len(pair.split(":")) == 2 for pair in pairs) else "it is a list of old:new"
+    return None if all(len(pair.split(":")) == 2 for pair in pairs) else "it must be a list of old:new"
 
 
 @dataclass(frozen=True, kw_only=True)
 class ReplaceFieldConfig(KeepNulls):
-    exclude: Annotated[tuple[str, ...], Setting("The fields to leave out; they beat `include`.")] = ()
-    include: Annotated[tuple[str, ...], Setting("The only fields to keep; all where it is empty.")] = ()
-    renames: Annotated[tuple[str, ...], Setting("`old:new,...`", check=_check_renames)] = ()
+    exclude: Annotated[tuple[str, ...], Setting("The fields to drop. Takes precedence over `include`.")] = ()
+    include: Annotated[tuple[str, ...], Setting("The fields to keep. If empty, all are kept.")] = ()
+    renames: Annotated[tuple[str, ...], Setting("The fields to rename, as `old:new,...`.", check=_check_renames)] = ()
 
 
 class _ReplaceField(PartTransform[ReplaceFieldConfig]):
@@ -53,12 +53,12 @@ class _ReplaceField(PartTransform[ReplaceFieldConfig]):
 
 
 class ReplaceFieldKey(_ReplaceField):
-    """Leaves out or renames fields of the key."""
+    """Drops or renames fields of the key."""
 
     is_key = True
 
 
 class ReplaceFieldValue(_ReplaceField):
-    """Leaves out or renames fields of the value."""
+    """Drops or renames fields of the value."""
 
     is_key = False

@@ -1,4 +1,4 @@
-"""PURE. Filter, RegexRouter and TimestampRouter: where records go, if anywhere."""
+"""Filter, RegexRouter and TimestampRouter, which drop records or change their topic."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ottla.connect.transform.regex import check_regex, compile_regex, expand
 
 
 class Filter(Transform[NoConfig]):
-    """Drops all records; a predicate says which."""
+    """Drops every record that it is applied to. Use it with a predicate."""
 
     config_type = NoConfig
 
@@ -23,12 +23,12 @@ class Filter(Transform[NoConfig]):
 
 @dataclass(frozen=True, kw_only=True)
 class RegexRouterConfig:
-    regex: Annotated[str, Setting("What the whole name of the topic has to match.", check=check_regex)]
-    replacement: Annotated[str, Setting("The new name; `$1` is what the first group has matched.")]
+    regex: Annotated[str, Setting("A regular expression that must match the whole topic name.", check=check_regex)]
+    replacement: Annotated[str, Setting("The new topic name. `$1` is the first capture group.")]
 
 
 class RegexRouter(Transform[RegexRouterConfig]):
-    """Gives topics other names, by a regular expression."""
+    """Changes a record's topic with a regular expression."""
 
     config_type = RegexRouterConfig
 
@@ -60,12 +60,12 @@ class TimestampRouterConfig:
         "${topic}-${timestamp}"
     )
     timestamp_format: Annotated[
-        str, Setting("How the time is written: a pattern of Java's.", importance="HIGH", check=_check_format)
+        str, Setting("The timestamp's SimpleDateFormat pattern.", importance="HIGH", check=_check_format)
     ] = "yyyyMMdd"
 
 
 class TimestampRouter(Transform[TimestampRouterConfig]):
-    """Gives topics other names, by the records' times."""
+    """Changes a record's topic according to its timestamp."""
 
     config_type = TimestampRouterConfig
 
@@ -75,7 +75,7 @@ class TimestampRouter(Transform[TimestampRouterConfig]):
 
     def apply(self, record: R) -> R | None:
         if record.timestamp_ms is None:
-            raise DataError("TimestampRouter: the record has no time")
+            raise DataError("TimestampRouter: the record has no timestamp")
         time = self._format.format(timestamp_of(record.timestamp_ms))
         named = self.config.topic_format.replace("${topic}", record.topic).replace("${timestamp}", time)
         return record.derive(topic=named)

@@ -1,4 +1,4 @@
-"""PURE. TimestampConverter: a time as text, as a number, or as one of Connect's types."""
+"""TimestampConverter, which converts times between strings, numbers and Connect's logical types."""
 
 from __future__ import annotations
 
@@ -37,16 +37,16 @@ _PER_SECOND: Final = {"nanoseconds": 1_000_000_000, "microseconds": 1_000_000, "
 
 @dataclass(frozen=True, kw_only=True)
 class TimestampConverterConfig(KeepNulls):
-    field: Annotated[str, Setting("The field with the time; empty: the whole.", importance="HIGH")] = ""
-    target_type: Annotated[str, Setting("What the time becomes.", choices=tuple(_SCHEMAS))]
-    format: Annotated[str, Setting("How texts are written: a pattern of Java's SimpleDateFormat.")] = ""
+    field: Annotated[str, Setting("The field to convert. If empty, the whole key or value.", importance="HIGH")] = ""
+    target_type: Annotated[str, Setting("The type to convert to.", choices=tuple(_SCHEMAS))]
+    format: Annotated[str, Setting("The SimpleDateFormat pattern for reading and writing strings.")] = ""
     unix_precision: Annotated[
-        str, Setting("The unit of numbers since 1970.", choices=tuple(_PER_SECOND), importance="LOW")
+        str, Setting("The unit of Unix timestamps.", choices=tuple(_PER_SECOND), importance="LOW")
     ] = "milliseconds"
 
     def __post_init__(self) -> None:
         if self.target_type == "string" and not self.format.strip():
-            raise ConfigError("format", "TimestampConverter needs a format to write texts")
+            raise ConfigError("format", "TimestampConverter needs a format to write strings")
         try:
             JavaDateFormat(self.format)
         except ValueError as error:
@@ -85,13 +85,13 @@ class _TimestampConverter(PartTransform[TimestampConverterConfig]):
             return datetime.combine(EPOCH, value, tzinfo=UTC)
         if isinstance(value, str):
             if not self.config.format:
-                raise DataError("TimestampConverter needs a format to read texts")
+                raise DataError("TimestampConverter needs a format to read strings")
             return self._format.parse(value)
         if isinstance(value, int) and not isinstance(value, bool):
             if self._per_second > 1_000:
                 return timestamp_of(value // (self._per_second // 1_000))
             return timestamp_of(value * 1_000 if self._per_second == 1 else value)
-        raise DataError(f"TimestampConverter: {type(value).__name__} is no time")
+        raise DataError(f"TimestampConverter: {type(value).__name__} is not a time")
 
     def _convert(self, value: Any) -> Any:
         return None if value is None else self._to(self._moment(value))
@@ -100,7 +100,7 @@ class _TimestampConverter(PartTransform[TimestampConverterConfig]):
         name = self.config.field
         if not name:
             if schema is not None and schema.type not in (SchemaType.STRING, SchemaType.INT64, SchemaType.INT32):
-                raise DataError(f"TimestampConverter: {schema.type} is no time")
+                raise DataError(f"TimestampConverter: {schema.type} is not a time")
             return (None if schema is None else self._target(schema)), self._convert(value)
         if value is None:
             return schema, None

@@ -1,1 +1,1 @@
-"""PURE. What a worker knows and decides, from the records of Connect's three topics."""
+"""The sans-I/O state of a worker, built from Connect's config, offset and status topics."""

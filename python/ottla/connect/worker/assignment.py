@@ -1,6 +1,6 @@
-"""PURE. Which worker has which connectors and tasks.
+"""The assignment of connectors and tasks to workers.
 
-Each worker computes the same assignment from the group's members and the config topic, so a new connector starts no
+Each worker computes the same assignment from the group's members and the config topic, so a new connector causes no
 rebalance. Workers read that topic at different times, so they also claim each task in the status topic (`Statuses`).
 """
 
@@ -16,7 +16,7 @@ from ottla.connect.worker.codec import TaskId
 
 @dataclass(frozen=True, slots=True)
 class Members:
-    """The workers of a group: where their REST APIs are, by worker id. The leader alone writes what people ask for."""
+    """The workers of a group, with their REST URLs by worker id. Only the leader writes requested changes."""
 
     leader: str
     urls: Mapping[str, str] = field(default_factory=dict)
@@ -26,7 +26,11 @@ class Members:
 
 
 def decode_members(data: bytes) -> Members:
-    """Raises ValueError."""
+    """Decode the result of `Members.encode`.
+
+    Raises:
+        ValueError: The data is malformed.
+    """
     found = json.loads(data)
     if not isinstance(found, dict) or not isinstance(found.get("urls"), dict):
         raise ValueError("a list of workers cannot be read")
@@ -34,7 +38,7 @@ def decode_members(data: bytes) -> Members:
 
 
 def share(items: Iterable[str | TaskId], workers: Collection[str]) -> dict[str | TaskId, str]:
-    """Give each item to a worker, as evenly as can be; few move when a worker comes or goes."""
+    """Assign items to workers as evenly as possible, so that few move when a worker joins or leaves."""
     ordered = sorted(items, key=str)
     if not workers:
         return {}
@@ -55,7 +59,7 @@ def share(items: Iterable[str | TaskId], workers: Collection[str]) -> dict[str |
 
 @dataclass(frozen=True, slots=True)
 class Assignment:
-    """What one worker has."""
+    """The connectors and tasks of one worker."""
 
     connectors: frozenset[str] = frozenset()
     tasks: frozenset[TaskId] = frozenset()

@@ -1,4 +1,4 @@
-"""PURE. Keys and values of Connect's topics: text, and JSON without schemas."""
+"""The encoding of Connect's internal topics: string keys, and JSON values without schemas."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 
 class JournalRecord(NamedTuple):
-    """A record of one of Connect's topics. No value: what the key names is gone."""
+    """A record of one of Connect's internal topics. A null value is a tombstone."""
 
     key: bytes
     value: bytes | None
@@ -31,12 +31,16 @@ def compact(value: Any) -> str:
 
 
 def read_value(value: bytes | None) -> dict[str, Any] | None:
-    """The object that a value holds; None also for what is none. Raises ValueError for what is no JSON."""
+    """Parse a value as a JSON object. Return None for a tombstone or any other JSON.
+
+    Raises:
+        ValueError: The value is not JSON.
+    """
     found = json.loads(value) if value is not None else None
     return found if isinstance(found, dict) else None
 
 
 def task_id(text: str) -> TaskId | None:
-    """`my-connector-0`, the other way round."""
+    """Parse a task id such as `my-connector-0`. Return None if it is malformed."""
     name, _, number = text.rpartition("-")
     return TaskId(name, int(number)) if name and number.isascii() and number.isdigit() else None

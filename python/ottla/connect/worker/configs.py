@@ -1,6 +1,7 @@
-"""PURE. Which connectors there are, what state they shall have, and what their tasks do: the config topic, replayed.
+"""The state built from the config topic: connectors, their target states and their task configurations.
 
-Tasks count from their commit on: `task-n-0`, `task-n-1`, `commit-n`. Source: Kafka's KafkaConfigBackingStore.
+Task configurations take effect at their commit record: `task-n-0`, `task-n-1`, `commit-n`. Source: Kafka's
+KafkaConfigBackingStore.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ SESSION_KEY: Final = "session-key"
 
 
 class Restart(NamedTuple):
-    """Somebody asks for a connector to start again, perhaps with its tasks, perhaps only with what has failed."""
+    """A request to restart a connector, optionally with its tasks, and optionally only the failed instances."""
 
     connector: str
     include_tasks: bool
@@ -39,21 +40,21 @@ class Restart(NamedTuple):
 
 
 class Configs:
-    """`changes` grows with each record that a worker may have to act upon."""
+    """The replayed config topic. `changes` increases with each record that a worker may have to act on."""
 
     def __init__(self) -> None:
         self.connectors: dict[str, Config] = {}
         self.revisions: dict[str, int] = {}
-        """Grows when a connector's configuration is written, also the same one: it then starts again."""
+        """Increases whenever a connector's configuration is written, even unchanged, which restarts the connector."""
         self.tasks: dict[str, list[Config]] = {}
         self.fenced_tasks: dict[str, int] = {}
-        """How many tasks a connector had when its transactional producers were fenced off last."""
+        """Each connector's task count when its transactional producers were last fenced."""
         self.unfenced: set[str] = set()
-        """Connectors that got new tasks after that: their earlier tasks may still be able to commit (KIP-618)."""
+        """Connectors that got new tasks since the last fencing. Their old tasks may still commit (KIP-618)."""
         self.loggers: dict[str, str] = {}
         self.session_key: Mapping[str, Any] | None = None
         self.restarts: list[Restart] = []
-        """Asked for since somebody took them."""
+        """Restart requests that have not been handled yet."""
         self.changes = 0
         self._targets: dict[str, TargetState] = {}
         self._uncommitted: dict[str, dict[int, Config]] = {}
@@ -62,7 +63,7 @@ class Configs:
         return self._targets.get(name, TargetState.STARTED)
 
     def replay(self, key: bytes, value: bytes | None) -> None:
-        """Take a record in; what cannot be read is passed over, as an older or newer worker may have written it."""
+        """Apply a record. Unreadable records are skipped, since another worker version may have written them."""
         try:
             name, content = key.decode(), read_value(value)
         except ValueError:
@@ -102,7 +103,7 @@ class Configs:
             return
         self.unfenced.add(name)
         known = dict(enumerate(self.tasks.get(name, ()))) | written
-        # Compaction may have taken some of them: then the connector makes its tasks anew.
+        # Compaction may have removed some task configurations. In that case the connector regenerates them.
         if all(number in known for number in range(count)):
             self.tasks[name] = [known[number] for number in range(count)]
         else:
@@ -122,7 +123,7 @@ def _properties(content: Mapping[str, Any]) -> dict[str, str]:
 
 
 def connector_records(name: str, config: Config, target: TargetState | None = None) -> list[JournalRecord]:
-    """A connector is made or changed; with a target it begins in that state."""
+    """Return the records that create or update a connector. `target` sets its initial state."""
     first = [target_record(name, target)] if target is not None else []
     return [*first, record(CONNECTOR + name, {"properties": dict(config)})]
 
@@ -137,7 +138,7 @@ def task_records(name: str, tasks: Sequence[Config]) -> list[JournalRecord]:
 
 
 def target_record(name: str, target: TargetState) -> JournalRecord:
-    """Workers before Kafka 3.5 know no STOPPED, and look at `state` alone."""
+    """Return a target state record. Workers before Kafka 3.5 do not support STOPPED and read only `state`."""
     old = TargetState.PAUSED if target is TargetState.STOPPED else target
     return record(TARGET + name, {"state": old.value, "state.v2": target.value})
 

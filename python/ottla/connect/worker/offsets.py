@@ -1,4 +1,4 @@
-"""PURE. How far sources have come: the offsets topic, replayed."""
+"""The source offsets built from the offsets topic."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ Json = Mapping[str, Any]
 
 
 def partition_key(partition: Json) -> str:
-    """The same for partitions that are equal, whatever the order of their keys."""
+    """Return a canonical key for a source partition, independent of the order of its fields."""
     return json.dumps(partition, sort_keys=True)
 
 
 class SourceOffsets:
-    """By connector: each source partition with its offset."""
+    """The offset of each source partition, by connector."""
 
     def __init__(self) -> None:
         self._found: dict[str, dict[str, tuple[Json, Json]]] = {}
@@ -39,12 +39,12 @@ class SourceOffsets:
         return list(self._found.get(connector, {}).values())
 
     def records(self) -> list[JournalRecord]:
-        """All that is known, to be written anew."""
+        """Return records for all offsets, so that they can be rewritten."""
         return [offset_record(name, p, o) for name, kept in self._found.items() for p, o in kept.values()]
 
 
 def offset_record(connector: str, partition: Json, offset: Json | None) -> JournalRecord:
-    """None: the partition is forgotten. Keys are compacted by their bytes, and so written as Kafka writes them."""
+    """Return an offset record, or a tombstone for None. Keys match Kafka's bytes, which compaction compares."""
     return JournalRecord(
         compact([connector, dict(partition)]).encode(), None if offset is None else compact(offset).encode()
     )

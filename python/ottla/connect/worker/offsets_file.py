@@ -1,6 +1,6 @@
-"""PURE. The offsets file of a standalone worker, as Kafka Connect writes and reads it: a Java HashMap of byte arrays.
+"""The offsets file of a standalone worker, in Kafka Connect's format: a serialized Java HashMap of byte arrays.
 
-Source: the Java Object Serialization Specification, chapter 6, as far as such a map needs it.
+Source: the Java Object Serialization Specification, chapter 6. Only what such a map needs is implemented.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ _MAP: Final = (
     b"F\x00\x0aloadFactorI\x00\x09thresholdxp\x3f\x40\x00\x00"
 )
 _NEW_ARRAY: Final = b"ur\x00\x02[B\xac\xf3\x17\xf8\x06\x08\x54\xe0\x02\x00\x00xp"
-"""A byte array, with the description of its class."""
+"""The prefix of the first byte array, with its class descriptor."""
 _ARRAY: Final = b"uq\x00\x7e\x00\x02"
-"""Another one: its class was described as the third thing in the stream."""
+"""The prefix of later byte arrays, which refer to the class descriptor as the stream's third handle."""
 _NULL: Final = b"p"
 _END: Final = b"x"
 
 
 class MalformedOffsetsFile(ValueError):
-    """It is not such a map; the message says at which byte."""
+    """The file is not a serialized map of offsets."""
 
 
 def write_offsets(records: Iterable[JournalRecord]) -> bytes:
-    """The file's content."""
+    """Serialize records as the content of an offsets file."""
     entries = list(records)
     capacity = 16
     while len(entries) > capacity * 3 // 4:
@@ -46,11 +46,15 @@ def write_offsets(records: Iterable[JournalRecord]) -> bytes:
 
 
 def read_offsets(data: bytes) -> list[JournalRecord]:
-    """Raises MalformedOffsetsFile."""
+    """Parse an offsets file.
+
+    Raises:
+        MalformedOffsetsFile: The file is truncated or has another format.
+    """
     if not data:
         return []
     if not data.startswith(_MAP):
-        raise MalformedOffsetsFile("it does not begin as a map of Kafka Connect's does")
+        raise MalformedOffsetsFile("it does not have the header of a Kafka Connect offsets file")
     position = len(_MAP) + 4
     try:
         _, length, _, count = struct.unpack_from(">bbii", data, position)
@@ -62,7 +66,7 @@ def read_offsets(data: bytes) -> list[JournalRecord]:
             if key is not None:
                 found.append(JournalRecord(key, value))
     except struct.error:
-        raise MalformedOffsetsFile("it is cut off") from None
+        raise MalformedOffsetsFile("it is truncated") from None
     return found
 
 
@@ -74,6 +78,6 @@ def _read_array(data: bytes, position: int) -> tuple[bytes | None, int]:
             start = position + len(prefix) + 4
             (length,) = struct.unpack_from(">i", data, start - 4)
             if length < 0 or start + length > len(data):
-                raise MalformedOffsetsFile(f"an entry at byte {position} is cut off")
+                raise MalformedOffsetsFile(f"an entry at byte {position} is truncated")
             return data[start : start + length], start + length
     raise MalformedOffsetsFile(f"there is no entry at byte {position}")

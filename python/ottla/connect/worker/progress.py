@@ -1,4 +1,4 @@
-"""PURE. How far a snapshot is, how fast it goes, and when it will be done."""
+"""The progress, rate and estimated remaining time of a snapshot."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 @dataclass(slots=True)
 class Progress:
-    """Of one task. The rate is that since the first report."""
+    """The progress of one task. The rate is averaged since the first report."""
 
     what: str = ""
     done: int = 0
@@ -18,7 +18,7 @@ class Progress:
     _last_ms: int = 0
 
     def on_report(self, done: int, total: int | None, what: str, *, now_ms: int) -> None:
-        """A report of something else, or of less than before, begins anew."""
+        """Record a report. A different `what` or a lower count resets the rate."""
         if what != self.what or done < self.done:
             self.what, self._first_done, self._first_ms = what, done, now_ms
         self.done, self.total, self._last_ms = done, total, now_ms
@@ -44,7 +44,7 @@ class Progress:
 
 
 def progress_text(row: dict[str, Any]) -> str:
-    """`[#####.....] 50 % of 2000 rows, 100/s, 10 s left`."""
+    """Format progress as `[#####.....] 50 % of 2000 rows, 100/s, 10 s left`."""
     rate = f", {row['per_second']:.0f}/s" if row["per_second"] else ""
     if not row["total"]:
         return f"{row['done']} {row['what']}{rate}"

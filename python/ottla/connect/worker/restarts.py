@@ -1,4 +1,4 @@
-"""PURE. When a task that has failed starts again: after growing pauses, up to a limit."""
+"""The restart policy for failed tasks: exponential backoff, up to a maximum number of restarts."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import Final
 from ottla._common.backoff import backoff
 
 HEALTHY_AFTER_MS: Final = 60_000
-"""Whoever has worked for so long begins anew with short pauses."""
+"""The backoff is reset once a task has been healthy for this long."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Restarts:
-    """`restarts_max` in a row; 0: people restart, as in Kafka."""
+    """The restart state of a task. `restarts_max` limits consecutive restarts; 0 means manual only, as in Kafka."""
 
     restarts_max: int = 10
     delay_ms: int = 1_000
@@ -23,11 +23,11 @@ class Restarts:
     _healthy_since_ms: int | None = None
 
     def on_healthy(self, now_ms: int) -> None:
-        """The task does its work."""
+        """Record that the task is working."""
         self._healthy_since_ms = now_ms
 
     def on_failure(self, now_ms: int) -> int | None:
-        """How long to wait, in ms, before the task starts again; None: until somebody says so."""
+        """Return the delay in ms before the next restart, or None if the task needs a manual restart."""
         if self._healthy_since_ms is not None and now_ms - self._healthy_since_ms >= HEALTHY_AFTER_MS:
             self._count = 0
         self._healthy_since_ms = None
@@ -38,5 +38,5 @@ class Restarts:
         return int(next(islice(delays_ms, self._count - 1, None)))
 
     def forget(self) -> None:
-        """Somebody restarts the task by hand."""
+        """Reset the count after a manual restart."""
         self._count = 0

@@ -1,4 +1,4 @@
-"""PURE. What connectors and tasks are doing, and which topics they use: the status topic, replayed."""
+"""The state built from the status topic: the status of connectors and tasks, and the topics that they use."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Status:
-    """`trace` only where it has failed; its first line is a sentence for people."""
+    """The status of a connector or task. `trace` is set only after a failure; its first line is a readable summary."""
 
     state: State
     worker_id: str
@@ -51,7 +51,7 @@ class Statuses:
         self.claims: dict[TaskId, list[str]] = {}
         """The workers that have claimed a task and not released it, oldest claim first. The first live one runs it."""
         self.topics: dict[str, dict[str, int]] = {}
-        """By connector, each topic with the time (Unix, in ms) at which it was seen first."""
+        """The topics of each connector, with the time at which each was first seen, in Unix milliseconds."""
 
     def replay(self, key: bytes, value: bytes | None) -> None:
         try:
@@ -80,7 +80,7 @@ class Statuses:
             claims.append(status.worker_id)
 
     def holder(self, task: TaskId, workers: Collection[str]) -> str | None:
-        """The one of these workers that may run the task; None: the task is free."""
+        """Return which of these workers may run the task, or None if the task is unclaimed."""
         return next((worker for worker in self.claims.get(task, ()) if worker in workers), None)
 
     def keep_claims_of(self, workers: Collection[str]) -> None:
@@ -106,12 +106,12 @@ def _keep(table: dict[Any, Status], key: Any, content: dict[str, Any] | None) ->
 
 
 def status_record(whose: str | TaskId, status: Status | None) -> JournalRecord:
-    """Of a connector by its name, or of a task. None: forget it."""
+    """Return the status record for a connector name or a task id. None gives a tombstone."""
     key = TASK + str(whose) if isinstance(whose, TaskId) else CONNECTOR + whose
     return record(key, None if status is None else status.to_dict())
 
 
 def topic_record(topic: str, connector: str, task: int, discovered_ms: int | None) -> JournalRecord:
-    """A topic that a connector uses; None: it is forgotten."""
+    """Return the record for a topic that a connector uses. Without `discovered_ms`, it is a tombstone."""
     seen = {"name": topic, "connector": connector, "task": task, "discoverTimestamp": discovered_ms}
     return record(f"{TOPIC}{topic}:connector-{connector}", None if discovered_ms is None else {"topic": seen})

@@ -1,4 +1,4 @@
-"""Cassandra as a source: all rows once, then one node's change data (CDC). Extra `ottla[cassandra]`."""
+"""The Cassandra source: a snapshot, then the change data (CDC) of one node. Requires `ottla[cassandra]`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Final
 from ottla.connect.api import ConfigError, ConnectError, Connector, Json, SourceRecord
 from ottla.connect.connectors.cassandra.commit_log import (
     MARKER_BYTES,
-    Damaged,
+    CorruptSegment,
     Mutation,
     entries,
     first_section,
@@ -34,8 +34,10 @@ def _id(segment: str) -> int:
 
 
 class CassandraTask(ChangesTask[CassandraConfig]):
-    """Offsets hold the position of the next section for each segment in the directory, such as `CommitLog-7-1234`,
-    and {deleted}: the id of the newest segment that was read and is gone.
+    """The task of the Cassandra source.
+
+    The offset maps each segment in the directory, such as `CommitLog-7-1234`, to the position of its next section.
+    `deleted` is the id of the newest segment that was read and then deleted.
     """
 
     explained = staticmethod(explained)
@@ -49,7 +51,7 @@ class CassandraTask(ChangesTask[CassandraConfig]):
         return {"snapshot": self.config.takes_snapshot, "deleted": 0, **ends}
 
     def _file(self, segment: str) -> Path:
-        return allowed_path(self._directory / Path(f"{segment}.log").name)  # offsets name segments too
+        return allowed_path(self._directory / Path(f"{segment}.log").name)  # segment names can come from offsets
 
     def _lost(self, offset: Json) -> list[str]:
         return [
@@ -57,10 +59,10 @@ class CassandraTask(ChangesTask[CassandraConfig]):
         ]
 
     def _synced(self) -> dict[str, tuple[int, bool]]:
-        """For each segment with change data: how much of it is on disk, and whether it is complete."""
+        """Return the synced size of each segment with change data, and whether the segment is complete."""
         found = {}
         for segment in sorted((file.name.removesuffix(_INDEX) for file in self._directory.glob("*" + _INDEX)), key=_id):
-            # A crash may leave an index without COMPLETED. The node has then dropped its own link to the file.
+            # A crash may leave an index without COMPLETED. In that case the node has removed its hard link to the file.
             is_released = self._file(segment).exists() and self._file(segment).stat().st_nlink == 1
             words = allowed_path(self._directory / (segment + _INDEX)).read_text().split()
             if not words and not is_released:  # the node is rewriting the index
@@ -97,7 +99,7 @@ class CassandraTask(ChangesTask[CassandraConfig]):
         while True:
             synced = self._synced()
             kept = {name: at for name, at in self.offset.items() if at != _DONE or self._file(name).exists()}
-            # After a crash the node links its unflushed segments here again, even those that were read and deleted.
+            # After a crash the node re-links its unflushed segments here, even those already read and deleted.
             deleted = max([self.offset["deleted"], *map(_id, self.offset.keys() - kept.keys())])
             self.offset = {name: 0 if _id(name) > deleted else _DONE for name in synced} | kept | {"deleted": deleted}
             if lost := self._lost(self.offset):
@@ -107,8 +109,8 @@ class CassandraTask(ChangesTask[CassandraConfig]):
                     self._node.refresh()
                     try:
                         yield from self._read(segment, end)
-                    except Damaged as error:
-                        where = f"{self._file(segment)} behind byte {self.offset[segment]}"
+                    except CorruptSegment as error:
+                        where = f"{self._file(segment)} after byte {self.offset[segment]}"
                         raise ConnectError(f"{where}: {error}. Set snapshot.mode=always for one start.") from error
                 if is_complete:
                     self.offset = {**self.offset, segment: _DONE}
@@ -120,7 +122,7 @@ class CassandraTask(ChangesTask[CassandraConfig]):
         with self._file(segment).open("rb") as file:
             at = max(self.offset[segment], first_section(file.read(4096)))
             if os.fstat(file.fileno()).st_size < synced < 2**31:
-                raise Damaged("the file is shorter than its index says")
+                raise CorruptSegment("the file is shorter than the size in its index")
             while file.seek(at) < synced and (end := section_end(file.read(MARKER_BYTES), _id(segment), at)):
                 mutations = list(entries(file.read(end - at - MARKER_BYTES)))
                 at, self.offset = end, {**self.offset, segment: end}
@@ -150,7 +152,7 @@ class CassandraTask(ChangesTask[CassandraConfig]):
 
 
 class CassandraSource(Connector[CassandraConfig]):
-    """Reads Cassandra's tables with cdc=true, then their changes from the commit log of the worker's node."""
+    """Reads Cassandra tables with cdc=true, then their changes from the commit log of the local node."""
 
     config_type = CassandraConfig
     task_type = CassandraTask

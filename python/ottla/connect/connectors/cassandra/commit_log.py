@@ -1,6 +1,6 @@
-"""PURE. The commit log of Cassandra 4 and 5.0: sections, entries and mutations.
+"""A parser for the commit log of Cassandra 4 and 5.0: sections, entries and mutations.
 
-The format has no specification. Its sources are Cassandra's CommitLogSegment, UnfilteredRowIteratorSerializer,
+The format has no specification. It is defined by Cassandra's CommitLogSegment, UnfilteredRowIteratorSerializer,
 UnfilteredSerializer and Cell.Serializer.
 """
 
@@ -35,13 +35,13 @@ _SINGLE_CELL: Final = {*_SIZES, "ascii", "blob", "counter", "date", "decimal", "
 _END, _MARKER, _TIMESTAMP, _TTL, _DELETION, _ALL_COLUMNS, _COMPLEX_DELETION, _EXTENDED = (1 << bit for bit in range(8))
 
 
-class Damaged(ConnectError):
-    """A checksum does not match."""
+class CorruptSegment(ConnectError):
+    """A commit log segment is corrupt or truncated."""
 
 
 @dataclass(frozen=True)
 class Layout:
-    """`types` has the CQL type of each column, including dropped ones."""
+    """The schema of a table. `types` has the CQL type of each column, including dropped ones."""
 
     table: TableId
     partition_key: Sequence[str]
@@ -50,7 +50,7 @@ class Layout:
 
 
 class Elements(NamedTuple):
-    """Cells of a collection or user type that is not frozen, by path. None: the element is removed."""
+    """The cells of a non-frozen collection or user type, by path. None marks a removed element."""
 
     replaces: bool
     cells: dict[bytes, bytes | None]
@@ -63,7 +63,11 @@ class Bound(NamedTuple):
 
 @dataclass
 class Write:
-    """`operation` is c, u, d or range_delete. For a whole partition or its static columns, `key` has no clustering."""
+    """One write to a table.
+
+    `operation` is c, u, d or range_delete. For a whole partition or its static columns, `key` has no clustering
+    columns.
+    """
 
     layout: Layout
     operation: str
@@ -75,7 +79,7 @@ class Write:
 
 
 def first_section(head: bytes) -> int:
-    """The position behind the header of a segment."""
+    """Return the position after the segment header."""
     data = Reader(head)
     version, _id, parameters = data.big(4), data.big(8), data.take(data.big(2))
     if version not in (7, 8) or parameters != b"{}":
@@ -87,26 +91,34 @@ def first_section(head: bytes) -> int:
 
 
 def section_end(marker: bytes, segment_id: int, position: int) -> int | None:
-    """Where the section at `position` ends. None: the segment has no more. Raises Damaged."""
+    """Return the end of the section at `position`, or None if there are no more sections.
+
+    Raises:
+        CorruptSegment: The sync marker is corrupt.
+    """
     if len(marker) < MARKER_BYTES or not any(marker):
         return None
     end, checksum = struct.unpack(">II", marker)
     if end <= position or checksum != crc32(struct.pack(">III", segment_id & 0xFFFFFFFF, segment_id >> 32, position)):
-        raise Damaged("the checksum of a sync marker is wrong")
+        raise CorruptSegment("the checksum of a sync marker is wrong")
     return int(end)
 
 
 def entries(section: bytes) -> Iterator[bytes]:
-    """The mutations of a section, without its marker. Raises Damaged."""
+    """Yield the mutations of a section, which is given without its sync marker.
+
+    Raises:
+        CorruptSegment: A checksum does not match.
+    """
     data = Reader(section)
     while data.left >= 12 and any(size := data.take(4)):
         if data.big(4) != crc32(size) or crc32(size + (mutation := data.take(int.from_bytes(size)))) != data.big(4):
-            raise Damaged("the checksum of a mutation is wrong")
+            raise CorruptSegment("the checksum of a mutation is wrong")
         yield mutation
 
 
 def _size(kind: str) -> int:
-    """The bytes of each value of a type; 0: values carry their length."""
+    """Return the fixed size of a type in bytes, or 0 if its values are length-prefixed."""
     vector = re.fullmatch(r"vector<(.*), (\d+)>", kind)
     return _size(vector[1]) * int(vector[2]) if vector else _SIZES.get(kind, 0)
 
@@ -115,7 +127,7 @@ class Mutation(Reader):
     """The updates of one partition key, in one or more tables of a keyspace."""
 
     def writes(self, layout_of: Callable[[bytes], Layout | None]) -> Iterator[Write]:
-        """Stops at the first table id without a layout, since nothing says where its update ends."""
+        """Yield the writes. Stop at the first table without a layout, since the length of its update is unknown."""
         for _ in range(self._vint()):
             if (layout := layout_of(self.take(16))) is None:
                 return
@@ -172,7 +184,7 @@ class Mutation(Reader):
         return found
 
     def _range_marker(self) -> Iterator[Write]:
-        """Kinds: 0 and 6 end a range, 1 and 7 begin one, 2 and 5 do both."""
+        """Read a range tombstone marker. Kinds 0 and 6 end a range, 1 and 7 start one, 2 and 5 do both."""
         kind, values = self.big(1), self._clustering(self.big(2))
         if kind not in (1, 7):
             bounds = self._range_start, Bound(values, kind in (5, 6))
@@ -212,7 +224,7 @@ class Mutation(Reader):
         return [name for at, name in enumerate(columns) if at not in absent]
 
     def _cell(self, write: Write, kind: str | None) -> tuple[bytes, bytes | None]:
-        """The path and the value. `kind` is None for an element."""
+        """Read a cell and return its path and value. `kind` is None for a collection element."""
         flags = self.big(1)
         is_deleted, expires, is_empty, has_row_time, has_row_ttl = (flags >> bit & 1 for bit in range(5))
         if not has_row_time:

@@ -1,4 +1,4 @@
-"""What the connector asks a Cassandra node by CQL. All of it blocks."""
+"""Blocking CQL queries to a Cassandra node."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ log = logging.getLogger("ottla.connect.cassandra")
 
 
 class _Result(ResultMessage):  # type: ignore[misc]
-    """Timestamps stay ms since 1970: Python's datetime cannot hold all of them."""
+    """A result that keeps timestamps as Unix milliseconds, since `datetime` cannot represent all of them."""
 
     type_codes = ResultMessage.type_codes | {type_codes.DateType: LongType}
 
@@ -49,18 +49,22 @@ def explained() -> Iterator[None]:
     except (NoHostAvailable, DriverException) as error:
         if any(isinstance(e, AuthenticationFailed) for e in (getattr(error, "errors", None) or {}).values()):
             raise ConfigError(
-                "cassandra.password", "The node refuses cassandra.username and cassandra.password"
+                "cassandra.password", "The node rejected cassandra.username and cassandra.password"
             ) from error
         raise ConnectError(f"Cassandra (cassandra.host, cassandra.port): {error}") from error
 
 
 class Node:
     def __init__(self, config: CassandraConfig, resources: ExitStack) -> None:
-        """Raises ConfigError where the node does not keep its changes for the connector."""
+        """Connect to the node.
+
+        Raises:
+            ConfigError: The directory is not accessible, or the node does not retain its change data.
+        """
         self._config = config
         if not os.access(config.cdc_raw_directory, os.R_OK | os.X_OK | os.W_OK * config.commit_log_delete):
-            remedy = "run the worker on the node, as a user who may read and delete there"
-            raise ConfigError("cdc.raw.directory", f"cdc.raw.directory is missing or closed: {remedy}")
+            remedy = "run the worker on the node, as a user that can read and delete files there"
+            raise ConfigError("cdc.raw.directory", f"cdc.raw.directory is missing or not accessible: {remedy}")
         policy, user = WhiteListRoundRobinPolicy([config.cassandra_host]), config.cassandra_username
         password = config.cassandra_password.reveal() if config.cassandra_password else ""
         cluster = Cluster(
@@ -86,7 +90,7 @@ class Node:
         self.refresh()
 
     def refresh(self) -> None:
-        """Read the schema again if it has changed."""
+        """Reload the schema if it has changed."""
         query, config = self._session.execute, self._config
         if (version := query("SELECT schema_version FROM system.local").one()) == self._version:
             return
@@ -117,11 +121,11 @@ class Node:
         self._version, self._keyspaces = version, {table.database for table in self.wanted}
 
     def layout_of(self, table_id: bytes) -> Layout | None:
-        """None: the table was dropped, or no table of its keyspace is wanted."""
+        """Return a table's layout, or None if it was dropped or no table of its keyspace is captured."""
         layout = self._layouts.get(table_id)
         if layout is None and table_id not in self._dropped:
             self._dropped.add(table_id)
-            log.warning("mutations of the dropped table or view %s are left out", table_id.hex())
+            log.warning("mutations of the dropped table or view %s are skipped", table_id.hex())
         return layout if layout and layout.table.database in self._keyspaces else None
 
     def page(self, table: TableId, size: int, state: bytes | None = None) -> Any:

@@ -1,4 +1,4 @@
-"""PURE. Cassandra's values as JSON can hold them. The driver's types decode the log's bytes, as they do a query's."""
+"""Cassandra values in JSON-compatible form. The driver's types decode both commit log bytes and query results."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ PROTOCOL: Final = 4
 
 
 def plain(value: Any, kind: Any) -> Any:
-    """Decimals, dates, times, durations and UUIDs become text. A map's keys become text too."""
+    """Convert a value for JSON. Decimals, dates, times, durations, UUIDs and map keys become strings."""
     if value is None or isinstance(value, str | int | float | bytes):
         return value
     if isinstance(value, Mapping):
@@ -35,7 +35,7 @@ def _decoded(data: bytes | None, kind: Any) -> Any:
 
 
 def _elements(found: Elements, kind: Any) -> tuple[Any, list[Any]]:
-    """The elements that were put, and those that were removed. The log knows a list's elements only by an id."""
+    """Return the added and the removed elements. The log identifies list elements only by an id."""
     put, removed = [], []
     for path, data in found.cells.items():
         if getattr(kind, "fieldnames", None):
@@ -54,7 +54,7 @@ def _elements(found: Elements, kind: Any) -> tuple[Any, list[Any]]:
 
 
 def change_of(write: Write, types: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """The key and the value of a write's record. `types` has the driver's type for each column of today."""
+    """Return the record key and value for a write. `types` has the driver's type for each current column."""
 
     def row(cells: Mapping[str, bytes | None]) -> dict[str, Any]:
         return {name: _decoded(data, types[name]) for name, data in cells.items()}

@@ -1,1 +1,1 @@
-"""What the sources of change data share: settings, types and the envelope, all as Debezium has them."""
+"""Shared code of the change data capture (CDC) sources: Debezium's settings, types and envelope."""

@@ -1,4 +1,4 @@
-"""PURE. Settings that the sources of change data share, by Debezium's names."""
+"""The settings common to the CDC sources, with Debezium's names."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ def _check_names(text: str) -> str | None:
 
 
 def names(what: str) -> Setting:
-    """The setting of an include or exclude list."""
-    how = "Regular expressions with commas between them, each for a whole name."
+    """Create the setting for an include or exclude list."""
+    how = "Comma-separated regular expressions, each matched against the whole name."
     return Setting(f"{what}. {how}", group="Tables", check=_check_names)
 
 
 def plain_names(listed: str | None) -> list[str]:
-    """The entries of an include list that are names rather than patterns."""
+    """Return the entries of an include list that are literal names rather than patterns."""
     entries = (re.sub(r"\\\.|\[\.]", ".", entry.strip()) for entry in (listed or "").split(","))
     return [entry for entry in entries if re.fullmatch(r"[\w-]+(\.[\w-]+)?", entry)]
 
@@ -51,7 +51,7 @@ def is_listed(name: str, include: str | None, exclude: str | None) -> bool:
 @dataclass(frozen=True, kw_only=True)
 class ChangesConfig:
     refused = (
-        (r"column\.(mask\.hash|mask\..*|truncate\..*)", _MASK),  # the key of a hash ends in its secret salt
+        (r"column\.(mask\.hash|mask\..*|truncate\..*)", _MASK),  # the name of a hash setting ends in its secret salt
         (r"(field|column)\.(in|ex)clude\.list$", _DROP),
         (r"cursor\.pipeline$|skipped\.operations$", _FILTER),
         (
@@ -61,18 +61,18 @@ class ChangesConfig:
         (r"snapshot\.(select\.statement|collection\.filter)\.overrides$|snapshot\.include\.collection\.list$", _FILTER),
         (r"gtid\.source\.(in|ex)cludes$|log\.mining\.(username|clientid)\.(in|ex)clude\.list$", _FILTER),
     )
-    topic_prefix: Annotated[str, Setting("A name for this server. Topics are called PREFIX.DATABASE.TABLE.")]
+    topic_prefix: Annotated[str, Setting("A name for this server. Topics are named PREFIX.DATABASE.TABLE.")]
     snapshot_mode: Annotated[
         str,
         Setting(
-            "initial: read all rows once, then changes. initial_only: stop after that. no_data (never, schema_only): "
-            "changes only. when_needed: read all rows again where the server's log no longer goes back far enough. "
-            "always: at each start.",
+            "initial: take a snapshot, then stream changes. initial_only: snapshot only. no_data (never, schema_only): "
+            "changes only. when_needed: take a new snapshot if the server's log no longer has the stored position. "
+            "always: take a snapshot at every startup.",
             choices=("initial", "initial_only", "no_data", "never", "schema_only", "when_needed", "always"),
         ),
     ] = "initial"
-    max_batch_size: Annotated[int, Setting("At most about so many records a poll.", minimum=1)] = 2048
-    tombstones_on_delete: Annotated[bool, Setting("Write a tombstone behind each deletion.")] = True
+    max_batch_size: Annotated[int, Setting("Approximate maximum number of records per poll.", minimum=1)] = 2048
+    tombstones_on_delete: Annotated[bool, Setting("Write a tombstone after each deletion.")] = True
 
     @property
     def partition(self) -> Json:
@@ -86,12 +86,12 @@ class ChangesConfig:
 @dataclass(frozen=True, kw_only=True)
 class TablesConfig(ChangesConfig):
     table_include_list: Annotated[str | None, names("The tables to read, as SCHEMA.TABLE")] = None
-    table_exclude_list: Annotated[str | None, names("The tables to leave out, as SCHEMA.TABLE")] = None
+    table_exclude_list: Annotated[str | None, names("The tables to exclude, as SCHEMA.TABLE")] = None
     column_include_list: Annotated[str | None, names("The columns to read, as SCHEMA.TABLE.COLUMN")] = None
-    column_exclude_list: Annotated[str | None, names("The columns to leave out, as SCHEMA.TABLE.COLUMN")] = None
+    column_exclude_list: Annotated[str | None, names("The columns to exclude, as SCHEMA.TABLE.COLUMN")] = None
     skipped_operations: Annotated[
         tuple[str, ...],
-        Setting("Changes to leave out: create, update, delete, truncate.", choices=("c", "u", "d", "t", "none")),
+        Setting("Operations to skip: create, update, delete, truncate.", choices=("c", "u", "d", "t", "none")),
     ] = ("t",)
     decimal_handling_mode: Annotated[
         str, Setting("How decimals are written.", choices=("precise", "double", "string"))
@@ -99,7 +99,7 @@ class TablesConfig(ChangesConfig):
     time_precision_mode: Annotated[
         str,
         Setting(
-            "How dates and times are written: by Debezium's types, by Connect's, or as text.",
+            "How dates and times are written: as Debezium's types, as Connect's types, or as strings.",
             choices=("adaptive", "adaptive_time_microseconds", "connect", "isostring"),
         ),
     ] = "adaptive"

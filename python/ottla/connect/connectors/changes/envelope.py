@@ -1,4 +1,4 @@
-"""PURE. Debezium's envelope for changes of rows: before, after, source, op."""
+"""Debezium's envelope for row changes: before, after, source, op."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ Operation = Literal["r", "c", "u", "d", "t"]
 Converter = Callable[[Any], Any]
 
 UNAVAILABLE: Final = "__debezium_unavailable_value"
-"""Stands for a large value that an update did not change, and that the database's log therefore leaves out."""
+"""The placeholder for a large value that an update did not change and the database log therefore omits."""
 _TRANSACTION: Final = struct({"id": STRING, "total_order": INT64, "data_collection_order": INT64}, name="event.block")
 
 
 def source_schema(package: str, **own: Schema) -> Schema:
-    """The schema of `source`: the fields of all connectors, then those of this one."""
+    """Return the schema of `source`: the common fields, then the connector-specific ones."""
     shared = {
         "version": STRING,
         "connector": STRING,
@@ -37,7 +37,7 @@ def source_schema(package: str, **own: Schema) -> Schema:
 
 
 def source_of(connector: str, prefix: str, db: str, ts_ms: int, *, snapshot: bool = False, **own: Any) -> Json:
-    """A value of `source_schema`. `ts_ms` is the time of the change in the database."""
+    """Return a value of `source_schema`. `ts_ms` is the time of the change in the database."""
     shared = {"version": "ottla", "connector": connector, "name": prefix, "snapshot": str(snapshot).lower(), "db": db}
     return {**shared, "sequence": None, **times(ts_ms), **own}
 
@@ -52,12 +52,12 @@ def envelope_schema(topic: str, row: Schema, source: Schema, **own: Schema) -> S
 
 
 def topic_name(name: str) -> str:
-    """Replace the characters that a topic's name cannot have with `_`."""
+    """Replace characters that are invalid in a topic name with `_`."""
     return "".join(c if c.isascii() and (c.isalnum() or c in "._-") else "_" for c in name)
 
 
 class TableId(NamedTuple):
-    """`database` is the schema in PostgreSQL and Oracle, and the keyspace in Cassandra."""
+    """A qualified table name. `database` is the schema in PostgreSQL and Oracle, and the keyspace in Cassandra."""
 
     database: str
     table: str
@@ -73,7 +73,7 @@ class ColumnLike(Protocol):
     def schema(self) -> Schema: ...
     @property
     def convert(self) -> Converter | None:
-        """Makes the schema's value of the driver's, nulls included. None: they are the same."""
+        """The function from a driver value (or null) to a schema value. None if no conversion is needed."""
 
 
 class PlainColumn(NamedTuple):
@@ -87,16 +87,16 @@ C = TypeVar("C", bound=ColumnLike)
 
 @dataclass(frozen=True)
 class Table(Generic[C]):
-    """A table with the columns that are read. `key` is empty where it has none."""
+    """A table with its captured columns. `key` is empty if the table has no key."""
 
     id: TableId
     columns: tuple[C, ...]
     key: tuple[str, ...]
     prefix: str
-    """`topic.prefix`: the names of topics and schemas begin with it."""
+    """`topic.prefix`, the prefix of topic and schema names."""
     source: Schema
     layout: tuple[C, ...] = ()
-    """All columns in their order, including those that are left out."""
+    """All columns in table order, including excluded ones."""
 
     @cached_property
     def topic(self) -> str:
@@ -126,11 +126,11 @@ class Table(Generic[C]):
         return [(column.name, column.convert) for column in self.columns if column.convert is not None]
 
     def key_of(self, row: Row) -> tuple[Any, ...]:
-        """The driver's values of the key."""
+        """Return the unconverted values of the key columns."""
         return tuple([row[name] for name in self.key])
 
     def convert(self, row: Row | None) -> dict[str, Any] | None:
-        """A row as its schema says. Unknown columns are left out, and missing ones are null."""
+        """Convert a row to its schema. Unknown columns are dropped, and missing ones are null."""
         if row is None:
             return None
         made = {name: row.get(name) for name in self.by_name}
@@ -141,7 +141,7 @@ class Table(Generic[C]):
 
 @dataclass(frozen=True)
 class Change:
-    """What happened to a row."""
+    """A change to one row."""
 
     table: Table[Any]
     operation: Operation
@@ -151,9 +151,9 @@ class Change:
 
 
 def records_of(change: Change, *, now_ms: int, offset: Json, tombstones: bool) -> Sequence[SourceRecord]:
-    """One record for a change, and a tombstone behind a deletion.
+    """Return the record for a change, followed by a tombstone for a deletion.
 
-    A row that gets another key is deleted and created, with Debezium's headers that say so.
+    A key change becomes a deletion and a creation, marked with Debezium's headers.
     """
     table = change.table
 
@@ -185,7 +185,7 @@ def records_of(change: Change, *, now_ms: int, offset: Json, tombstones: bool) -
 
 
 def snapshot_records(table: Table[Any], rows: Iterable[Row], source: Json, offset: Json) -> list[SourceRecord]:
-    """Records for rows that have exactly the table's columns. They share `offset`: one poll must return them all."""
+    """Return records for rows with exactly the table's columns. They share `offset`, so one poll must return all."""
     shared = {"before": None, "after": None, "source": source, "transaction": None, "op": "r", **times(source["ts_ms"])}
     topic, key_schema, value_schema, partition = table.topic, table.key_schema, table.value_schema, table.partition
     converters, key, records = table.converters, table.key, []
@@ -194,7 +194,7 @@ def snapshot_records(table: Table[Any], rows: Iterable[Row], source: Json, offse
         value["after"] = after = {**row}
         for name, convert in converters:
             after[name] = convert(after[name])
-        made = object.__new__(SourceRecord)  # a call with keywords would take as long as the rest of the loop
+        made = object.__new__(SourceRecord)  # calling the constructor with keywords would double the time of this loop
         made.key = {key[0]: after[key[0]]} if len(key) == 1 else _key(table, after)
         made.topic, made.key_schema, made.value_schema = topic, key_schema, value_schema
         made.value, made.source_partition, made.source_offset = value, partition, offset

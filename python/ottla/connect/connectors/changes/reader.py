@@ -1,4 +1,4 @@
-"""PURE. A cursor over the bytes of a database's log."""
+"""A cursor over the bytes of a database log."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from ottla.connect.api import ConnectError
 
 
 class Reader:
-    """Reading past the end raises ConnectError."""
+    """A byte cursor. Reading past the end raises ConnectError."""
 
     def __init__(self, data: bytes) -> None:
         self._data, self._at = data, 0
@@ -18,7 +18,7 @@ class Reader:
     def take(self, size: int) -> bytes:
         found = self._data[self._at : self._at + size]
         if len(found) != size:
-            raise ConnectError(f"An entry of the log has {self.left} bytes left, where its format needs {size}")
+            raise ConnectError(f"A log entry has {self.left} bytes left, but its format needs {size}")
         self._at += size
         return found
 

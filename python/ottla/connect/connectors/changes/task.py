@@ -1,4 +1,4 @@
-"""The shape of a source of change data: first a snapshot, then the database's log."""
+"""Base classes for CDC source tasks, which take a snapshot and then stream the database log."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ T = TypeVar("T", bound=TablesConfig)
 Batches = Generator[Sequence[SourceRecord], None, None]
 
 WAIT_S: Final = 0.5
-"""A poll waits so long for a change."""
+"""Maximum time that a poll waits for a change."""
 ADVANCE_INTERVAL_S: Final = 5.0
 LOST: Final = "Changes may be lost. Set snapshot.mode=when_needed to read everything again"
 
@@ -29,7 +29,11 @@ def now_ms() -> int:
 
 
 class ChangesTask(SourceTask[C]):
-    """Subclasses keep `offset` behind the last batch that they yielded. It has `snapshot` until that is complete."""
+    """The base class of CDC source tasks.
+
+    Subclasses keep `offset` at the position after the last batch that they yielded. It has a `snapshot` entry until the
+    snapshot is complete.
+    """
 
     def __init__(self, config: C, context: SourceContext) -> None:
         super().__init__(config, context)
@@ -41,23 +45,23 @@ class ChangesTask(SourceTask[C]):
         self._advance_at_s = 0.0
 
     def explained(self) -> AbstractContextManager[None]:
-        """Turn the driver's errors into ones that name the setting and the way out."""
+        """Translate driver errors into errors that name the setting at fault and the fix."""
         raise NotImplementedError
 
     def connect(self, offset: Json) -> Json:
-        """Connect, and return `offset`, or where to begin if that is empty or has to be given up."""
+        """Connect and return `offset`, or a new start offset if `offset` is empty or no longer usable."""
         raise NotImplementedError
 
     def snapshot(self) -> Batches:
-        """Yield the rows behind `offset`."""
+        """Yield the rows after `offset`."""
         raise NotImplementedError
 
     def changes(self) -> Batches:
-        """Yield the changes behind `offset` for ever; an empty batch after `WAIT_S` without one."""
+        """Return the tables that the snapshot has yet to read, in order, each with the key to resume after."""
         raise NotImplementedError
 
     def tables_left(self, tables: Iterable[TableId]) -> dict[TableId, str | None]:
-        """The tables that the snapshot has yet to read, in order, each with the `snapshot_key` to go on behind."""
+        """Return the tables that the snapshot has yet to read, in order, each with the `snapshot_key` to resume after."""
         reached, key = self.offset["snapshot"], self.offset.get("snapshot_key")
         left = [table for table in sorted(tables, key=str) if reached is True or str(table) >= reached]
         if not left:
@@ -71,14 +75,14 @@ class ChangesTask(SourceTask[C]):
     def start(self) -> None:
         committed = self.context.offset(self.config.partition)
         with self.explained():
-            self.offset = self._told = self.connect({} if self.config.snapshot_mode == "always" else committed)
+            self.offset = self._reported = self.connect({} if self.config.snapshot_mode == "always" else committed)
         if self.offset != committed:
             self.context.begin_at(self.config.partition, self.offset)
 
     def _run(self) -> Batches:
         if self.offset.get("snapshot"):
             held: Sequence[SourceRecord] = ()
-            for records in self.snapshot():  # one batch behind, so that the last one can say that it is the last
+            for records in self.snapshot():  # hold one batch back, so that the last can mark the snapshot as complete
                 if held:
                     yield held
                 held = records
@@ -96,9 +100,10 @@ class ChangesTask(SourceTask[C]):
     def poll(self) -> Sequence[SourceRecord]:
         with self.explained():
             records = next(self._batches)
-        if not records and self.offset != self._told and time.monotonic() >= self._advance_at_s:
-            # The log moves on while only other tables change. The offset follows, or it would fall off the log's end.
-            self._told, self._advance_at_s = self.offset, time.monotonic() + ADVANCE_INTERVAL_S
+        if not records and self.offset != self._reported and time.monotonic() >= self._advance_at_s:
+            # The log advances even if only other tables change. Advance the offset too, or it would fall out of the
+            # retained log.
+            self._reported, self._advance_at_s = self.offset, time.monotonic() + ADVANCE_INTERVAL_S
             self.context.advance(self.config.partition, self.offset)
         return records
 
@@ -108,16 +113,16 @@ class ChangesTask(SourceTask[C]):
 
 
 class TablesTask(ChangesTask[T]):
-    """A source whose records are rows."""
+    """A CDC source task whose records are table rows."""
 
     def on_rows(self, table: Table[Any], rows: Sequence[Row], source: Json, last_key: str) -> list[SourceRecord]:
-        """The records of a snapshot's batch. `tables_left` returns `last_key` after a restart."""
+        """Return the records for a snapshot batch. `tables_left` returns `last_key` after a restart."""
         self.offset = {**self.offset, "snapshot": str(table.id), "snapshot_key": last_key}
         self.count_rows(len(rows))
         return snapshot_records(table, rows, source, self.offset)
 
     def on_change(self, change: Change) -> Sequence[SourceRecord]:
-        """The records of a change. `offset` is already behind it."""
+        """Return the records for a change. `offset` must already point after it."""
         if change.operation not in self.config.skipped_operations:
             return records_of(change, now_ms=now_ms(), offset=self.offset, tombstones=self.config.tombstones_on_delete)
         if change.operation == "t":

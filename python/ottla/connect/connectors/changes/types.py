@@ -1,4 +1,4 @@
-"""PURE. Debezium's logical types for decimals, dates and times: each a schema, and a function from Python's value."""
+"""Debezium's logical types for decimals, dates and times, each as a schema and a converter from Python values."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ _EXACT: Final = Context(prec=200_000)
 
 
 def named(schema: Schema, name: str, **parameters: str) -> Schema:
-    """`named(STRING, "data.Json")`."""
+    """Give a schema a Debezium name, as in `named(STRING, "data.Json")`."""
     return replace(schema, name="io.debezium." + name, version=1, parameters=parameters)
 
 
 def iso(value: datetime) -> str:
-    """ISO 8601 in UTC, without zeros at the end. A time without a zone is in UTC."""
+    """Format a time as ISO 8601 in UTC, without trailing zeros. A naive datetime is treated as UTC."""
     text = (value.astimezone(UTC).replace(tzinfo=None) if value.tzinfo else value).isoformat()
     return (text.rstrip("0") if value.microsecond else text) + "Z"
 
 
 def clock_text(microseconds: int) -> str:
-    """SQL's form of a time, which may be negative or longer than a day."""
+    """Format an SQL time, which may be negative or longer than a day."""
     seconds, fraction = divmod(abs(microseconds), 1_000_000)
     return f"{'-' * (microseconds < 0)}{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}.{fraction:06}"
 
@@ -55,7 +55,7 @@ class Modes:
     is_unsigned_precise: bool = False
 
     def decimal_type(self, precision: int | None, scale: int | None) -> Type:
-        """For a `Decimal` or its text. Without `scale`, each value has its own."""
+        """Return the type for a `Decimal` or a decimal string. Without `scale`, the scale varies by value."""
         if self.decimal == "double":
             return FLOAT64, float
         if self.decimal == "string":
@@ -66,13 +66,13 @@ class Modes:
         return replace(DECIMAL(scale), parameters=parameters), lambda value: _EXACT.quantize(Decimal(value), unit)
 
     def date_type(self) -> Type:
-        """For a `date`."""
+        """Return the type for a `date`."""
         if self.time == "isostring":
             return named(STRING, "time.IsoDate"), lambda value: f"{value}Z"
         return (DATE, lambda value: value) if self.time == "connect" else (named(INT32, "time.Date"), days_of)
 
     def time_type(self, digits: int) -> Type:
-        """For a `timedelta` since midnight, with so many digits behind the second."""
+        """Return the type for a `timedelta` since midnight with `digits` fractional digits."""
         if self.time == "isostring":
             return named(STRING, "time.IsoTime"), lambda value: iso(EPOCH + value).partition("T")[2]
         if digits <= 3 and self.time != "adaptive_time_microseconds":
@@ -80,7 +80,7 @@ class Modes:
         return named(INT64, "time.MicroTime"), lambda value: value // MICROSECOND
 
     def timestamp_type(self, digits: int) -> Type:
-        """For a `datetime` without a zone, with so many digits behind the second."""
+        """Return the type for a naive `datetime` with `digits` fractional digits."""
         if self.time == "isostring":
             return named(STRING, "time.IsoTimestamp"), iso
         if self.time == "connect":

@@ -1,1 +1,1 @@
-"""Records as files in a directory, in HDFS or in S3: each record in exactly one finished file."""
+"""File sinks for a local directory, HDFS and S3. Each record ends up in exactly one finished file."""

@@ -1,8 +1,8 @@
-"""Finished files and the offset behind them, committed together. See docs/decisions/file-commits.md.
+"""Atomic commits of finished files together with the next offset. See docs/decisions/file-commits.md.
 
 Each Kafka partition has a hidden directory with numbered commits. A writer uploads its files there, creates the next
-commit, and then moves the files to their places. Only one writer can create a commit of a given number. The next
-writer repeats the moves of the last commit, and reads on at its offset.
+commit, and then moves the files to their final paths. Only one writer can create a commit with a given number. The next
+writer repeats the moves of the last commit and resumes at its offset.
 """
 
 from __future__ import annotations
@@ -18,27 +18,27 @@ COMMIT: Final = "commit"
 
 
 class Store(Protocol):
-    """Files below a root. Directories are made as needed. All methods raise RetriableError and ConnectError."""
+    """Files under a root. Directories are created as needed. Methods can raise RetriableError and ConnectError."""
 
     def names(self, directory: str) -> list[str]:
-        """The files in a directory; none if it is missing."""
+        """List the files in a directory. A missing directory is empty."""
 
     def read(self, path: str) -> bytes: ...
     def write(self, path: str, content: bytes) -> None:
-        """Return when the content is durable."""
+        """Write a file and return once it is durable."""
 
     def create(self, path: str, content: bytes) -> None:
-        """Make a whole file in one step; do nothing if it exists. Temporary files have names that begin with `path`."""
+        """Create a file atomically, unless it exists. The names of temporary files begin with `path`."""
 
     def move(self, source: str, target: str) -> None:
-        """Replace `target` in one step, or keep it if it exists; do nothing if `source` is missing."""
+        """Move a file atomically. An existing `target` is replaced or kept. Do nothing if `source` is missing."""
 
     def delete(self, path: str) -> None:
-        """Do nothing if the file is missing."""
+        """Delete a file if it exists."""
 
 
 class Fenced(ConnectError):
-    """Another task has committed files of the partition."""
+    """Another task has committed files for the partition."""
 
 
 class Commits:
@@ -71,7 +71,11 @@ class Commits:
                 self._store.delete(self._path(*entry))
 
     def commit(self, files: Mapping[str, bytes], next_offset: int) -> None:
-        """Publish the files, by path. After a RetriableError, repeat the same call. Raises Fenced."""
+        """Publish the files, given by path. After a RetriableError, repeat the same call.
+
+        Raises:
+            Fenced: Another task has committed in the meantime.
+        """
         number = self._number + 1
         moves = {f"{self._writer}-{index}": path for index, path in enumerate(files)}
         commit = {"writer": self._writer, "next_offset": next_offset, "moves": moves}
@@ -79,8 +83,8 @@ class Commits:
             for name, path in moves.items():
                 self._store.write(self._path(number, name), files[path])
             self._store.create(self._path(number, COMMIT), json.dumps(commit).encode())
-        # Creating it is no proof: a writer that is far ahead has deleted its own commit of this number.
+        # A successful create is not enough: a writer that is far ahead has already deleted its commit with this number.
         if self._last() != (number, commit):
-            raise Fenced(f"another task has written to {self._directory}: this one starts again behind its files")
+            raise Fenced(f"another task has written to {self._directory}: this task restarts after those files")
         self._complete(number, commit)
         self._number, self.next_offset = number, next_offset

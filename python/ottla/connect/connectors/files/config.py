@@ -1,4 +1,4 @@
-"""PURE. The settings that all file sinks share, and the directory that a record goes to."""
+"""The settings common to all file sinks, and the mapping from records to directories."""
 
 from __future__ import annotations
 
@@ -23,29 +23,35 @@ _date_format: Final = cache(JavaDateFormat)
 
 
 def _escaped(text: str) -> str:
-    """A value as part of a directory's name. It can neither leave the directory nor hide it."""
+    """Escape a value for use in a directory name, so that it cannot traverse or hide directories."""
     return re.sub(r"^\.", "%2E", quote(text, safe="", errors="replace")) or "__HIVE_DEFAULT_PARTITION__"
 
 
 @dataclass(frozen=True, kw_only=True)
 class FilesConfig:
-    format: Annotated[str, Setting("json and jsonl both have a line a record.", choices=FORMATS)] = "jsonl"
+    format: Annotated[
+        str, Setting("The file format. json and jsonl both write one line per record.", choices=FORMATS)
+    ] = "jsonl"
     path: Annotated[
         str, Setting("A record's directory, with `{topic}`, `{partition}`, `{value.FIELD}`, `{time:yyyy-MM-dd}`.")
     ] = "{topic}/partition={partition}"
-    timestamp_field: Annotated[str | None, Setting("The field with the time; else the record's timestamp.")] = None
+    timestamp_field: Annotated[str | None, Setting("The field with the time. Default: the record timestamp.")] = None
     timezone: Annotated[str, Setting("The time zone of the times in path.")] = "UTC"
-    flush_size: Annotated[int, Setting("A partition's files are finished at so many records.", minimum=1)] = 100_000
-    max_bytes: Annotated[int, Setting("Files are finished when the task holds so many bytes.", minimum=1)] = 64 << 20
-    max_age_ms: Annotated[int, Setting("A file is finished when it is so old.", minimum=1)] = 60_000
+    flush_size: Annotated[int, Setting("Number of records at which a partition's files are finished.", minimum=1)] = (
+        100_000
+    )
+    max_bytes: Annotated[int, Setting("Number of buffered bytes per task at which files are finished.", minimum=1)] = (
+        64 << 20
+    )
+    max_age_ms: Annotated[int, Setting("Age at which a file is finished.", minimum=1)] = 60_000
     # The settings of Confluent's connectors.
     format_class: Annotated[str | None, Setting("Confluent's name for format.")] = None
     partitioner_class: Annotated[str | None, Setting("One of Confluent's partitioners, instead of path.")] = None
     partition_field_name: Annotated[tuple[str, ...], Setting("The fields of the FieldPartitioner.")] = ()
     path_format: Annotated[str, Setting("The date pattern of the TimeBasedPartitioner.")] = _DAY
     partition_duration_ms: Annotated[int, Setting("Times are rounded down to multiples of this.")] = -1
-    rotate_interval_ms: Annotated[int, Setting("Instead of max.age.ms, if positive.")] = -1
-    rotate_schedule_interval_ms: Annotated[int, Setting("Instead of max.age.ms, if positive.")] = -1
+    rotate_interval_ms: Annotated[int, Setting("Overrides max.age.ms if positive.")] = -1
+    rotate_schedule_interval_ms: Annotated[int, Setting("Overrides max.age.ms if positive.")] = -1
 
     def __post_init__(self) -> None:
         if self.suffix == "parquet" and find_spec("pyarrow") is None:
@@ -67,7 +73,7 @@ class FilesConfig:
 
     @cached_property
     def suffix(self) -> str:
-        """The format, whichever setting names it."""
+        """The file format, from `format.class` or `format`."""
         if self.format_class is None:
             return self.format
         if found := _FORMAT_CLASSES.get(self.format_class.rpartition(".")[2]):
@@ -96,7 +102,11 @@ class FilesConfig:
         raise ConfigError("partitioner.class", text)
 
     def directory_of(self, record: SinkRecord) -> str:
-        """The record's directory below the sink's root. Raises DataError."""
+        """Return the record's directory relative to the sink's root.
+
+        Raises:
+            DataError: The record's time or the resulting path is invalid.
+        """
         path = filled(self.template, record, _escaped)
         if "{" in path:
             zone = UTC if self.timezone == "UTC" else ZoneInfo(self.timezone)
@@ -104,7 +114,9 @@ class FilesConfig:
             local -= (local - EPOCH) % timedelta(milliseconds=max(1, self.partition_duration_ms))
             path = _TIME.sub(lambda found: _date_format(found[1]).format(local), path)
         if ".." in path.split("/"):  # a time pattern can hold literal text
-            raise DataError(f"path gives this record the directory {path}, which leaves the sink's: remove the ..")
+            raise DataError(
+                f"path gives this record the directory {path}, which is outside the sink's root: remove the .."
+            )
         if len(path) > 255:
-            raise DataError(f"path gives this record a directory of {len(path)} characters, and 255 are allowed")
+            raise DataError(f"path gives this record a directory of {len(path)} characters; the limit is 255")
         return path.strip("/")

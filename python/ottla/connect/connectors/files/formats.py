@@ -1,4 +1,4 @@
-"""PURE. Values as the bytes of one file. Avro and Parquet files have one schema, inferred if the records have none."""
+"""File encodings for record values. Avro and Parquet files have one schema, inferred if the records have none."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ottla.connect.convert.json_values import write_json
 from ottla.connect.convert.text import text_of
 
 _UNKNOWN: Final = optional(schemas.STRING)
-"""The schema of a field that has been null so far; told from that of a text by its identity."""
+"""The schema of a field that has only been null so far. It differs from the string schema by identity."""
 _INFERRED: Final[dict[type, Schema]] = {
     bool: optional(schemas.BOOLEAN),
     int: optional(schemas.INT64),
@@ -30,7 +30,11 @@ _INFERRED: Final[dict[type, Schema]] = {
 
 
 def widened(schema: Schema, value: Any) -> Schema:
-    """A schema for this value and for all values of `schema`; the same object if it fits. Raises DataError."""
+    """Return a schema that covers `value` and `schema`; the same object if the value already fits.
+
+    Raises:
+        DataError: The types are incompatible.
+    """
     own = _INFERRED.get(type(value))
     if value is None or own is schema:
         return schema
@@ -59,7 +63,11 @@ class Content:
         self._inferred = _UNKNOWN
 
     def add(self, record: SinkRecord) -> None:
-        """Raises DataError if the record does not fit the columns of this file."""
+        """Add a record.
+
+        Raises:
+            DataError: The record does not fit the columns of this file.
+        """
         first = self.records[0] if self.records else record
         if self._suffix == "csv":
             if not isinstance(record.value, dict) or list(record.value) != list(first.value):
@@ -74,7 +82,11 @@ class Content:
         self.records.append(record)
 
     def encode(self, records: Sequence[SinkRecord]) -> bytes:
-        """A file of these records, which were all added. Raises DataError."""
+        """Encode previously added records as a file.
+
+        Raises:
+            DataError: The format cannot represent a value.
+        """
         values = [record.value for record in records]
         try:
             if self._suffix in ("json", "jsonl"):
@@ -99,7 +111,7 @@ def _csv(rows: Sequence[dict[str, Any]]) -> bytes:
 
 
 def _check_avro_names(schema: Schema) -> None:
-    """Fastavro writes any name, and Java's readers then refuse the whole file."""
+    """Reject invalid field names. Fastavro writes any name, but Java readers then reject the whole file."""
     for field in schema.fields:
         if not re.fullmatch(r"[^\W\d]\w*", field.name):
             raise DataError(f"Avro allows no field named {field.name!r}: rename it with the transform ReplaceField")

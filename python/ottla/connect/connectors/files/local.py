@@ -1,4 +1,4 @@
-"""Files in a directory of the worker's machine."""
+"""The file sink for a directory on the worker's host."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from ottla.connect.paths import allowed_path, local_path
 
 @dataclass(frozen=True, kw_only=True)
 class LocalConfig(FilesConfig):
-    directory: Annotated[str, Setting("Where the files go.", paths=local_path)]
+    directory: Annotated[str, Setting("The directory to write to.", paths=local_path)]
     path: Annotated[str, Setting("A record's subdirectory, with `{topic}`, `{value.FIELD}`, `{time:yyyy-MM-dd}`.")] = ""
 
 
@@ -38,7 +38,7 @@ def _make_directory(path: Path) -> None:
 
 
 class LocalStore:
-    """A `Store`."""
+    """A `Store` on the local file system."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -65,7 +65,7 @@ class LocalStore:
             try:
                 file.write_bytes(content)
             except OSError:
-                file.unlink(missing_ok=True)  # it must not keep a full disk full
+                file.unlink(missing_ok=True)  # a partial file must not keep the disk full
                 raise
             _sync(file)
 
@@ -91,7 +91,7 @@ class LocalTask(FilesTask[LocalConfig]):
 
 
 class FilesSink(Connector[LocalConfig]):
-    """Records as files in a directory, each in exactly one."""
+    """Writes records to files in a directory, exactly once."""
 
     config_type = LocalConfig
     task_type = LocalTask

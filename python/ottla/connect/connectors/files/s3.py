@@ -1,4 +1,4 @@
-"""Objects in S3, or in another store that has its API and conditional writes. Extra `ottla[s3]`."""
+"""The sink for S3 and for S3-compatible stores that support conditional writes. Requires `ottla[s3]`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ottla.connect.api import ConnectError, Connector, RetriableError, Secret, S
 from ottla.connect.connectors.files.config import FilesConfig
 from ottla.connect.connectors.files.task import FilesTask
 
-_WAYS_OUT: Final = {
+_REMEDIES: Final = {
     "NoSuchBucket": "create the bucket, or check s3.bucket.name",
     "InvalidAccessKeyId": "check aws.access.key.id",
     "SignatureDoesNotMatch": "check aws.secret.access.key",
@@ -30,10 +30,12 @@ _WAYS_OUT: Final = {
 class S3Config(FilesConfig):
     refused = ((r"s3\.ssea?\..*", "remove it, and set the default encryption of the bucket"),)
     s3_bucket_name: Annotated[str, Setting("The bucket.")]
-    s3_region: Annotated[str | None, Setting("Its region; else AWS_REGION, or us-east-1.")] = None
-    store_url: Annotated[str | None, Setting("The address of a store other than Amazon's.")] = None
-    aws_access_key_id: Annotated[str | None, Setting("Else AWS_ACCESS_KEY_ID, or the machine's role.")] = None
-    aws_secret_access_key: Annotated[Secret | None, Setting("The secret of that key.")] = None
+    s3_region: Annotated[str | None, Setting("The bucket's region. Default: AWS_REGION, or us-east-1.")] = None
+    store_url: Annotated[str | None, Setting("The URL of an S3-compatible store other than Amazon S3.")] = None
+    aws_access_key_id: Annotated[
+        str | None, Setting("The access key. Default: AWS_ACCESS_KEY_ID, or the host's IAM role.")
+    ] = None
+    aws_secret_access_key: Annotated[Secret | None, Setting("The secret access key.")] = None
     topics_dir: Annotated[str, Setting("The prefix of all objects.")] = "topics"
 
 
@@ -42,16 +44,16 @@ def _explained(*ignored: type[Exception]) -> Iterator[None]:
     try:
         yield
     except (exceptions.BaseError, FileNotFoundError) as error:
-        for code, way_out in _WAYS_OUT.items():
+        for code, remedy in _REMEDIES.items():
             if f"{code}</Code>" in str(error):
-                raise ConnectError(f"S3 answers {code}: {way_out}") from error
+                raise ConnectError(f"S3 responded with {code}: {remedy}") from error
         if not isinstance(error, ignored):
             reason = re.split(r"\s+Debug source", str(error))[0]
             raise RetriableError(f"S3 (store.url, s3.region) cannot be used now: {reason}") from error
 
 
 class Bucket:
-    """A `Store`."""
+    """A `Store` on an S3 bucket."""
 
     def __init__(self, config: S3Config) -> None:
         options: dict[str, Any] = {
@@ -75,7 +77,7 @@ class Bucket:
 
     def write(self, path: str, content: bytes) -> None:
         with _explained():
-            self._store.put(path, content, use_multipart=False)  # a killed task would leave parts that cost money
+            self._store.put(path, content, use_multipart=False)  # a killed task would leave billable parts
 
     def create(self, path: str, content: bytes) -> None:
         with _explained(exceptions.AlreadyExistsError):
@@ -96,7 +98,7 @@ class S3Task(FilesTask[S3Config]):
 
 
 class S3Sink(Connector[S3Config]):
-    """Records as Parquet, Avro or JSON objects in S3, each in exactly one."""
+    """Writes records to Parquet, Avro or JSON objects in S3, exactly once."""
 
     config_type = S3Config
     task_type = S3Task

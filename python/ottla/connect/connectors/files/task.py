@@ -1,4 +1,4 @@
-"""The task of all file sinks: it gathers records in memory, and commits them as files."""
+"""The task shared by all file sinks. It buffers records in memory and commits them as files."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ class _Sealed(NamedTuple):
 
 
 class FilesTask(SinkTask[C]):
-    """The commits in the target decide where reading resumes, whatever the consumer group has committed.
+    """A sink task that resumes from the commits in the target, regardless of the consumer group's offsets.
 
-    Only `flush` touches the target. By then the runtime has dealt with the records that `put` has reported, so a
-    commit never passes a record that is neither in a file nor a dead letter.
+    Only `flush` writes to the target. By then the runtime has handled the records that `put` reported as errors, so a
+    commit never skips a record that is neither in a file nor in the dead-letter topic.
     """
 
     def make_store(self) -> Store:
@@ -46,7 +46,7 @@ class FilesTask(SinkTask[C]):
 
     def start(self) -> None:
         self._store = self.make_store()
-        self._store.names(".ottla")  # a wrong address or password fails the task now
+        self._store.names(".ottla")  # fail at startup if the address or password is wrong
         self._commits: dict[TopicPartition, Commits] = {}
         self._next_offsets: dict[TopicPartition, int] = {}
         self._batches: dict[TopicPartition, _Batch] = {}
@@ -72,7 +72,7 @@ class FilesTask(SinkTask[C]):
         if record.offset < self._next_offsets[partition]:
             raise ConnectError(
                 f"{partition} is back at offset {record.offset}, and its files reach {self._next_offsets[partition]}: "
-                f"if the topic was made anew, move its files and {self._directory(partition)} away"
+                f"if the topic was re-created, move its files and {self._directory(partition)} away"
             )
         self._next_offsets[partition] = record.offset + 1
         batch = self._batches.get(partition) or self._batches.setdefault(partition, _Batch(record.offset))
@@ -89,7 +89,7 @@ class FilesTask(SinkTask[C]):
             self.finish([max(self._batches, key=lambda p: self._batches[p].size_bytes)])
 
     def _add(self, record: SinkRecord, contents: list[Content]) -> None:
-        """A record that does not fit the columns of the last file begins another one."""
+        """Add a record to the last file, or start a new file if the record does not fit its columns."""
         try:
             contents[-1].add(record)
         except (IndexError, DataError):
@@ -119,7 +119,7 @@ class FilesTask(SinkTask[C]):
         return {f"{directory}/{topic}+{partition}+{first:010}+{last:010}.{self.config.suffix}".lstrip("/"): data}
 
     def _encodable(self, content: Content, records: list[SinkRecord]) -> list[SinkRecord]:
-        """Find the records that the format refuses by halving, report them, and return the others."""
+        """Bisect to find the records that cannot be encoded, report them, and return the others."""
         try:
             content.encode(records)
         except DataError as error:

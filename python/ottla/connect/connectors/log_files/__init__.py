@@ -1,4 +1,4 @@
-"""Log files into a topic: rotated ones too, read as what they say."""
+"""The log file source: tails and parses log files, and follows them through rotation."""
 
 from __future__ import annotations
 
@@ -28,28 +28,31 @@ COMPRESSED = (".gz", ".xz", ".zst", ".bz2")
 READ_BYTES = 256 * 1024
 LINE_BYTES_MAX = 1024 * 1024
 PAUSE_S = 0.2
-LOOK_INTERVAL_S = 1.0
+SCAN_INTERVAL_S = 1.0
 GRACE_S = 2.0
-"""So long a server may write to a log that was renamed before it opens the new one."""
-JOIN_PATIENCE_S = 1.0
-"""So long the last record waits for more lines of its own."""
+"""How long a server may keep writing to a renamed log before it opens the new one."""
+MULTILINE_TIMEOUT_S = 1.0
+"""How long the last record waits for continuation lines."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class LogFileConfig:
-    files: Annotated[tuple[str, ...], Setting("The log files; `*` stands for any text.", paths=local_path)]
+    files: Annotated[tuple[str, ...], Setting("The log files; `*` matches any text.", paths=local_path)]
     topic: Annotated[str, Setting("The topic to write to.")]
-    format: Annotated[str, Setting("What the lines are.", choices=(*FORMATS, "regex"))] = "text"
+    format: Annotated[str, Setting("The format of the lines.", choices=(*FORMATS, "regex"))] = "text"
     pattern: Annotated[str, Setting("For format=regex: named groups become fields.")] = ""
     begins: Annotated[
-        str, Setting("What a record begins with: lines that do not belong to the one before. Known for error logs.")
+        str, Setting("Pattern for the first line of a multi-line record. Error log formats have a default.")
     ] = ""
     start: Annotated[
         str,
-        Setting("Where the first start begins. Logs that appear later are read whole.", choices=("beginning", "end")),
+        Setting(
+            "Where to read from at the first startup. Logs that appear later are read in full.",
+            choices=("beginning", "end"),
+        ),
     ] = "beginning"
     on_data_loss: Annotated[
-        str, Setting("What to do when the file that was read last is gone or cut off.", choices=("warn", "fail"))
+        str, Setting("What to do if the file that was read last is missing or truncated.", choices=("warn", "fail"))
     ] = "warn"
 
     def __post_init__(self) -> None:
@@ -57,13 +60,13 @@ class LogFileConfig:
             try:
                 re.compile(getattr(self, name))
             except re.error as error:
-                raise ConfigError(name, f"{name} is no regular expression: {error}") from None
+                raise ConfigError(name, f"{name} is not a valid regular expression: {error}") from None
         if self.format == "regex" and not self.pattern:
             raise ConfigError("pattern", "format=regex needs a pattern")
 
 
 class _Log:
-    """One log, through its rotations."""
+    """One log, followed through its rotations."""
 
     def __init__(self, path: str, begins: re.Pattern[str] | None, *, may_lose: bool) -> None:
         self.path, self._may_lose = path, may_lose
@@ -71,18 +74,18 @@ class _Log:
         self._begins = begins
         self._file: IO[bytes] | None = None
         self._next: deque[tuple[IO[bytes], int]] = deque()
-        """The files that come next, already open: another rotation may rename them before their turn."""
+        """The files to read next. They are already open, since another rotation may rename them first."""
         self._position = self._read_to = 0
         self._head = (0, 0)
         self._rest = b""
         self._held = b""
-        """A record that may go on with the next line."""
+        """A record that the next line may continue."""
         self._held_since = self._data_at = 0.0
 
     # files
 
     def family(self) -> dict[str, int]:
-        """The inodes of the log and its rotated files, by path."""
+        """Return the inodes of the log and its rotated files, by path."""
         found = {}
         for path in glob.glob(glob.escape(self.path) + "*"):
             with suppress(FileNotFoundError):
@@ -102,9 +105,9 @@ class _Log:
             is_current=path == self.path,
         )
 
-    def go_on(self, place: Place, *, is_read: bool = False) -> None:
-        """Find where reading has stopped, and what came after it. `is_read`: that file was read to its end."""
-        while True:  # until no rotation comes in between
+    def resume(self, place: Place, *, is_read: bool = False) -> None:
+        """Open the file where reading stopped, and all newer ones. `is_read` means that file was read to its end."""
+        while True:  # retry if the log is rotated meanwhile
             self.close()
             with suppress(FileNotFoundError):
                 family = self.family()
@@ -113,15 +116,15 @@ class _Log:
                 if self.family() == family:
                     break
         if made.is_lost and not is_read:
-            lost = f"{self.path} was cut off, removed or compressed: lines behind byte {place.position} may be lost"
+            lost = f"{self.path} was truncated, removed or compressed: lines after byte {place.position} may be lost"
             if not self._may_lose:
-                raise ConnectError(f"{lost}. Put the file back beside the log, or set on.data.loss=warn.")
+                raise ConnectError(f"{lost}. Restore the file to the log's directory, or set on.data.loss=warn.")
             log.warning("%s", lost)
         if is_read and made.files and made.files[0][0] != self.path:
             self._next.popleft()[0].close()
 
     def begin(self, *, at_end: bool) -> Place | None:
-        """Open the log at its beginning, or behind its last whole line. None: it is gone."""
+        """Open the log at its beginning or after its last complete line. Return None if it no longer exists."""
         with suppress(FileNotFoundError):
             self._next.append((allowed_path(self.path).open("rb"), 0))
         if not self._open():
@@ -160,23 +163,24 @@ class _Log:
         assert self._file is not None
         if self._head[0] < HEAD_BYTES:
             data = os.pread(self._file.fileno(), HEAD_BYTES, 0)
-            if zlib.crc32(data[: self._head[0]]) == self._head[1]:  # else it was cut off, and keeps its old head
+            # otherwise the file was truncated: keep the old checksum
+            if zlib.crc32(data[: self._head[0]]) == self._head[1]:
                 self._head = len(data), zlib.crc32(data)
         length, head = self._head
         inode = os.fstat(self._file.fileno()).st_ino
         return Place(position=self._position, inode=inode, head=head, head_bytes=length)
 
-    def _was_cut_off(self) -> bool:
+    def _was_truncated(self) -> bool:
         assert self._file is not None
         (length, head), file = self._head, self._file.fileno()
         return os.fstat(file).st_size < self._read_to or zlib.crc32(os.pread(file, length, 0)) != head
 
     def _has_moved_on(self) -> bool:
-        """Whether the server has been writing to a newer file for a while. An empty new file does not show that."""
+        """Return whether the server switched to a newer file at least `GRACE_S` ago. An empty file does not count."""
         assert self._file is not None
         own = os.fstat(self._file.fileno())
         if self._moved_at is None:
-            with suppress(FileNotFoundError):  # between two files
+            with suppress(FileNotFoundError):  # the new file may not exist yet
                 if (
                     own.st_nlink == 0
                     or any(os.fstat(file.fileno()).st_size for file, _ in self._next)
@@ -188,14 +192,14 @@ class _Log:
     # records
 
     def read(self) -> list[tuple[str, dict[str, Any]]]:
-        """Whole records with the offsets behind them."""
+        """Return complete records, each with the offset after it."""
         if not self._open():
             return []
         assert self._file is not None
         data = self._file.read(READ_BYTES)
-        if self._was_cut_off():  # the unread lines are in a copy, if there is one
+        if self._was_truncated():  # the unread lines are in a copy, if there is one
             self._rest = self._held = b""
-            self.go_on(self.place)
+            self.resume(self.place)
             return []
         self._read_to += len(data)
         lines = (self._rest + data).split(b"\n")
@@ -209,12 +213,12 @@ class _Log:
             self._data_at = time.monotonic()
         elif self._has_moved_on():
             found += self._finish(place)
-        elif self._held and time.monotonic() - self._held_since > JOIN_PATIENCE_S:
+        elif self._held and time.monotonic() - self._held_since > MULTILINE_TIMEOUT_S:
             found.append(self._take_held(place))
         return found
 
     def _finish(self, place: Place) -> list[tuple[str, dict[str, Any]]]:
-        """The file gets nothing more: what waits for an end has it."""
+        """Flush the incomplete line and record of a file that no longer grows, and move to the next file."""
         found = self._join([self._rest], place) if self._rest else []
         self._rest = b""
         if self._held:
@@ -222,7 +226,7 @@ class _Log:
         if self._next:
             self._close()
         else:
-            self.go_on(self.place, is_read=True)
+            self.resume(self.place, is_read=True)
         return found
 
     def _join(self, lines: list[bytes], place: Place) -> list[tuple[str, dict[str, Any]]]:
@@ -246,7 +250,7 @@ class _Log:
 
 
 def _matches(path: str, pattern: str) -> bool:
-    """Whether `glob` could return this path. An offset that was set over REST can name any file."""
+    """Return whether `glob` could return this path. An offset set through the REST API can name any file."""
     parts, wanted = Path(path).parts, Path(pattern).parts
     return len(parts) == len(wanted) and all(
         part == want or (part not in ("..", "/") and fnmatchcase(part, want))
@@ -263,7 +267,7 @@ def _explained() -> Iterator[None]:
 
 
 class LogFileTask(SourceTask[LogFileConfig]):
-    """Follows all logs that match."""
+    """A task that tails all matching logs."""
 
     def start(self) -> None:
         config = self.config
@@ -274,26 +278,26 @@ class LogFileTask(SourceTask[LogFileConfig]):
         at_end = config.start == "end" and not self.context.offsets()
         with _explained():
             self._resume_renamed()
-            for path, place in self._look(at_end=at_end):
+            for path, place in self._scan(at_end=at_end):
                 self.context.begin_at({"file": path}, place.to_offset())
         if not self._logs:
             log.warning("no file matches %s yet", ", ".join(config.files))
-            if at_end:  # the next start is not the first
+            if at_end:  # record that the first startup has happened
                 self.context.begin_at({"start": "end"}, {"done": True})
 
     def _resume_renamed(self) -> None:
-        """Follow the logs that were renamed and have no new file yet: their old files would pass for new logs."""
+        """Resume logs that were renamed and have no new file yet, so their old files are not mistaken for new logs."""
         for partition, offset in self.context.offsets():
             path, place = partition.get("file"), place_of(offset)
             if path and place and not Path(path).exists() and any(_matches(path, p) for p in self.config.files):
                 made = _Log(path, self._begins, may_lose=self.config.on_data_loss == "warn")
                 if any(is_rotation(found, [path]) for found in made.family()):
                     self._logs[path] = made
-                    made.go_on(place)
+                    made.resume(place)
 
-    def _look(self, *, at_end: bool = False) -> list[tuple[str, Place]]:
-        """Take up new logs. Returns those that have no offset, with where they begin."""
-        self._look_at, begun = time.monotonic() + LOOK_INTERVAL_S, []
+    def _scan(self, *, at_end: bool = False) -> list[tuple[str, Place]]:
+        """Scan for new logs. Return those without a stored offset, each with its start position."""
+        self._scan_at, begun = time.monotonic() + SCAN_INTERVAL_S, []
         self._logs = {path: followed for path, followed in self._logs.items() if not followed.is_gone}
         paths = {path for pattern in self.config.files for path in glob.glob(pattern)} | self._logs.keys()
         for path in sorted(paths - self._logs.keys()):
@@ -306,15 +310,15 @@ class LogFileTask(SourceTask[LogFileConfig]):
                 continue
             self._logs[path] = made = _Log(path, self._begins, may_lose=self.config.on_data_loss == "warn")
             if place := place_of(self.context.offset({"file": path})):
-                made.go_on(place)
+                made.resume(place)
             elif place := made.begin(at_end=at_end):
                 begun.append((path, place))
         return begun
 
     @_explained()
     def poll(self) -> list[SourceRecord]:
-        if time.monotonic() >= self._look_at:
-            self._look()
+        if time.monotonic() >= self._scan_at:
+            self._scan()
         records: list[SourceRecord] = []
         for path, followed in self._logs.items():
             partition: Json = {"file": path}
@@ -337,7 +341,7 @@ class LogFileTask(SourceTask[LogFileConfig]):
 
 
 class LogFileSource(Connector[LogFileConfig]):
-    """Log files, through their rotation, as text or as what Apache, nginx and Tomcat write."""
+    """Tails log files through rotation, as plain text or in the formats of Apache, nginx and Tomcat."""
 
     config_type = LogFileConfig
     task_type = LogFileTask

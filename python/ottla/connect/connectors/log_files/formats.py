@@ -1,7 +1,6 @@
-"""PURE. What lines of logs say: access logs as Apache, nginx and Tomcat write them, their error logs, JSON, and your
-own.
+"""Parsers for log lines: the access and error logs of Apache, nginx and Tomcat, JSON, and custom patterns.
 
-Each record has the whole text as `message`, also where the rest of it could not be read.
+Each record has the full text as `message`, even if the other fields could not be parsed.
 """
 
 from __future__ import annotations
@@ -40,7 +39,7 @@ Parse = Callable[[str], Mapping[str, Any]]
 
 @dataclass(frozen=True, slots=True)
 class LogFormat:
-    """`begins`: what a record begins with; lines that do not are part of the one before."""
+    """A log format. `begins` matches the first line of a record; other lines continue the previous record."""
 
     schema: Schema | None
     parse: Parse
@@ -53,7 +52,7 @@ def _schema(name: str, fields: Mapping[str, Schema]) -> Schema:
 
 @lru_cache(maxsize=64)
 def _access_time(text: str) -> datetime | None:
-    """Busy servers write many lines a second: their times are the same."""
+    """Parse an access log time. Cached, because a busy server writes many lines with the same time."""
     found = _ACCESS_TIME.fullmatch(text)
     if found is None or found[2] not in _MONTHS:
         return None
@@ -77,7 +76,7 @@ def _given(text: str | None) -> str | None:
 
 
 def parse_access(text: str) -> Mapping[str, Any]:
-    """`host ident user [time] "request" status size`, perhaps with referer and user agent."""
+    """Parse `host ident user [time] "request" status size`, optionally followed by referer and user agent."""
     found = _ACCESS.fullmatch(text)
     if found is None:
         return {"message": text}
@@ -175,7 +174,11 @@ FORMATS: Final[Mapping[str, LogFormat]] = {
 
 
 def regex_format(pattern: str) -> LogFormat:
-    """Named groups become fields, all of them text. Raises re.error."""
+    """Create a format in which each named group becomes a string field.
+
+    Raises:
+        re.error: The pattern is invalid.
+    """
     expression = re.compile(pattern, re.DOTALL)
 
     def parse(text: str) -> Mapping[str, Any]:

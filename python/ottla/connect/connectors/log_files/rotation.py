@@ -1,7 +1,6 @@
-"""PURE. Where to go on in a log that was rotated: which files, in which order, from which byte.
+"""Resuming a rotated log: which files to read, in which order and from which byte.
 
-A file is known again by its inode and by a checksum of its beginning. A log that was copied and cut off (copytruncate)
-is found in its copy.
+A file is identified by its inode and a checksum of its first bytes. After copytruncate, the checksum finds the copy.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ HEAD_BYTES: Final = 256
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Place:
-    """Where reading has come to. `head` is the checksum of the file's first `head_bytes`."""
+    """A read position in a file. `head` is the checksum of the file's first `head_bytes`."""
 
     position: int
     inode: int
@@ -28,7 +27,7 @@ class Place:
 
 
 def place_of(offset: Mapping[str, Any]) -> Place | None:
-    """What was committed; None: nothing."""
+    """Return the position in a committed offset, or None if it has none."""
     if not isinstance(offset.get("position"), int):
         return None
     values = {name: int(offset.get(name) or 0) for name in ("position", "inode", "head", "head_bytes")}
@@ -37,7 +36,7 @@ def place_of(offset: Mapping[str, Any]) -> Place | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FoundFile:
-    """A file that may be the log, or was it. `head` is of as many bytes as the place that is looked for has."""
+    """The current log or a rotated file. `head` covers the `head_bytes` of the `Place` being searched for."""
 
     path: str
     inode: int
@@ -49,22 +48,27 @@ class FoundFile:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Files with the byte to begin at, the present log last. `is_lost`: where reading stopped is not to be found."""
+    """Files with their start positions, the current log last. `is_lost` means the last position was not found."""
 
     files: tuple[tuple[str, int], ...]
     is_lost: bool = False
 
 
 def is_rotation(path: str, logs: Container[str]) -> bool:
-    """Whether a file is an older part of one of the logs, like `access.log.1`. It is read as part of that log."""
+    """Return whether a file is a rotated part of one of the logs, such as `access.log.1`."""
     return any(path[: found.start()] in logs for found in re.finditer(r"[._-](?=\d)", path))
 
 
 def plan(place: Place, files: Sequence[FoundFile]) -> Plan:
-    """Args: files: The log, if it is there, and the files beside it whose names begin with its name."""
+    """Decide which files to read in order to resume at `place`.
+
+    Args:
+        place: Where reading stopped.
+        files: The log, if it exists, and the files in its directory whose names begin with its name.
+    """
     current = [f for f in files if f.is_current]
     same = [f for f in files if f.size >= place.position and f.size >= place.head_bytes and f.head == place.head]
-    if place.head_bytes == 0 and place.inode:  # an empty beginning matches every file
+    if place.head_bytes == 0 and place.inode:  # the checksum of zero bytes matches every file
         same = [f for f in same if f.inode == place.inode]
     same.sort(key=lambda f: (f.inode != place.inode, not f.is_current, -f.modified_ns))
     if not same:

@@ -1,1 +1,1 @@
-"""Topics and group offsets from another Kafka cluster: the connectors of MirrorMaker 2, and `ottla migrate`."""
+"""Replication of topics and group offsets from another cluster: the MirrorMaker 2 connectors and `ottla migrate`."""

@@ -1,4 +1,4 @@
-"""SHELL. The two clusters of a mirror: topics are made alike, records are read, group offsets are translated."""
+"""Clients for the source and target clusters: topic synchronization, consumption and offset translation."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ class Checkpoint(NamedTuple):
 
 
 async def offsets_of(admin: Admin, partitions: Collection[TopicPartition], which: int) -> dict[TopicPartition, int]:
-    """`which`: EARLIEST, or LATEST, which includes open transactions."""
+    """Return the EARLIEST or LATEST offsets. LATEST includes open transactions."""
     return {p: at.offset for p, at in (await admin.offsets.list_offsets(dict.fromkeys(partitions, which))).items()}
 
 
 class Clusters:
-    """All methods raise KafkaError."""
+    """The source and target clusters of a mirror. All methods can raise KafkaError."""
 
     def __init__(self, config: MirrorConfig) -> None:
         self.config, self.runs = config, OffsetMap()
@@ -62,17 +62,17 @@ class Clusters:
             )
         except KafkaError as error:
             if error.code is ErrorCode.INVALID_CONFIG:
-                raise KafkaError(error.code, f"{error} (config.properties.exclude leaves a setting out)") from error
+                raise KafkaError(error.code, f"{error} (config.properties.exclude can exclude a setting)") from error
             if error.code is not ErrorCode.TOPIC_ALREADY_EXISTS:
                 raise
 
     async def partitions(self) -> list[TopicPartition]:
-        """The source's partitions that are to be copied, in order."""
+        """Return the source partitions to replicate, in order."""
         views = [view for view in await self.source.topics.list_topics() if self.config.copies(view.name)]
         return [TopicPartition(view.name, number) for view in views for number in sorted(view.partitions)]
 
     async def sync_topics(self, partitions: Collection[TopicPartition]) -> None:
-        """Give the target these partitions, and the settings of their topics."""
+        """Create these partitions in the target, and copy the settings of their topics."""
         existing = {view.name: len(view.partitions) for view in await self.target.topics.list_topics()}
         for topic, last in dict(sorted(partitions)).items():
             remote = self.config.remote(topic)
@@ -83,7 +83,7 @@ class Clusters:
                 try:
                     await self.target.topics.set_partition_count(remote, last + 1)
                 except KafkaError as error:
-                    if error.code is not ErrorCode.INVALID_PARTITIONS:  # another task was first
+                    if error.code is not ErrorCode.INVALID_PARTITIONS:  # another task already added them
                         raise
             if self.config.sync_topic_configs_enabled:
                 wanted, there = await self._settings(self.source, topic), await self._settings(self.target, remote)
@@ -91,7 +91,7 @@ class Clusters:
                     await self.target.configs.alter(ResourceType.TOPIC, remote, changed)
 
     async def _settings(self, admin: Admin, topic: str) -> dict[str, str]:
-        """Also retention that the topic has from its broker: the target's own default could delete the copies."""
+        """Return the settings to copy, including broker-level retention: the target's default could delete copies."""
         return {
             entry.name: entry.value
             for entry in await admin.configs.describe(ResourceType.TOPIC, topic)
@@ -101,14 +101,18 @@ class Clusters:
         }
 
     async def assign(self, offsets: Mapping[TopicPartition, int | None]) -> None:
-        """Read these partitions; new ones from their offsets (None: the first record). Raises ConnectError."""
+        """Assign these partitions, and seek new ones to their offsets (None for the earliest).
+
+        Raises:
+            ConnectError: An offset is past the end of its source partition.
+        """
         new = offsets.keys() - self.consumer.positions().keys()
         starts, ends = await offsets_of(self.source, new, EARLIEST), await offsets_of(self.source, new, LATEST)
         for partition in new:
             if (offset := offsets[partition]) is not None and offset > ends[partition]:
                 raise ConnectError(
                     f"{partition} ends at {ends[partition]} in the source, and was copied up to {offset}: "
-                    "it was truncated or made anew. Exclude the topic, or reset the offsets to copy it again"
+                    "it was truncated or re-created. Exclude the topic, or reset the offsets to copy it again"
                 )
             if offset is not None and offset < starts[partition]:
                 log.error("%s: the source deleted offsets %d to %d uncopied", partition, offset, starts[partition] - 1)
@@ -129,7 +133,7 @@ class Clusters:
                     self.runs.replay(record.key, record.value)
 
     async def checkpoints(self) -> dict[str, dict[TopicPartition, Checkpoint]]:
-        """The translated offsets of each group, by the target's partitions."""
+        """Return the translated offsets of each group, by target partition."""
         config, found = self.config, dict[str, dict[TopicPartition, Checkpoint]]()
         existing = {(view.name, n) for view in await self.target.topics.list_topics() for n in view.partitions}
         for listed in await self.source.groups.list_groups():
@@ -148,7 +152,7 @@ class Clusters:
         return found
 
     async def sync_group(self, group: str, checkpoints: Mapping[TopicPartition, Checkpoint]) -> bool:
-        """Commit the offsets in the target, never backwards. False: the group has members there, and is left alone."""
+        """Commit the offsets in the target, never backwards. Return False if the group has active members there."""
         there = await self.target.offsets.committed(group, None)
         ahead = {p: at for p, (_, at) in checkpoints.items() if p not in there or at.offset > there[p].offset}
         try:

@@ -1,4 +1,4 @@
-"""PURE. The settings of MirrorMaker 2: which topics and groups are copied, and under which names."""
+"""The MirrorMaker 2 settings: which topics and groups are replicated, and under which names."""
 
 from __future__ import annotations
 
@@ -21,36 +21,40 @@ def matches(patterns: Sequence[str], name: str) -> bool:
 @dataclass(frozen=True, kw_only=True)
 class MirrorConfig:
     refused = ((r"(topics|groups)\.blacklist$", "use topics.exclude or groups.exclude"),)
-    source_cluster_alias: Annotated[str, Setting("The name of the cluster that is read.")] = "source"
-    source_cluster_bootstrap_servers: Annotated[str, Setting("Its brokers; source.cluster.* takes client settings.")]
+    source_cluster_alias: Annotated[str, Setting("The name of the source cluster.")] = "source"
+    source_cluster_bootstrap_servers: Annotated[
+        str, Setting("The source brokers. source.cluster.* sets other client settings.")
+    ]
     source_cluster: Mapping[str, str] = field(default_factory=dict)
     target_cluster_alias: Annotated[str, Setting("The name of the worker's cluster.")] = "target"
-    topics: Annotated[tuple[str, ...], Setting("Patterns of topics.", check=check_patterns)] = (".*",)
-    topics_exclude: Annotated[tuple[str, ...], Setting("Topics that stay out.", check=check_patterns)] = (
+    topics: Annotated[tuple[str, ...], Setting("Patterns of topics to replicate.", check=check_patterns)] = (".*",)
+    topics_exclude: Annotated[tuple[str, ...], Setting("Topics to exclude.", check=check_patterns)] = (
         r"mm2.*\.internal",
         r".*\.replica",
         "__.*",
     )
     groups: Annotated[tuple[str, ...], Setting("Patterns of consumer groups.", check=check_patterns)] = (".*",)
-    groups_exclude: Annotated[tuple[str, ...], Setting("Groups that stay out.", check=check_patterns)] = (
+    groups_exclude: Annotated[tuple[str, ...], Setting("Groups to exclude.", check=check_patterns)] = (
         "console-consumer-.*",
         "connect-.*",
         "__.*",
     )
     config_properties_exclude: Annotated[
-        tuple[str, ...], Setting("Topic settings that stay.", check=check_patterns)
+        tuple[str, ...], Setting("Topic settings that are not copied.", check=check_patterns)
     ] = (r".*\.throttled\.replicas", r"message\.timestamp\..*", r"min\.insync\.replicas", r"unclean\.leader\..*")
     replication_policy_class: Annotated[str, Setting("IdentityReplicationPolicy keeps the topics' names.")] = (
         "org.apache.kafka.connect.mirror.DefaultReplicationPolicy"
     )
-    replication_policy_separator: Annotated[str, Setting("Stands between the alias and the topic's name.")] = "."
-    replication_factor: Annotated[int, Setting("Of new topics, if there are so many brokers; -1: the default.")] = 2
-    refresh_topics_interval_seconds: Annotated[int, Setting("How often topics are looked for.", minimum=1)] = 60
+    replication_policy_separator: Annotated[str, Setting("The separator between alias and topic name.")] = "."
+    replication_factor: Annotated[
+        int, Setting("Replicas of new topics, capped at the broker count. -1: the default.")
+    ] = 2
+    refresh_topics_interval_seconds: Annotated[int, Setting("How often to check for new topics.", minimum=1)] = 60
     sync_topic_configs_enabled: Annotated[bool, Setting("Whether changes of topic settings are copied.")] = True
 
     def __post_init__(self) -> None:
         if not self.replication_policy_class.endswith(("DefaultReplicationPolicy", "IdentityReplicationPolicy")):
-            text = "replication.policy.class is DefaultReplicationPolicy or IdentityReplicationPolicy"
+            text = "replication.policy.class must be DefaultReplicationPolicy or IdentityReplicationPolicy"
             raise ConfigError("replication.policy.class", text)
 
     @property
@@ -62,11 +66,11 @@ class MirrorConfig:
         return self.replication_policy_class.endswith("IdentityReplicationPolicy")
 
     def remote(self, topic: str) -> str:
-        """The topic's name in the target cluster."""
+        """Return the topic's name in the target cluster."""
         return topic if self.keeps_names else self.source_cluster_alias + self.replication_policy_separator + topic
 
     def copies(self, topic: str) -> bool:
-        """A topic that came from the target does not go back, so two clusters can mirror each other."""
+        """Return whether to replicate a topic. Topics from the target are skipped, so mirroring can be two-way."""
         if not self.keeps_names and self.target_cluster_alias in topic.split(self.replication_policy_separator)[:-1]:
             return False
         own = (r"mm2-offset-runs\..*", r".*\.checkpoints\.internal")

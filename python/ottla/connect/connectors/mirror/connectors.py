@@ -1,4 +1,4 @@
-"""The three connectors of MirrorMaker 2 (KIP-382). Source offsets, checkpoints and heartbeats have its formats."""
+"""The three MirrorMaker 2 connectors (KIP-382), with its formats for source offsets, checkpoints and heartbeats."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ class MirrorSourceConfig(MirrorConfig):
 class MirrorSourceTask(_MirrorTask[MirrorSourceConfig]):
     async def start(self) -> None:
         await super().start()
-        if self.context.client_settings is not None:  # runs do not pass the connector's transforms
+        if self.context.client_settings is not None:  # offset runs bypass the connector's transforms
             self._producer = await self.context.resources.enter_async_context(Producer(self.context.client_settings))
         self._names: dict[tuple[str, int], tuple[str, Json]] = {}
         """The remote topic and the source partition of each partition that is read."""
@@ -135,14 +135,16 @@ class MirrorSource(Connector[MirrorSourceConfig]):
         if offset is not None and (
             partition.keys() != {"cluster", "topic", "partition"} or type(offset.get("offset")) is not int
         ):
-            raise ConnectError("a partition has cluster, topic and partition; an offset has the number offset")
+            raise ConnectError("a partition needs cluster, topic and partition; an offset needs an integer offset")
 
 
 @dataclass(frozen=True, kw_only=True)
 class MirrorCheckpointConfig(MirrorConfig):
     emit_checkpoints_interval_seconds: Annotated[int, Setting("How often offsets are translated.", minimum=1)] = 60
-    sync_group_offsets_enabled: Annotated[bool, Setting("Whether they are committed for idle groups.")] = False
-    sync_group_offsets_interval_seconds: Annotated[int, Setting("The shorter interval counts.", minimum=1)] = 60
+    sync_group_offsets_enabled: Annotated[bool, Setting("Commit the translated offsets for inactive groups.")] = False
+    sync_group_offsets_interval_seconds: Annotated[
+        int, Setting("How often group offsets are synced. The shorter of the two intervals applies.", minimum=1)
+    ] = 60
 
 
 class MirrorCheckpointTask(_MirrorTask[MirrorCheckpointConfig]):
@@ -181,7 +183,7 @@ class MirrorCheckpoint(Connector[MirrorCheckpointConfig]):
 class MirrorHeartbeatConfig:
     source_cluster_alias: Annotated[str, Setting("The name of the other cluster.")] = "source"
     target_cluster_alias: Annotated[str, Setting("The name of the worker's cluster.")] = "target"
-    emit_heartbeats_interval_seconds: Annotated[int, Setting("The time between two.", minimum=1)] = 1
+    emit_heartbeats_interval_seconds: Annotated[int, Setting("The time between heartbeats.", minimum=1)] = 1
 
 
 class MirrorHeartbeatTask(SourceTask[MirrorHeartbeatConfig]):
@@ -197,7 +199,7 @@ class MirrorHeartbeatTask(SourceTask[MirrorHeartbeatConfig]):
 
 
 class MirrorHeartbeat(Connector[MirrorHeartbeatConfig]):
-    """Writes the time into the topic `heartbeats`, so that the delay of a mirror can be measured."""
+    """Writes the current time to the topic `heartbeats`, so that replication latency can be measured."""
 
     config_type = MirrorHeartbeatConfig
     task_type = MirrorHeartbeatTask

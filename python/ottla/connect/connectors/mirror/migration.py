@@ -1,4 +1,4 @@
-"""SHELL. `ottla migrate`: records and their runs go into the target in one transaction, so a new start resumes."""
+"""`ottla migrate`. Records and their offset runs are written in one transaction, so a restart can resume."""
 
 from __future__ import annotations
 
@@ -16,30 +16,30 @@ from ottla.errors import ErrorCode, KafkaError
 
 TRANSACTION_RECORDS: Final = 20_000
 ROUND_S: Final = 5.0
-"""While it follows, a migration looks for topics and translates offsets this often."""
+"""In follow mode, how often a migration checks for new topics and translates offsets."""
 
 
 class Migration:
-    """All methods raise KafkaError and ConnectError."""
+    """A migration between two clusters. All methods can raise KafkaError and ConnectError."""
 
     def __init__(self, clusters: Clusters, on_progress: Callable[[int, int, KafkaError | None], None]) -> None:
-        """`on_progress` gets the records copied, the offsets left, and the source's present error."""
+        """Create a migration. `on_progress` receives the records copied, the lag, and the source's current error."""
         self._clusters, self._on_progress = clusters, on_progress
         self.copied = 0
         self.partitions: list[TopicPartition] = []
         self.groups: dict[str, bool] = {}
-        """Whether each group's offsets were set; not where it has members in the target."""
+        """Whether each group's offsets were set. False for a group with active members in the target."""
         self.is_stopping = False
 
     async def open(self, stack: AsyncExitStack, target: Mapping[str, str]) -> None:
         settings = {name: text for name, text in target.items() if name in PRODUCER or name == "bootstrap.servers"}
         producer = Producer(settings, transactional_id=f"ottla-{self._clusters.config.source_cluster_alias}")
         self._producer = await stack.enter_async_context(producer)
-        await producer.init_transactions()  # an earlier migration can commit nothing from here on
+        await producer.init_transactions()  # fences any earlier migration
         await self._clusters.read_runs()
 
     async def round(self, *, follow: bool) -> None:
-        """Copy all that the source has now, then translate the offsets of its groups."""
+        """Copy up to the current end offsets of the source, then translate its group offsets."""
         clusters, consumer = self._clusters, self._clusters.consumer
         self.partitions = await clusters.partitions()
         await self._claim()
@@ -57,13 +57,13 @@ class Migration:
             except KafkaError as error:
                 if error.code is not ErrorCode.MESSAGE_TOO_LARGE:
                     raise
-                way_out = "If the source has it compressed, put compression.type=gzip into the file of --to-config."
-                raise ConnectError(f"{error} {way_out}") from error
+                remedy = "If the source has it compressed, put compression.type=gzip into the file of --to-config."
+                raise ConnectError(f"{error} {remedy}") from error
         for group, checkpoints in (await clusters.checkpoints()).items():
             self.groups[group] = await clusters.sync_group(group, checkpoints)
 
     async def _claim(self) -> None:
-        """Check that new partitions are empty in the target, and note that the records to come are this migration's."""
+        """Check that new partitions are empty in the target, and record that this migration owns them."""
         target, consumer, known = self._clusters.target, self._clusters.consumer, self._clusters.runs
         existing = {(view.name, n) for view in await target.topics.list_topics() for n in view.partitions}
         there = [partition for partition in self.partitions if partition in existing]

@@ -1,7 +1,7 @@
-"""PURE. Which offset a copied record has in the target cluster.
+"""The mapping from source offsets to target offsets.
 
 Compaction, retention and transactions make the offsets differ. A run is a range of records whose offsets are
-consecutive in both clusters. Runs are kept in a compacted topic of the target, as JSON.
+consecutive in both clusters. Runs are stored as JSON in a compacted topic of the target.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ class OffsetMap:
         self._add(TopicPartition(topic, partition), Run(upstream, downstream, length))
 
     def begin(self, partition: TopicPartition, downstream: int) -> tuple[bytes, bytes]:
-        """Note that the copy of a partition begins at this target offset. Returns key and value for `replay`."""
+        """Record that a partition's copy starts at this target offset. Return the key and value for `replay`."""
         record = json.dumps([*partition, downstream]).encode(), b"[0, 0]"
         self.replay(*record)
         return record
 
     def on_copied(self, copied: Iterable[tuple[TopicPartition, int, int]]) -> list[tuple[bytes, bytes]]:
-        """Take each record's partition, source offset and target offset. Returns keys and values for `replay`."""
+        """Record each (partition, source offset, target offset). Return the keys and values for `replay`."""
         changed = {}
         for partition, upstream, downstream in copied:
             run = Run(upstream, downstream, 1)
@@ -56,12 +56,12 @@ class OffsetMap:
         return [(json.dumps(key).encode(), json.dumps(value).encode()) for key, value in changed.items()]
 
     def next_offset(self, partition: TopicPartition) -> int | None:
-        """The source offset behind the last copied record; None: nothing was copied."""
+        """Return the source offset after the last copied record, or None if nothing was copied."""
         runs = self._runs.get(partition)
         return runs[-1].upstream + runs[-1].length if runs else None
 
     def translate(self, partition: TopicPartition, offset: int) -> int:
-        """The target offset for a committed source offset. If runs are missing it is too low, never too high."""
+        """Translate a committed source offset. If runs are missing, the result is too low, never too high."""
         runs = self._runs.get(partition, [])
         if not (index := bisect_right(runs, offset, key=lambda run: run.upstream)):
             return 0

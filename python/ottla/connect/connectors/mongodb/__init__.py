@@ -1,4 +1,4 @@
-"""MongoDB as a source: all documents once, then its change stream, in Debezium's envelope. Extra `ottla[mongodb]`."""
+"""The MongoDB source: a snapshot, then the change stream, in Debezium's envelope. Requires `ottla[mongodb]`."""
 
 from ottla.connect.api import Connector
 from ottla.connect.connectors.mongodb.config import MongoDbConfig

@@ -1,4 +1,4 @@
-"""PURE. The configuration of the MongoDB connector, by Debezium's names."""
+"""The configuration of the MongoDB connector, with Debezium's names."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ class MongoDbConfig(ChangesConfig):
     ]
     mongodb_user: Annotated[str | None, Setting("A user with the role readAnyDatabase.")] = None
     mongodb_password: Annotated[Secret | None, Setting("The user's password.")] = None
-    mongodb_authsource: Annotated[str | None, Setting("The database that holds the user.")] = None
+    mongodb_authsource: Annotated[str | None, Setting("The authentication database.")] = None
     mongodb_ssl_enabled: Annotated[bool, Setting("Connect with TLS.")] = False
     mongodb_server_selection_timeout_ms: Annotated[int, Setting("How long to wait for a primary.", minimum=1)] = 10_000
     database_include_list: Annotated[str | None, names("The databases to read")] = None
-    database_exclude_list: Annotated[str | None, names("The databases to leave out")] = None
+    database_exclude_list: Annotated[str | None, names("The databases to exclude")] = None
     collection_include_list: Annotated[str | None, names("The collections to read, as DATABASE.COLLECTION")] = None
-    collection_exclude_list: Annotated[str | None, names("The collections to leave out")] = None
+    collection_exclude_list: Annotated[str | None, names("The collections to exclude")] = None
     capture_target: Annotated[str | None, Setting("Watch only this database; the role read on it is enough.")] = None
     capture_mode: Annotated[
         str,
         Setting(
-            "update_full: an update comes with the whole document. with_pre_image: changes come with the old one.",
+            "update_full: updates include the full document. with_pre_image: changes include the old document.",
             choices=(
                 "change_streams",
                 "change_streams_update_full",
@@ -41,7 +41,7 @@ class MongoDbConfig(ChangesConfig):
     capture_mode_full_update_type: Annotated[
         str,
         Setting(
-            "lookup: the document as it is when the update is read. post_image: as the update left it.",
+            "lookup: the document at the time the update is read. post_image: the document right after the update.",
             choices=("lookup", "post_image"),
         ),
     ] = "lookup"

@@ -1,4 +1,4 @@
-"""PURE. MongoDB's change events as Debezium's records: documents are text, in MongoDB's strict JSON."""
+"""Conversion of MongoDB change events to Debezium records, with documents as strings in MongoDB's strict JSON."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def _text(document: Any) -> str | None:
 
 
 def records_of(config: MongoDbConfig, event: Json, offset: Json, *, now_ms: int) -> list[SourceRecord]:
-    """The record of an event whose type is in `OPERATIONS`, and a tombstone behind a deletion."""
+    """Return the record for an event whose type is in `OPERATIONS`, followed by a tombstone for a deletion."""
     database, collection, operation = event["ns"]["db"], event["ns"]["coll"], OPERATIONS[event["operationType"]]
     topic, key_schema, value_schema = _topic(f"{config.topic_prefix}.{database}.{collection}")
     if update := event.get("updateDescription"):

@@ -1,4 +1,4 @@
-"""The task of the MongoDB connector. All of it blocks."""
+"""The task of the MongoDB connector. All calls block."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _HISTORY_LOST: Final = (280, 286)
 _ADDRESS: Final = "mongodb.connection.string"
 _REMEDIES: Final = {
     13: ("mongodb.user", "mongodb.user needs the role readAnyDatabase, or read on the database in capture.target"),
-    18: ("mongodb.password", "MongoDB refuses mongodb.user and mongodb.password; check mongodb.authsource too"),
+    18: ("mongodb.password", "MongoDB rejected mongodb.user and mongodb.password; check mongodb.authsource too"),
     47: ("capture.mode", "capture.mode needs changeStreamPreAndPostImages on the collection: set it with collMod"),
     40573: (_ADDRESS, f"{_ADDRESS} names a server without an oplog: start it with --replSet and run rs.initiate()"),
 }
@@ -36,15 +36,15 @@ def explained() -> Iterator[None]:
     try:
         yield
     except errors.OperationFailure as error:
-        said = (error.details or {}).get("errmsg", error)
+        message = (error.details or {}).get("errmsg", error)
         if error.code in _REMEDIES:
             name, remedy = _REMEDIES[error.code]
-            raise ConfigError(name, f"{remedy}. The server says: {said}") from error
+            raise ConfigError(name, f"{remedy}. Server error: {message}") from error
         if error.code in _HISTORY_LOST:
-            raise ConnectError(f"The oplog no longer holds this connector's position. {LOST}: {said}") from error
-        raise ConnectError(f"MongoDB says: {said}") from error
+            raise ConnectError(f"The oplog no longer holds this connector's position. {LOST}: {message}") from error
+        raise ConnectError(f"MongoDB error: {message}") from error
     except errors.ConnectionFailure as error:
-        raise ConnectError(f"No primary answers at {_ADDRESS}: {str(error).partition(', Topology')[0]}") from error
+        raise ConnectError(f"No primary responds at {_ADDRESS}: {str(error).partition(', Topology')[0]}") from error
 
 
 def open_client(config: MongoDbConfig) -> MongoClient[Any]:
@@ -56,7 +56,7 @@ def open_client(config: MongoDbConfig) -> MongoClient[Any]:
         "serverSelectionTimeoutMS": config.mongodb_server_selection_timeout_ms,
         "socketTimeoutMS": 120_000,
         "readConcernLevel": "majority",
-        "datetime_conversion": "DATETIME_AUTO",  # else a date beyond the year 9999 stops the stream for good
+        "datetime_conversion": "DATETIME_AUTO",  # otherwise a date after the year 9999 blocks the stream permanently
     }
     try:
         return MongoClient(config.mongodb_connection_string.reveal(), **{k: v for k, v in options.items() if v})
@@ -65,7 +65,7 @@ def open_client(config: MongoDbConfig) -> MongoClient[Any]:
 
 
 def watch(client: MongoClient[Any], config: MongoDbConfig, token: str | None) -> ChangeStream[Any]:
-    """Open the change stream behind a resume token, or at the present."""
+    """Open the change stream after a resume token, or at the current time."""
     full = "updateLookup" if config.capture_mode_full_update_type == "lookup" else "required"
     return (client[config.capture_target] if config.capture_target else client).watch(
         full_document=full if "update_full" in config.capture_mode else None,
@@ -76,7 +76,11 @@ def watch(client: MongoClient[Any], config: MongoDbConfig, token: str | None) ->
 
 
 class MongoDbTask(ChangesTask[MongoDbConfig]):
-    """Offsets are {resume_token}, and {snapshot, snapshot_key}: the collection and the `_id` that were read last."""
+    """The task of the MongoDB source.
+
+    The offset has `resume_token`. During the snapshot, `snapshot` and `snapshot_key` are the last collection and `_id`
+    read.
+    """
 
     explained = staticmethod(explained)
 
@@ -84,7 +88,7 @@ class MongoDbTask(ChangesTask[MongoDbConfig]):
         self._client = self.resources.enter_context(open_client(self.config))
         try:
             with watch(self._client, self.config, offset.get("resume_token")) as stream:
-                stream.try_next()  # the first read finds a lost position, and makes sure of a token
+                stream.try_next()  # the first read detects a lost position and guarantees a resume token
                 token: Any = stream.resume_token
         except errors.OperationFailure as error:
             if not offset or error.code not in _HISTORY_LOST or self.config.snapshot_mode != "when_needed":
@@ -111,7 +115,7 @@ class MongoDbTask(ChangesTask[MongoDbConfig]):
             for found, last in left.items():
                 collection = client[found.database][found.table]
                 with collection.find(session=session).hint([("_id", 1)]).sort("_id") as cursor:
-                    if last:  # `$gt` would match only the ids that have the type of this one
+                    if last:  # `$gt` would match only ids of the same BSON type
                         cursor.min(list(bson.decode(bytes.fromhex(last), client.codec_options).items()))
                     while documents := list(islice(cursor, self.config.max_batch_size)):
                         self.count_rows(len(documents))

@@ -1,4 +1,4 @@
-"""Records as logs or gauges of OpenTelemetry, by OTLP/HTTP in its JSON encoding."""
+"""The OpenTelemetry sink: sends records as logs or gauges over OTLP/HTTP with JSON encoding."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ SEVERITIES: Final = {
 @dataclass(frozen=True, kw_only=True)
 class OpenTelemetryConfig(HttpConfig, SampleConfig):
     url: Annotated[str, Setting("The collector: http://host:4318. /v1/SIGNAL is added.", check=check_url)]
-    signal: Annotated[str, Setting("What the records become.", choices=("logs", "metrics"))] = "logs"
-    service_name: Annotated[str | None, Setting("The resource's service.name; else the connector's name.")] = None
+    signal: Annotated[str, Setting("The signal to send records as.", choices=("logs", "metrics"))] = "logs"
+    service_name: Annotated[str | None, Setting("The resource's service.name. Default: the connector name.")] = None
     severity_field: Annotated[str, Setting("The field with a log record's level.")] = "level"
 
 
 def any_value(value: Any) -> dict[str, Any]:
-    """A value as OTLP's `AnyValue`."""
+    """Convert a value to OTLP's `AnyValue`."""
     match value:
         case None:
             return {}
@@ -62,7 +62,7 @@ def attributes(values: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 class OpenTelemetryTask(HttpTask[OpenTelemetryConfig]):
-    """A log record carries its topic, partition and offset, so that a backend can drop repeats."""
+    """The task of the OpenTelemetry sink. Log records carry topic, partition and offset for deduplication."""
 
     def _log_record(self, record: SinkRecord) -> dict[str, Any]:
         severity = str(field_of(record.value, self.config.severity_field) or "")
@@ -96,17 +96,20 @@ class OpenTelemetryTask(HttpTask[OpenTelemetryConfig]):
         resource = {"attributes": attributes({"service.name": self.config.service_name or self.context.connector})}
         request = {f"resource{signal.title()}": [{"resource": resource, f"scope{signal.title()}": [scope]}]}
         url = self.config.url.rstrip("/").removesuffix(f"/v1/{signal}") + f"/v1/{signal}"
-        answer = await self.request("POST", url, write_json(request), {"Content-Type": "application/json"})
+        response = await self.request("POST", url, write_json(request), {"Content-Type": "application/json"})
         with suppress(ValueError):
-            # OTLP does not say which items were rejected, and forbids sending the request again.
-            if partial := field_of(answer.json(), "partialSuccess"):
+            # OTLP does not identify the rejected items, and forbids retrying the request.
+            if partial := field_of(response.json(), "partialSuccess"):
                 log.error(
-                    "the collector took only a part from %s@%d: %s", records[0].origin, records[0].offset, partial
+                    "the collector accepted only part of the batch from %s@%d: %s",
+                    records[0].origin,
+                    records[0].offset,
+                    partial,
                 )
 
 
 class OpenTelemetrySink(Connector[OpenTelemetryConfig]):
-    """Records as logs or metrics of OpenTelemetry."""
+    """Sends records as OpenTelemetry logs or metrics."""
 
     config_type = OpenTelemetryConfig
     task_type = OpenTelemetryTask

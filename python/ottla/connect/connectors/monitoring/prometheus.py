@@ -1,4 +1,4 @@
-"""Numbers of records as samples in Prometheus, by remote write. Extra `ottla[prometheus]`."""
+"""The Prometheus sink: sends numeric fields as samples by remote write. Requires `ottla[prometheus]`."""
 
 from __future__ import annotations
 
@@ -25,13 +25,14 @@ Samples = dict[Series, dict[int, float]]
 @dataclass(frozen=True, kw_only=True)
 class PrometheusConfig(HttpConfig, SampleConfig):
     url: Annotated[str, Setting("The receiver: http://host:9090/api/v1/write.", check=check_url)]
-    query_url: Annotated[str, Setting("The query API, absolute or relative to url; empty: there is none.")] = "query"
+    query_url: Annotated[str, Setting("The query API, absolute or relative to url. Empty disables queries.")] = "query"
 
 
 class PrometheusTask(HttpTask[PrometheusConfig]):
-    """Prometheus refuses a sample older than the newest of its series, even one that it has.
+    """The task of the Prometheus sink.
 
-    Records come again after a crash. So the task asks which of the refused samples are there, and sends the others.
+    Prometheus rejects a sample older than the newest of its series, even a duplicate, and records are redelivered after
+    a crash. The task therefore queries which rejected samples are already stored, and sends only the others.
     """
 
     async def send(self, records: Sequence[SinkRecord]) -> None:
@@ -39,7 +40,7 @@ class PrometheusTask(HttpTask[PrometheusConfig]):
         for record in records:
             for sample in samples_of(record, self.config):
                 first = samples.setdefault(series_of(sample), {}).setdefault(sample.timestamp_ms, sample.value)
-                if repr(first) != repr(sample.value):  # Prometheus would drop the second, and answer 204
+                if repr(first) != repr(sample.value):  # Prometheus would drop the second value and respond with 204
                     raise DataError(f"{sample.name} has two values at one time: check metric.name and label.fields")
         try:
             await self._write(samples)
@@ -64,7 +65,7 @@ class PrometheusTask(HttpTask[PrometheusConfig]):
 
 
 class PrometheusSink(Connector[PrometheusConfig]):
-    """Numbers of records as samples in Prometheus."""
+    """Sends the numeric fields of records as Prometheus samples."""
 
     config_type = PrometheusConfig
     task_type = PrometheusTask

@@ -1,4 +1,4 @@
-"""PURE. Records as samples of metrics, and samples as a request of Prometheus remote write 1.0."""
+"""Conversion of records to metric samples, and of samples to Prometheus remote write 1.0 requests."""
 
 from __future__ import annotations
 
@@ -14,17 +14,21 @@ from ottla.connect.connectors.templates import field_of, filled, time_ms_of
 from ottla.connect.convert.text import text_of
 
 Series = tuple[tuple[str, str], ...]
-"""Labels in the order of their names, `__name__` among them."""
+"""Labels sorted by name, including `__name__`."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class SampleConfig:
-    metric_name: Annotated[str, Setting("`{field}`, `{topic}`, `{key}` and `{value.FIELD}` are filled in.")] = (
+    metric_name: Annotated[str, Setting("Name template, with `{field}`, `{topic}`, `{key}` and `{value.FIELD}`.")] = (
         "{topic}_{field}"
     )
-    value_fields: Annotated[tuple[str, ...], Setting("The fields that are samples; else all other numbers.")] = ()
-    label_fields: Annotated[tuple[str, ...], Setting("The fields that are labels. A map gives a label a key.")] = ()
-    timestamp_field: Annotated[str | None, Setting("The field with the time; else the record's timestamp.")] = None
+    value_fields: Annotated[
+        tuple[str, ...], Setting("The fields to send as samples. Default: all other numeric fields.")
+    ] = ()
+    label_fields: Annotated[
+        tuple[str, ...], Setting("The fields to use as labels. A map gives one label per key.")
+    ] = ()
+    timestamp_field: Annotated[str | None, Setting("The field with the time. Default: the record timestamp.")] = None
 
 
 class Sample(NamedTuple):
@@ -35,7 +39,7 @@ class Sample(NamedTuple):
 
 
 def labels_of(record: SinkRecord, config: SampleConfig) -> dict[str, str]:
-    """The record's `label.fields`, without those that are missing or empty."""
+    """Return the record's `label.fields`, except missing or empty ones."""
     labels: dict[str, str] = {}
     for name in config.label_fields:
         found = field_of(record.value, name)
@@ -45,7 +49,11 @@ def labels_of(record: SinkRecord, config: SampleConfig) -> dict[str, str]:
 
 
 def samples_of(record: SinkRecord, config: SampleConfig) -> list[Sample]:
-    """A sample for each value field. A bare number is the field `value`; a tombstone has none. Raises DataError."""
+    """Return a sample for each value field. A bare number counts as the field `value`; a tombstone has no samples.
+
+    Raises:
+        DataError: A value field is not numeric, there is none, or the time is invalid.
+    """
     if record.value is None:
         return []
     if not isinstance(record.value, Mapping):
@@ -69,7 +77,7 @@ def samples_of(record: SinkRecord, config: SampleConfig) -> list[Sample]:
 
 
 def series_of(sample: Sample) -> Series:
-    """The sample's series, with `_` for the characters that Prometheus does not allow in names."""
+    """Return the sample's series, with `_` for characters that Prometheus does not allow in names."""
     labels = {re.sub(r"[^A-Za-z0-9_]|^(?=\d|$)", "_", name): text for name, text in sample.labels.items()}
     return tuple(sorted((labels | {"__name__": re.sub(r"[^A-Za-z0-9_:]|^(?=\d|$)", "_", sample.name)}).items()))
 
@@ -83,7 +91,7 @@ def _field(number: int, content: bytes) -> bytes:
 
 
 def write_request(samples: Mapping[Series, Mapping[int, float]]) -> bytes:
-    """A `prometheus.WriteRequest` in Protobuf, from the values of each series by Unix milliseconds."""
+    """Encode a `prometheus.WriteRequest` from the values of each series, keyed by Unix milliseconds."""
     request = bytearray()
     for series, values in samples.items():
         parts = [_field(1, _field(1, k.encode()) + _field(2, v.encode(errors="replace"))) for k, v in series]

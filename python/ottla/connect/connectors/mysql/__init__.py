@@ -1,4 +1,4 @@
-"""MySQL and MariaDB as sources: all rows once, then each change, in Debezium's envelope. Extra `ottla[mysql]`."""
+"""The MySQL and MariaDB sources: a snapshot, then each change, in Debezium's envelope. Requires `ottla[mysql]`."""
 
 from ottla.connect.api import Connector
 from ottla.connect.connectors.mysql.config import MySqlConfig

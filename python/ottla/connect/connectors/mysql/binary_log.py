@@ -1,4 +1,4 @@
-"""MySQL's binary log as changes of rows. All of it blocks, for a moment at most where nothing happens."""
+"""A reader of row changes from MySQL's binary log. Calls block, but only briefly while the log is idle."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ log = logging.getLogger("ottla.connect.mysql")
 
 READ_AGAIN: Final = "and read all rows again (snapshot.mode=always for one start)."
 _ACCOUNTS: Final = re.compile(r"\w+\s+(OR\s+REPLACE\s+)?(USER|ROLE|SERVER)\b", re.IGNORECASE)
-"""These statements may hold passwords, and stay out of the topic of schema changes."""
+"""Statements that may contain passwords. They are not written to the schema change topic."""
 _HEARTBEAT_S: Final = 0.2
 _TAGGED_GTID: Final = 42
-_PACKED: Final = frozenset({40, 165, 166, 167, 168, 169, 170, 171})  # compressed, by MySQL and by MariaDB
+_COMPRESSED: Final = frozenset({40, 165, 166, 167, 168, 169, 170, 171})  # compressed events of MySQL and MariaDB
 _COMMENT: Final = re.compile(r"^(?:\s|/\*.*?\*/|--[^\n]*\n|#[^\n]*\n)*", re.DOTALL)
 _OPERATIONS: Final[Mapping[type, Operation]] = {WriteRowsEvent: "c", UpdateRowsEvent: "u", DeleteRowsEvent: "d"}
 
@@ -59,12 +59,12 @@ class RowsChanged:
 
 @dataclass(frozen=True, slots=True)
 class OtherRows:
-    """Rows of tables that are not wanted."""
+    """Row changes in tables that are not captured."""
 
 
 @dataclass(frozen=True, slots=True)
 class TablesChanged:
-    """A statement such as ALTER TABLE, in a database ("": none was selected)."""
+    """A DDL statement such as ALTER TABLE. `database` is empty if none was selected."""
 
     database: str
     statement: str
@@ -81,14 +81,14 @@ class StatementLogged:
 
 @dataclass(frozen=True, slots=True)
 class Committed:
-    """A transaction is over."""
+    """The end of a transaction."""
 
 
 Event = RowsChanged | OtherRows | TablesChanged | StatementLogged | Committed
 
 
 class BinaryLog:
-    """One connection to the log. After an error a new one begins where the last transaction ended."""
+    """One connection to the binary log. After an error, a new one starts at the end of the last transaction."""
 
     def __init__(
         self,
@@ -118,15 +118,15 @@ class BinaryLog:
         )
         self._gtids = _gtid_set(gtids, is_mariadb=is_mariadb)
         self.gtid: str | None = None
-        """The transaction that is being read."""
+        """The GTID of the current transaction."""
         self._layouts: dict[int, tuple[Table, list[tuple[str, Read]]] | None] = {}
-        """By the id of a table map. A table gets a new id whenever its definition changes."""
+        """Layouts by table map id. A table gets a new id whenever its definition changes."""
         self.is_in_transaction = False
         self.is_idle = False
-        """Whether the last `read` met the end of the log."""
+        """Whether the last `read` reached the end of the log."""
 
     def _connect(self, **settings: Any) -> pymysql.Connection[Any]:
-        # The reader would go on by itself after a lost connection, and in the middle of a transaction.
+        # Prevent the reader from reconnecting automatically, which would resume in the middle of a transaction.
         self._connections += 1
         if self._connections > 2:
             raise ConnectError(f"{self._config.database_hostname} ended the connection to its binary log")
@@ -135,12 +135,12 @@ class BinaryLog:
 
     @property
     def position(self) -> Position:
-        """Behind the last event that was read."""
+        """The position after the last event read."""
         return Position.of(self._reader.log_file, self._reader.log_pos)
 
     @property
     def gtids(self) -> str | None:
-        """All transactions up to here, without the one that is being read."""
+        """The GTID set of all transactions read so far, excluding the current one."""
         if isinstance(self._gtids, dict):
             return ",".join(self._gtids.values()) or None
         return None if self._gtids is None else str(self._gtids)
@@ -149,7 +149,7 @@ class BinaryLog:
         self._reader.close()
 
     def read(self) -> Event | None:
-        """The next event that matters; None: there was none for a moment."""
+        """Return the next event, or None if it is irrelevant or the log is idle."""
         try:
             event = self._reader.fetchone()
         except pymysql.MySQLError as error:
@@ -170,8 +170,8 @@ class BinaryLog:
         elif isinstance(event, QueryEvent):
             return self._query(event)
         elif isinstance(event, NotImplementedEvent) and event.event_type == _TAGGED_GTID:
-            self._gtids = None  # the set would miss this transaction, so the position serves from here on
-        elif isinstance(event, NotImplementedEvent) and event.event_type in _PACKED:
+            self._gtids = None  # the set would lack this transaction, so use file and position from now on
+        elif isinstance(event, NotImplementedEvent) and event.event_type in _COMPRESSED:
             raise ConnectError(
                 "The binary log is compressed, which this connector cannot read: SET GLOBAL "
                 f"{'log_bin_compress' if self._is_mariadb else 'binlog_transaction_compression'} = OFF, {READ_AGAIN}"
@@ -211,9 +211,9 @@ class BinaryLog:
         return None if self.is_in_transaction else Committed()
 
     def _layout(self, event: TableMapEvent) -> tuple[Table, list[tuple[str, Read]]] | None:
-        """The table as it was when the change was logged, and how to read its columns. None: it is not read.
+        """Return the table as of the logged change with its column decoders, or None if it is not captured.
 
-        The log names columns only with binlog_row_metadata=FULL. Without that, today's table has to fit the log.
+        The log names columns only with binlog_row_metadata=FULL. Otherwise the current table must match the log.
         """
         config, table_id = self._config, TableId(event.schema, event.table)
         if not config.wants(table_id):
@@ -223,7 +223,9 @@ class BinaryLog:
             known = present.by_name if present else {}
             columns = [column_of(logged, known.get(logged.name), config.modes) for logged in event.columns]
         elif present is None:
-            log.warning("changes of %s are left out: it is gone, and binlog_row_metadata is not FULL", table_id)
+            log.warning(
+                "changes of %s are skipped: the table no longer exists, and binlog_row_metadata is not FULL", table_id
+            )
             return None
         elif len(present.layout) == len(event.columns) and all(map(is_stored_as, present.layout, event.columns)):
             columns = list(present.layout)

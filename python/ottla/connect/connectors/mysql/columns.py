@@ -1,6 +1,6 @@
-"""PURE. MySQL's columns as Connect's schemas, in Debezium's terms.
+"""The mapping from MySQL columns to Connect schemas, as in Debezium.
 
-A row comes from a query, as PyMySQL returns it, or from the binary log, which `rows` decodes to the same values.
+A row comes either from a PyMySQL query or from the binary log, which `rows` decodes to the same values.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ _BINARIES: Final = frozenset({"binary", "varbinary", "tinyblob", "blob", "medium
 
 @dataclass(frozen=True)
 class Column:
-    """A column as `information_schema.columns` describes it: `column_type` is its whole type, `enum('a','b')`."""
+    """A column from `information_schema.columns`. `column_type` is the full type, such as `enum('a','b')`."""
 
     name: str
     data_type: str
@@ -86,7 +86,7 @@ class Column:
 
     @property
     def selection(self) -> str:
-        """How a query asks for it. FLOAT comes with six digits only, unless it is computed with."""
+        """The column's SELECT expression. The server rounds FLOAT to six digits unless it is used in arithmetic."""
         quoted = quote(self.name)
         return f"{quoted} + 0E0" if self.data_type == "float" else quoted
 
@@ -96,12 +96,13 @@ class Column:
 
     @cached_property
     def convert(self) -> Converter | None:
-        """Makes the value of the schema; None: it is already."""
+        """The function from a driver value to a schema value. None if no conversion is needed."""
         plain = self._described[1]
         if plain is None:
             return None
         missing = None if self.nullable else _zero(self._described[0])
-        if self.data_type in ("date", "datetime", "timestamp"):  # PyMySQL returns what is no date, 0000-00-00, as text
+        # PyMySQL returns invalid dates such as 0000-00-00 as strings
+        if self.data_type in ("date", "datetime", "timestamp"):
             return lambda value: missing if value is None or isinstance(value, str) else plain(value)
         return lambda value: missing if value is None else plain(value)
 
@@ -144,7 +145,7 @@ class Column:
                 if point
                 else (named(schema, "data.geometry.Geometry"), _geometry)
             )
-        return BYTES, _bytes  # newer types, as the server has them
+        return BYTES, _bytes  # newer types, as raw bytes
 
     def _time(self) -> tuple[Schema, Converter | None]:
         match self.data_type:
@@ -159,7 +160,7 @@ class Column:
         return self.modes.timestamp_type((self.arguments or (0,))[0])
 
     def key_value(self, text: Any) -> Any:
-        """What `key_text` was made of, for a query's condition."""
+        """Invert `key_text`, for use in a query condition."""
         if self.data_type in _BINARIES:
             return bytes.fromhex(text)
         return Decimal(text) if self.data_type == "decimal" else text
@@ -169,12 +170,12 @@ Table = envelope.Table[Column]
 
 
 def quote(name: str) -> str:
-    """A name as MySQL's SQL has it."""
+    """Quote an identifier for MySQL."""
     return "`" + name.replace("`", "``") + "`"
 
 
 def _zero(schema: Schema) -> Any:
-    """What a column that cannot be null has where the server has a value that is none, like 0000-00-00."""
+    """Return the substitute for an invalid value, such as 0000-00-00, in a NOT NULL column."""
     if schema == DATE:
         return date(1970, 1, 1)
     if schema == TIMESTAMP:
@@ -200,12 +201,12 @@ def _point(value: bytes) -> dict[str, Any]:
 
 
 def _single(value: Any) -> float:
-    """The nearest single: a query returns a double."""
+    """Round to single precision, since a query returns a double."""
     return float(struct.unpack("f", struct.pack("f", value))[0])
 
 
 def key_text(value: Any) -> Any:
-    """A value of a key in a form that JSON can hold; see `Column.key_value`."""
+    """Convert a key value to a JSON-compatible form. See `Column.key_value`."""
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, timedelta):

@@ -1,4 +1,4 @@
-"""PURE. The configuration of the MySQL and MariaDB connectors, by Debezium's names."""
+"""The configuration of the MySQL and MariaDB connectors, with Debezium's names."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ _SYSTEM: Final = frozenset({"mysql", "information_schema", "performance_schema",
 
 @dataclass(frozen=True, kw_only=True)
 class MySqlConfig(TablesConfig):
-    database_hostname: Annotated[str, Setting("Where the server is.", group="Connection")] = "localhost"
-    database_port: Annotated[int, Setting("Its port.", group="Connection", minimum=1, maximum=65535)] = 3306
+    database_hostname: Annotated[str, Setting("The server's host name.", group="Connection")] = "localhost"
+    database_port: Annotated[int, Setting("The server's port.", group="Connection", minimum=1, maximum=65535)] = 3306
     database_user: Annotated[
         str, Setting("A user with SELECT, REPLICATION SLAVE and REPLICATION CLIENT.", group="Connection")
     ]
@@ -28,7 +28,7 @@ class MySqlConfig(TablesConfig):
     database_ssl_mode: Annotated[
         str,
         Setting(
-            "Whether the connection is encrypted, and whom it trusts.",
+            "Whether the connection is encrypted, and how the server is verified.",
             group="Connection",
             choices=("disabled", "preferred", "required", "verify_ca", "verify_identity"),
         ),
@@ -36,7 +36,7 @@ class MySqlConfig(TablesConfig):
     database_ssl_ca: Annotated[
         str | None,
         Setting(
-            "The certificates that are trusted, a PEM file.",
+            "A PEM file with the trusted CA certificates.",
             group="Connection",
             check=check_certificates,
             paths=local_path,
@@ -44,18 +44,16 @@ class MySqlConfig(TablesConfig):
     ] = None
     database_server_id: Annotated[
         int | None,
-        Setting("This reader's id among all replicas of the server. One is chosen where it is not set.", minimum=1),
+        Setting("The connector's server id, unique among the server's replicas. Random if not set.", minimum=1),
     ] = None
     database_include_list: Annotated[str | None, names("The databases to read")] = None
-    database_exclude_list: Annotated[str | None, names("The databases to leave out")] = None
-    incremental_snapshot_chunk_size: Annotated[
-        int, Setting("So many rows are read at a time while there are changes to follow.", minimum=1)
-    ] = 2048
-    include_schema_changes: Annotated[bool, Setting("Write CREATE, ALTER and the like to the topic PREFIX.")] = True
+    database_exclude_list: Annotated[str | None, names("The databases to exclude")] = None
+    incremental_snapshot_chunk_size: Annotated[int, Setting("Number of rows per snapshot chunk.", minimum=1)] = 2048
+    include_schema_changes: Annotated[bool, Setting("Write DDL statements to the topic PREFIX.")] = True
     bigint_unsigned_handling_mode: Annotated[
         str,
         Setting(
-            "BIGINT UNSIGNED as int64, which refuses values from 2^63, or as a decimal.", choices=("long", "precise")
+            "BIGINT UNSIGNED as int64, which rejects values from 2^63, or as a decimal.", choices=("long", "precise")
         ),
     ] = "long"
 

@@ -1,4 +1,4 @@
-"""What the connector asks a MySQL or MariaDB server by queries. All of it blocks."""
+"""Blocking queries to a MySQL or MariaDB server."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from ottla.connect.connectors.mysql.columns import SOURCE, Column, Table, quote
 from ottla.connect.connectors.mysql.config import MySqlConfig
 from ottla.connect.connectors.mysql.snapshot import Chunk, Position
 
-_NEEDED: Final = {  # variable: value, what it is for
+_NEEDED: Final = {  # variable: (required value, fix)
     "log_bin": ("ON", "Start the server with --log-bin"),
     "binlog_format": ("ROW", "SET GLOBAL binlog_format = 'ROW'"),
     "binlog_row_image": ("FULL", "SET GLOBAL binlog_row_image = 'FULL'"),
@@ -34,7 +34,7 @@ _MISSING: Final = (1049, 1146)  # the codes of an unknown database and an unknow
 
 
 def _datetime(text: str) -> datetime | str:
-    """Many times faster than PyMySQL's regular expression. 0000-00-00 and the like stay text, with six decimals."""
+    """Parse a datetime, much faster than PyMySQL does. Invalid dates stay strings, with six fractional digits."""
     try:
         return datetime.fromisoformat(text)
     except ValueError:
@@ -42,7 +42,7 @@ def _datetime(text: str) -> datetime | str:
 
 
 def connection_settings(config: MySqlConfig) -> dict[str, Any]:
-    """For `pymysql.connect`, also of the reader of the binary log."""
+    """Return the arguments for `pymysql.connect`, which the binary log reader also uses."""
     settings: dict[str, Any] = {
         "host": config.database_hostname,
         "port": config.database_port,
@@ -57,7 +57,7 @@ def connection_settings(config: MySqlConfig) -> dict[str, Any]:
 
 
 def tls_settings(mode: str, ca_file: str | None) -> dict[str, Any]:
-    """PyMySQL's arguments for one of MySQL's SSL modes. An unknown mode verifies everything."""
+    """Return PyMySQL's arguments for a MySQL SSL mode. An unknown mode enables full verification."""
     if mode in ("disabled", "preferred"):
         return {"ssl_disabled": mode == "disabled"}
     context = client_context(ca_file)
@@ -68,28 +68,28 @@ def tls_settings(mode: str, ca_file: str | None) -> dict[str, Any]:
 
 
 def explain(config: MySqlConfig, error: pymysql.MySQLError) -> Exception:
-    """What went wrong, with the setting that it concerns and the way out."""
+    """Translate a driver error into one that names the setting at fault and the fix."""
     code, text = (*error.args, "", "")[:2]
     where = f"{config.database_hostname}:{config.database_port}"
-    if code == 1045:  # also the answer to a reader of the log who lacks the privilege
+    if code == 1045:  # also returned to a binary log reader that lacks the privilege
         what = "database.user and database.password, or the user lacks REPLICATION SLAVE"
-        return ConfigError("database.user", f"{where} refuses {what}: {text}")
+        return ConfigError("database.user", f"{where} rejected {what}: {text}")
     if code in (1044, 1142, 1143, 1227):
         user = config.database_user
         grants = f"GRANT SELECT, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO '{user}'"
         return ConfigError("database.user", f"{user} lacks a privilege at {where}: {text}. It needs: {grants}")
     if code in (2003, 2005):
-        return ConnectError(f"No MySQL answers at {where} (database.hostname, database.port): {text}")
+        return ConnectError(f"No MySQL server responds at {where} (database.hostname, database.port): {text}")
     if code == 1236:
         return ConnectError(
-            f"{where} has not got the binary log from where this connector goes on: {text}. Changes may be lost. "
+            f"{where} no longer has the binary log at this connector's position: {text}. Changes may be lost. "
             "Set snapshot.mode=when_needed to read all rows again, and have the server keep its logs for longer."
         )
     return ConnectError(f"{where}: {text} ({code})")
 
 
 class Database:
-    """A connection for queries. `close` it."""
+    """A connection for queries. The caller must close it."""
 
     def __init__(self, config: MySqlConfig) -> None:
         self._config = config
@@ -115,7 +115,11 @@ class Database:
             raise explain(self._config, error) from error
 
     def check(self) -> None:
-        """Raises ConfigError where the server does not log what is needed, with what to do."""
+        """Check the server's binary log settings and the user's grants.
+
+        Raises:
+            ConfigError: A check failed. The message names the fix.
+        """
         names = ", ".join(f"'{name}'" for name in _NEEDED)
         for name, value in self.query(f"SHOW GLOBAL VARIABLES WHERE Variable_name IN ({names})"):
             wanted, remedy = _NEEDED[name.lower()]
@@ -128,7 +132,7 @@ class Database:
         self._check_grants()
 
     def _check_grants(self) -> None:
-        """The server hides the tables that the user may not read, so a snapshot would pass them in silence."""
+        """Check the grants. The server hides tables that the user cannot read, so a snapshot would skip them."""
         config, visible = self._config, {str(table).lower() for table in self.tables()}
         for name in plain_names(config.table_include_list):
             table = TableId(*name.partition(".")[::2])
@@ -139,18 +143,18 @@ class Database:
             self._check_grant(TableId(named[0].partition(".")[0] if named else "any", "any"))
 
     def _check_grant(self, table: TableId) -> None:
-        """Raises ConfigError unless the user may read the table, be it there or not."""
+        """Raise ConfigError unless the user may read the table, whether or not it exists."""
         try:
             self.query(f"SELECT 1 FROM {_name(table)} LIMIT 0")
         except ConfigError as error:
-            other = "or leave out what it may not read, with table.include.list or table.exclude.list"
+            other = "or exclude the tables it cannot read with table.include.list or table.exclude.list"
             raise ConfigError(error.name, f"{error.message}, {other}.") from error
         except ConnectError as error:
             if error.__cause__ is None or error.__cause__.args[0] not in _MISSING:
                 raise
 
     def position(self) -> Position:
-        """Where the binary log ends now."""
+        """Return the current end of the binary log."""
         return Position.of(*self._status()[:2])
 
     def _status(self) -> tuple[Any, ...]:
@@ -165,27 +169,30 @@ class Database:
         return rows[0]
 
     def committed(self) -> tuple[Position, str | None]:
-        """The position behind the transactions that queries see now, and their GTIDs if the server has any."""
+        """Return the position after the transactions now visible to queries, and their GTIDs if there are any."""
         if self.is_mariadb:
             status = dict(self.query("SHOW STATUS LIKE 'binlog_snapshot_%'"))
             at = status["Binlog_snapshot_file"], int(status["Binlog_snapshot_position"])
             return Position.of(*at), self.query("SELECT BINLOG_GTID_POS(%s, %s)", at)[0][0] or None
         row, has_gtids = self._status(), self.query("SELECT @@gtid_mode")[0][0] == "ON"
-        has_gtids &= not re.search(r":\D", row[4])  # the log's reader knows no tagged GTIDs: positions serve then
+        has_gtids &= not re.search(r":\D", row[4])  # the log reader does not support tagged GTIDs: use positions
         return Position.of(*row[:2]), (has_gtids and row[4].replace("\n", "")) or None
 
     def has_log(self, file: str) -> bool:
         return any(row[0] == file for row in self.query("SHOW BINARY LOGS"))
 
     def tables(self) -> list[TableId]:
-        """Those that are wanted, as the server has them now."""
+        """Return the captured tables that currently exist."""
         rows = self.query(
             "SELECT table_schema, table_name FROM information_schema.tables WHERE table_type='BASE TABLE'"
         )
         return [table for table in (TableId(*row) for row in rows) if self._config.wants(table)]
 
     def describe(self, table: TableId) -> Table | None:
-        """Its columns and its key (the primary one, else the first unique one without nulls); None: there is none."""
+        """Return a table's columns and key, or None if the table does not exist.
+
+        The key is the primary key, or else the first unique index without nullable columns.
+        """
         rows = self.query(
             "SELECT column_name, data_type, column_type, is_nullable, character_set_name "
             "FROM information_schema.columns WHERE table_schema=%s AND table_name=%s ORDER BY ordinal_position",
@@ -213,16 +220,16 @@ class Database:
         return Table(table, wanted, key, self._config.topic_prefix, SOURCE, layout=columns)
 
     def read(self, table: Table, chunk: Chunk, limit: int) -> list[Row]:
-        """The rows behind the chunk's key, in the order of keys."""
+        """Return the rows after the chunk's key, in key order."""
         names = [column.name for column in table.columns]
         columns = ", ".join(column.selection for column in table.columns)
-        where = _behind(table, [self._connection.escape(value) for value in chunk.after or ()])
+        where = _where_after(table, [self._connection.escape(value) for value in chunk.after or ()])
         order = ", ".join(quote(name) for name in table.key)
         sql = f"SELECT {columns} FROM {_name(table.id)}{where} ORDER BY {order} LIMIT {limit}"
         return _named(names, self.query(sql))
 
     def read_all(self, table: Table, batch: int) -> Iterator[list[Row]]:
-        """All rows of a table without a key, as of one moment, without holding them in memory."""
+        """Stream all rows of a table without a key from one consistent query."""
         names = [column.name for column in table.columns]
         columns = ", ".join(column.selection for column in table.columns)
         connection = pymysql.connect(
@@ -239,7 +246,7 @@ class Database:
             connection.close()
 
     def estimate(self, tables: Sequence[TableId]) -> int:
-        """About how many rows these tables have."""
+        """Estimate the total number of rows in these tables."""
         rows = self.query("SELECT table_schema, table_name, table_rows FROM information_schema.tables")
         wanted = set(tables)
         return sum(count or 0 for database, name, count in rows if TableId(database, name) in wanted)
@@ -257,8 +264,8 @@ def _name(table: TableId) -> str:
     return f"{quote(table.database)}.{quote(table.table)}"
 
 
-def _behind(table: Table, after: Sequence[str]) -> str:
-    """`(a > 1) OR (a = 1 AND b > 2)`, which servers answer from the index, other than `(a, b) > (1, 2)`."""
+def _where_after(table: Table, after: Sequence[str]) -> str:
+    """Build `(a > 1) OR (a = 1 AND b > 2)`, which can use the index, unlike `(a, b) > (1, 2)`."""
     parts = []
     for at, literal in enumerate(after):
         same = "".join(f"{quote(table.key[n])} = {after[n]} AND " for n in range(at))

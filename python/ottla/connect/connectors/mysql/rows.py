@@ -1,7 +1,7 @@
-"""PURE. Row images of the binary log, as the values that a query would return.
+"""Decoders for binary log row images, which produce the values that a query would return.
 
-mysql-replication reads the protocol and the table maps. Its own decoding of rows changes values (negative times,
-UTF-16, the year 0, JSON's null: see findings/), so the images are decoded here. Source: MySQL's rows_event.h.
+mysql-replication parses the protocol and the table maps. Its row decoding alters values (negative times, UTF-16, the
+year 0, JSON null: see findings/), so the images are decoded here. Source: MySQL's rows_event.h.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from ottla.connect.connectors.mysql.columns import GEOMETRIES, Column
 
 Read = Callable[[Reader], Any]
 Logged = Any
-"""A column of a table map, as mysql-replication has it."""
+"""A table map column, as mysql-replication represents it."""
 
 _TYPES: Final = {
     1: "tinyint", 2: "smallint", 3: "int", 4: "float", 5: "double", 8: "bigint", 9: "mediumint", 10: "date",
@@ -54,7 +54,7 @@ def _arguments(logged: Logged) -> tuple[int, ...]:
 
 
 def is_stored_as(column: Column, logged: Logged) -> bool:
-    """Whether a column of today's table has the type that the log has."""
+    """Return whether a column of the current table has the type recorded in the log."""
     kind, stored = column.data_type, _TYPES.get(logged.type)
     if stored in _BINARY:
         return kind.endswith(("char", "binary", "text", "blob")) or kind in _PACKED
@@ -64,7 +64,7 @@ def is_stored_as(column: Column, logged: Logged) -> bool:
 
 
 def column_of(logged: Logged, present: Column | None, modes: Modes) -> Column:
-    """The column as it was, from a table map with binlog_row_metadata=FULL."""
+    """Return the column as of the logged change, from a table map with binlog_row_metadata=FULL."""
     kind, arguments = _TYPES.get(logged.type, "unknown"), [*map(str, _arguments(logged))]
     charset = (logged.collation_name or (present and present.charset) or "utf8mb4").partition("_")[0]
     if charset == "binary" and kind in _BINARY:
@@ -81,7 +81,11 @@ def column_of(logged: Logged, present: Column | None, modes: Modes) -> Column:
 
 
 def decoder(logged: Logged, column: Column) -> Read:
-    """Raises ConnectError for a format that is not known here."""
+    """Return the decoder for a column.
+
+    Raises:
+        ConnectError: The storage type is not supported.
+    """
     match kind := _TYPES.get(logged.type):
         case "tinyint" | "smallint" | "mediumint" | "int" | "bigint":
             size, signed = _SIZES[kind], not column.unsigned
@@ -106,7 +110,7 @@ def decoder(logged: Logged, column: Column) -> Read:
         case None:
             raise ConnectError(
                 f"The column {column.name} has the storage type {logged.type}, which this connector cannot read. "
-                "ALTER TABLE ... FORCE renews times from before MySQL 5.6; else put the table in table.exclude.list."
+                "ALTER TABLE ... FORCE upgrades pre-5.6 time columns; otherwise put the table in table.exclude.list."
             )
     size, decode = getattr(logged, "length_size", 0) or 1 + (logged.max_length > 255), _content(column)
     return lambda data: decode(data.take(data.little(size)))
@@ -117,7 +121,7 @@ def _content(column: Column) -> Callable[[bytes], Any]:
         return lambda data: _json(parse_json(data[0], data[1:])) if data else "null"
     if column.data_type in _PACKED:
         return lambda data: str(_PACKED[column.data_type](data))
-    if column.data_type == "binary":  # the log leaves out the zeros at the end
+    if column.data_type == "binary":  # the log omits trailing zeros
         return lambda data: data.ljust((column.arguments or (1,))[0], b"\0")
     if column.charset is None or not column.data_type.endswith(("char", "text")):
         return bytes
@@ -129,7 +133,7 @@ def _content(column: Column) -> Callable[[bytes], Any]:
         try:
             return data.decode(codec)
         except (UnicodeError, LookupError):
-            return data  # the converter refuses this one record
+            return data  # the converter rejects only this record
 
     return decode
 
@@ -149,7 +153,7 @@ def _members(mask: int, members: Sequence[str]) -> str:
 
 
 def _valid(kind: Any, *parts: int) -> Any:
-    """0000-00-00 and the like are text, as from a query: a snapshot compares the keys of both."""
+    """Build a date or datetime. Invalid ones are strings as in a query, since a snapshot compares keys from both."""
     try:
         return kind(*parts)
     except ValueError:
@@ -182,7 +186,7 @@ def _time(data: Reader, size: int) -> Any:
 
 
 def images(payload: bytes, decoders: Sequence[tuple[str, Read]]) -> list[Row]:
-    """The full row images of an event. An update has two for each row: before and after."""
+    """Decode the full row images of an event. An update has two per row: before and after."""
     data, found = Reader(payload), list[Row]()
     while data.left:
         nulls = data.little((len(decoders) + 7) // 8)

@@ -1,12 +1,12 @@
-"""PURE. A snapshot without locks, while the binary log goes on.
+"""A lock-free snapshot that runs concurrently with reading the binary log.
 
-The position of the log comes first; then tables are read in chunks, by key. What the log says of a row is newer than
-what a chunk says of it, or will be followed by what is: so a chunk waits until the log was read up to a position that
-was taken behind the chunk, and loses all rows that the log has told of. Nobody who reads the topics sees a row go back
+The log position is recorded first; then tables are read in chunks, by key. A logged change to a row is either newer
+than the row in a chunk, or is followed by one that is. A chunk is therefore held until the log has been read up to a
+position taken after the chunk, and rows that appeared in the log are dropped from it. Consumers never see a row go back
 in time.
 
-A row that the log told of long before a chunk may still be missing in it: servers write their log before a change
-becomes visible. So the keys of changes are remembered for a while.
+A chunk may lack a change that was logged long before it, since servers write the log before a change becomes visible.
+The keys of changed rows are therefore retained for a while.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ Key = tuple[Any, ...]
 
 @dataclass(frozen=True, order=True)
 class Position:
-    """A place in the binary log. Files are numbered: `mysql-bin.000012`."""
+    """A position in the binary log. Files are numbered: `mysql-bin.000012`."""
 
     number: int
     offset: int
@@ -38,7 +38,7 @@ class Position:
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """Rows to read next: those of a table behind a key (None: from the start)."""
+    """The next rows to read: those of a table after a key (None for the start)."""
 
     table: TableId
     after: Key | None
@@ -46,14 +46,14 @@ class Chunk:
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """Where a snapshot goes on: behind this key of a table, then with the tables that follow by name."""
+    """Where a snapshot resumes: after this key of a table, then with the following tables by name."""
 
     table: TableId
     after: Key | None
 
 
 class Snapshot:
-    """The tables that are still to be read, in the order of their names, and the chunk that waits."""
+    """The state of a snapshot: the remaining tables in name order, and the pending chunk."""
 
     def __init__(self, tables: Sequence[TableId], progress: Progress | None = None) -> None:
         self._tables = sorted(tables, key=str)
@@ -65,7 +65,7 @@ class Snapshot:
         self._until: Position | None = None
         self._last: Key | None = None
         self._is_last = False
-        self._told: OrderedDict[tuple[TableId, Key], None] = OrderedDict()
+        self._changed: OrderedDict[tuple[TableId, Key], None] = OrderedDict()
 
     @property
     def is_done(self) -> bool:
@@ -78,54 +78,52 @@ class Snapshot:
 
     @property
     def progress(self) -> Progress | None:
-        """Where to go on behind what `take` has returned; None: the snapshot is complete."""
+        """Where to resume after the rows that `take` has returned. None if the snapshot is complete."""
         return Progress(self._tables[0], self._after) if self._tables else None
 
     def next_chunk(self) -> Chunk | None:
-        """What to read now; None: a chunk waits for the log, or all is read."""
+        """Return the next chunk to read, or None if a chunk is pending or the snapshot is complete."""
         if self._until is not None or not self._tables:
             return None
         return Chunk(self._tables[0], self._after)
 
     def on_chunk(self, table: Table, rows: Sequence[Row], until: Position, *, is_last: bool) -> None:
-        """Take the rows of `next_chunk`. `until` is a position that was asked for after they had been read."""
+        """Hold the rows of `next_chunk`. `until` is a log position queried after they were read."""
         self._until, self._is_last = until, is_last
         self._last = table.key_of(rows[-1]) if rows else self._after
         self._table, self._waiting = table, list(rows)
 
     def on_change(self, table: TableId, keys: Sequence[Key]) -> None:
-        """The log has told of these rows."""
+        """Record that these rows appeared in the log."""
         if not self._tables:
             return
         for key in keys:
-            self._told[table, key] = None
-            self._told.move_to_end((table, key))
-        if len(self._told) > 2 * _REMEMBERED:
-            self._drop_told()
-            while len(self._told) > _REMEMBERED:
-                self._told.popitem(last=False)
+            self._changed[table, key] = None
+            self._changed.move_to_end((table, key))
+        if len(self._changed) > 2 * _REMEMBERED:
+            self._drop_changed()
+            while len(self._changed) > _REMEMBERED:
+                self._changed.popitem(last=False)
 
-    def _drop_told(self) -> None:
-        if self._told:
-            self._waiting = [r for r in self._waiting if (self._table.id, self._table.key_of(r)) not in self._told]
+    def _drop_changed(self) -> None:
+        if self._changed:
+            self._waiting = [r for r in self._waiting if (self._table.id, self._table.key_of(r)) not in self._changed]
 
     def on_truncated(self, table: TableId) -> None:
-        """The log has told that a table was emptied, or that it is gone or has other columns: its chunk is read again,
-        behind the last one.
-        """
+        """Discard the pending chunk of a truncated, dropped or altered table, so that the chunk is read again."""
         if self._until is not None and self._tables[0] == table:
             self._waiting, self._until = [], None
 
     def skip_table(self) -> None:
-        """The table of `next_chunk` is gone, or was read as a whole."""
+        """Move past the table of `next_chunk`, which was dropped or has been read completely."""
         self._tables.pop(0)
         self._after = None
 
     def take(self, reached: Position) -> tuple[Table, list[Row]] | None:
-        """The rows of the waiting chunk, once the log was read up to its position. `progress` is then behind them."""
+        """Return the pending chunk once the log has been read up to its position, and advance `progress` past it."""
         if self._until is None or reached < self._until:
             return None
-        self._drop_told()
+        self._drop_changed()
         rows, self._waiting, self._until, self._after = self._waiting, [], None, self._last
         if self._is_last:
             self.skip_table()

@@ -1,4 +1,4 @@
-"""The task of the MySQL and MariaDB connectors: a snapshot while the binary log goes on, then the log alone."""
+"""The task of the MySQL and MariaDB connectors: a snapshot interleaved with the binary log, then only the log."""
 
 from __future__ import annotations
 
@@ -41,18 +41,21 @@ def _names(statement: str, table: TableId) -> bool:
 
 
 class MySqlTask(TablesTask[MySqlConfig]):
-    """Offsets are {file, pos, gtids} behind the last whole transaction, {events} of the next one that were read, and
-    {snapshot, snapshot_key}: the table and the key behind which the snapshot goes on.
+    """The task of the MySQL and MariaDB sources.
+
+    In the offset, `file`, `pos` and `gtids` point after the last complete transaction, and `events` counts the events
+    read of the next one. `snapshot` and `snapshot_key` are the table and key after which the snapshot resumes.
     """
 
     def explained(self) -> AbstractContextManager[None]:
-        return nullcontext()  # `Database` and `BinaryLog` explain their errors
+        return nullcontext()  # `Database` and `BinaryLog` translate their errors
 
     def connect(self, offset: Json) -> Json:
         self._database = database = self.resources.enter_context(closing(Database(self.config)))
         database.check()
         self._server_id = int(database.query("SELECT @@server_id")[0][0])
-        is_known = "file" in offset and offset.get("snapshot") not in (True, "INITIAL")  # Debezium's, unfinished
+        # these values mark an unfinished Debezium snapshot
+        is_known = "file" in offset and offset.get("snapshot") not in (True, "INITIAL")
         if is_known and self.config.snapshot_mode == "when_needed" and not database.has_log(offset["file"]):
             log.warning("the server no longer has %s: reading all rows again", offset["file"])
             is_known = False
@@ -70,7 +73,7 @@ class MySqlTask(TablesTask[MySqlConfig]):
         self._events, self._events_to_skip = 0, int(offset.get("events", 0))
         self._log = BinaryLog(self.config, self._committed, self._gtids, self._describe, is_mariadb=database.is_mariadb)
         self.resources.callback(self._log.close)
-        return self._moved()
+        return self._update_offset()
 
     def _progress(self, offset: Json) -> Progress | None:
         if not offset.get("snapshot"):
@@ -93,9 +96,9 @@ class MySqlTask(TablesTask[MySqlConfig]):
         yield from super()._run()
 
     def _follow(self) -> list[SourceRecord]:
-        """Read the log until there is a batch, or the turn of the waiting chunk has come."""
+        """Read the log until a batch is full or the pending chunk can be emitted."""
         records: list[SourceRecord] = []
-        until = time.monotonic() + WAIT_S  # a busy log is never silent
+        until = time.monotonic() + WAIT_S  # a busy log never goes idle
         while len(records) < self.config.max_batch_size and time.monotonic() < until:
             if chunk := self._snapshot.take(self._log.position):
                 return records + self._snapshot_records(*chunk)
@@ -117,7 +120,7 @@ class MySqlTask(TablesTask[MySqlConfig]):
         table = self._describe(chunk.table)
         if table is None:  # it was dropped
             self._snapshot.skip_table()
-            self._moved()
+            self._update_offset()
         elif not table.key or any(table.by_name[n].data_type in ("enum", "set", "bit") for n in table.key):
             # Servers sort these types by number and compare them as text, so chunks cannot follow such a key.
             held: list[Row] = []
@@ -134,7 +137,7 @@ class MySqlTask(TablesTask[MySqlConfig]):
 
     def _snapshot_records(self, table: Table, rows: list[Row]) -> list[SourceRecord]:
         source = self._source(table.id, now_ms(), snapshot=True)
-        records = snapshot_records(table, rows, source, self._moved())
+        records = snapshot_records(table, rows, source, self._update_offset())
         if self._snapshot.is_done:
             self.rows_expected = 0
             for last in records[-1:]:
@@ -146,14 +149,14 @@ class MySqlTask(TablesTask[MySqlConfig]):
 
     def _on_event(self, event: Event) -> list[SourceRecord]:
         if isinstance(event, StatementLogged):
-            self._refuse(event)
+            self._reject_statement(event)
         if isinstance(event, Committed) or not self._log.is_in_transaction:
             self._commit()
         else:
             self._events += 1
             if self._events <= self._events_to_skip:
                 return []
-            self._moved()
+            self._update_offset()
         if isinstance(event, RowsChanged):
             return self._rows_changed(event)
         return self._tables_changed(event) if isinstance(event, TablesChanged) else []
@@ -170,7 +173,7 @@ class MySqlTask(TablesTask[MySqlConfig]):
     def _commit(self) -> None:
         self._committed, self._gtids = self._log.position, self._log.gtids
         self._events = self._events_to_skip = 0
-        self._moved()
+        self._update_offset()
 
     def _tables_changed(self, event: TablesChanged) -> list[SourceRecord]:
         records: list[SourceRecord] = []
@@ -200,7 +203,7 @@ class MySqlTask(TablesTask[MySqlConfig]):
             )
         return records
 
-    def _refuse(self, event: StatementLogged) -> None:
+    def _reject_statement(self, event: StatementLogged) -> None:
         for table in self._database.tables():
             if _names(event.statement, table) and (
                 table.database == event.database or table.database in event.statement
@@ -212,7 +215,7 @@ class MySqlTask(TablesTask[MySqlConfig]):
 
     # Offsets and sources
 
-    def _moved(self) -> Json:
+    def _update_offset(self) -> Json:
         """Bring `offset` up to date."""
         offset: dict[str, Any] = {"file": self._committed.file, "pos": self._committed.offset}
         if self._gtids is not None:

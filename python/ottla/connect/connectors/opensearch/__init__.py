@@ -1,4 +1,4 @@
-"""OpenSearch and Elasticsearch as sinks: one document a key, or one a record. Extra `ottla[connect]`."""
+"""The OpenSearch and Elasticsearch sink: one document per key or per record. Requires `ottla[connect]`."""
 
 from __future__ import annotations
 
@@ -34,33 +34,31 @@ log = logging.getLogger("ottla.connect.opensearch")
 @dataclass(frozen=True, kw_only=True)
 class OpenSearchConfig:
     connection_url: Annotated[tuple[str, ...], Setting("Addresses of the cluster, http://host:9200, tried in turn.")]
-    connection_username: Annotated[str | None, Setting("Who signs in.")] = None
+    connection_username: Annotated[str | None, Setting("The user name for authentication.")] = None
     connection_password: Annotated[Secret | None, Setting("The password.")] = None
     ssl_ca: Annotated[str | None, TRUSTED] = None
-    index_name: Annotated[
-        str, Setting("Where documents go. ${topic} stands for the topic's name in small letters.")
-    ] = "${topic}"
+    index_name: Annotated[str, Setting("The target index. ${topic} is the topic name in lower case.")] = "${topic}"
     key_ignore: Annotated[
-        bool, Setting("false: the key is the document's id, and the newest record counts. true: each record is one.")
+        bool, Setting("false: the key is the document id and the newest record wins. true: one document per record.")
     ] = False
     write_method: Annotated[
-        str, Setting("insert: a record replaces its document. upsert: its fields do.", choices=("insert", "upsert"))
+        str, Setting("insert: replace the document. upsert: update its fields.", choices=("insert", "upsert"))
     ] = "insert"
     behavior_on_null_values: Annotated[
-        str, Setting("What a record without a value does.", choices=("delete", "ignore", "fail"))
+        str, Setting("How to handle a tombstone.", choices=("delete", "ignore", "fail"))
     ] = "delete"
     behavior_on_malformed_documents: Annotated[
         str,
         Setting(
-            "What becomes of a record that an index refuses. fail: errors.tolerance decides.",
+            "How to handle a record that the index rejects. fail: errors.tolerance applies.",
             choices=("fail", "ignore", "warn"),
         ),
     ] = "fail"
-    batch_size: Annotated[int, Setting("So many records a request.", minimum=1)] = 2000
-    connection_timeout_ms: Annotated[int, Setting("How long a connection may take.", minimum=1)] = 3000
-    read_timeout_ms: Annotated[int, Setting("How long an answer may take.", minimum=1)] = 30000
-    max_retries: Annotated[int, Setting("How often a request is tried again before the task fails.", minimum=0)] = 5
-    retry_backoff_ms: Annotated[int, Setting("The first pause before that; it doubles.", minimum=0)] = 100
+    batch_size: Annotated[int, Setting("Maximum number of records per request.", minimum=1)] = 2000
+    connection_timeout_ms: Annotated[int, Setting("Maximum time to wait for a connection.", minimum=1)] = 3000
+    read_timeout_ms: Annotated[int, Setting("Maximum time to wait for a response.", minimum=1)] = 30000
+    max_retries: Annotated[int, Setting("Maximum retries of a request before the task fails.", minimum=0)] = 5
+    retry_backoff_ms: Annotated[int, Setting("The initial retry backoff. It doubles with each retry.", minimum=0)] = 100
 
     def __post_init__(self) -> None:
         for url in self.connection_url:
@@ -69,7 +67,7 @@ class OpenSearchConfig:
 
 
 class OpenSearchTask(SinkTask[OpenSearchConfig]):
-    """Each `put` returns when the cluster has taken all records."""
+    """A task whose `put` returns once the cluster has accepted all records."""
 
     async def start(self) -> None:
         config = self.config
@@ -114,15 +112,15 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
         try:
             return action(record, index, by_key=not config.key_ignore, method=method)
         except DataError as error:
-            self._refuse(record, error)
+            self._reject(record, error)
             return None
 
-    def _refuse(self, record: SinkRecord, error: DataError) -> None:
+    def _reject(self, record: SinkRecord, error: DataError) -> None:
         if self.config.behavior_on_malformed_documents == "fail":
             self.context.report(record, error)
         elif self.config.behavior_on_malformed_documents == "warn":
             place = f"{record.original_topic}-{record.original_partition}@{record.offset}"
-            log.warning("%s is left out: %s", place, error)
+            log.warning("%s is skipped: %s", place, error)
 
     async def _send(self, batch: Sequence[Action]) -> None:
         delays_ms = backoff(self.config.retry_backoff_ms)
@@ -139,21 +137,21 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
             if result.outdated:
                 log.warning(
                     "%d records are no newer than their documents and change nothing, the last one %s@%d. That is "
-                    "right after a restart. If the topic was made anew or got more partitions, set a new index.name.",
+                    "normal after a restart. If the topic was re-created or has more partitions, set a new index.name.",
                     len(result.outdated),
                     result.outdated[-1].record.origin,
                     result.outdated[-1].record.offset,
                 )
-            for sent, reason in result.refused:
+            for sent, reason in result.rejected:
                 if "cluster_block" in reason or "blocked by" in reason:
-                    raise ConnectError(f"The index takes no documents: {reason}. Free disk space, or lift the block.")
+                    raise ConnectError(f"The index accepts no documents: {reason}. Free disk space, or lift the block.")
                 if "no permissions for" in reason or "is unauthorized for" in reason:
                     raise ConfigError("connection.username", f"Grant connection.username the right to write: {reason}")
-                self._refuse(sent.record, DataError(f"The index refuses the document: {reason}"))
+                self._reject(sent.record, DataError(f"The index rejected the document: {reason}"))
             if not result.again:
                 return
             batch = result.again
-        raise RetriableError(f"The cluster is too busy: {len(batch)} documents were refused {attempt + 1} times")
+        raise RetriableError(f"The cluster is too busy: {len(batch)} documents were rejected {attempt + 1} times")
 
     async def _post(self, batch: Sequence[Action]) -> Any:
         urls = self.config.connection_url
@@ -167,19 +165,19 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
             if "CERTIFICATE_VERIFY_FAILED" in str(error):
                 raise ConfigError("ssl.ca", f"The certificate of {url} is not trusted: set ssl.ca") from error
             self._url += 1
-            raise RetriableError(f"{url} (connection.url) does not answer: {error or type(error).__name__}") from error
+            raise RetriableError(f"{url} (connection.url) does not respond: {error or type(error).__name__}") from error
         if response.status_code in (401, 403):
-            raise ConfigError("connection.username", f"{url} refuses connection.username and connection.password")
+            raise ConfigError("connection.username", f"{url} rejected connection.username and connection.password")
         if response.status_code == 429 or response.status_code >= 500:
             self._url += 1
-            raise RetriableError(f"{url} answers {response.status_code}: {response.text[:200]}")
+            raise RetriableError(f"{url} responded with {response.status_code}: {response.text[:200]}")
         if response.status_code != 200:
-            raise ConnectError(f"{url} (connection.url) answers {response.status_code}: {response.text[:200]}")
+            raise ConnectError(f"{url} (connection.url) responded with {response.status_code}: {response.text[:200]}")
         return response.json()
 
 
 class OpenSearchSinkConnector(Connector[OpenSearchConfig]):
-    """Writes records into OpenSearch or Elasticsearch, a document a key."""
+    """Writes records to OpenSearch or Elasticsearch, one document per key."""
 
     config_type = OpenSearchConfig
     task_type = OpenSearchTask

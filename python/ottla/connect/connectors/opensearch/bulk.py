@@ -1,4 +1,4 @@
-"""PURE. Records as lines of a bulk request, and what its answer says of them."""
+"""Encoding of records as bulk request lines, and interpretation of the bulk response."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _DEBEZIUM: Final = "io.debezium.time."
 _UNITS: Final = {"Timestamp": 1000, "MicroTimestamp": 1, "MicroTime": 1, "Time": 1000, "Date": 86_400_000_000}
 """In microseconds."""
-_OF_THE_INDEX: Final = ("index_closed_exception", "index_not_found_exception", "validation_exception")
-"""Errors of an item for which its record is not at fault. The last one is that of a cluster without a free shard."""
+_INDEX_ERRORS: Final = ("index_closed_exception", "index_not_found_exception", "validation_exception")
+"""Item errors caused by the index rather than the record. The last one means the cluster has no free shard."""
 
 
 def document(value: Any, schema: Schema | None) -> Any:
-    """A value as JSON can hold it. Dates and times become ISO 8601, which indexes without a mapping take for dates."""
+    """Convert a value for JSON. Dates and times become ISO 8601, which dynamic mapping detects as dates."""
     if value is None:
         return None
     if schema is not None:
@@ -81,12 +81,13 @@ def _plain(value: Any) -> Any:
 
 
 def document_id(key: Any) -> str:
-    """The id of a record's document: its key. Keys of several fields are joined by `_`, in their order.
+    """Return the document id for a record key. The fields of a composite key are joined by `_`, in order.
 
-    Two keys of one shape never share an id: `%` and `_` are escaped in all fields but the last, and so are the bytes
-    of a key that is not UTF-8.
+    Two keys of the same shape never share an id: `%` and `_` are escaped in all fields but the last, and so are the
+    bytes of a key that is not UTF-8.
 
-    Raises: DataError (there is none, or it is too long for an id).
+    Raises:
+        DataError: There is no key, or it is too long for an id.
     """
     if isinstance(key, dict) and key:
         parts = [str(_plain(part)) for part in key.values()]
@@ -97,7 +98,7 @@ def document_id(key: Any) -> str:
         parts = [_bytes_id(key) if isinstance(key, bytes) else str(_plain(key))]
     text = "_".join(parts)
     if not text or len(text.encode(errors="replace")) > 512:
-        raise DataError("The record's key makes no id: ids have 1 to 512 bytes")
+        raise DataError("The record's key is not a valid id: ids have 1 to 512 bytes")
     return text
 
 
@@ -110,17 +111,20 @@ def _bytes_id(key: bytes) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """One record's lines, without the line feed behind the last."""
+    """The bulk request lines of one record, without the final line feed."""
 
     record: SinkRecord
     lines: bytes
 
 
 def action(record: SinkRecord, index: str, *, by_key: bool, method: Method) -> Action | None:
-    """What a record does to its document; None: nothing.
+    """Return the bulk action for a record, or None if it has no effect.
 
-    Its version is the record's offset: what comes again, or late, changes nothing. Without a key the id is the record's
-    place. Raises: DataError.
+    The document version is the record's offset, so a duplicate or late record changes nothing. Without `by_key`, the id
+    is the record's topic, partition and offset.
+
+    Raises:
+        DataError: The key is not a valid id, or the value is not a JSON object.
     """
     target: dict[str, Any] = {"_index": index}
     if by_key:
@@ -148,46 +152,50 @@ def action(record: SinkRecord, index: str, *, by_key: bool, method: Method) -> A
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What a bulk request left undone: to be sent again, or refused with a reason."""
+    """The actions of a bulk request that were not applied: to be retried, rejected with a reason, or outdated."""
 
     again: Sequence[Action]
-    refused: Sequence[tuple[Action, str]]
+    rejected: Sequence[tuple[Action, str]]
     outdated: Sequence[Action]
-    """The index has a document of the same or a higher version."""
+    """Actions for which the index has a document of the same or a higher version."""
 
 
-def outcome(actions: Sequence[Action], answer: Mapping[str, Any]) -> Outcome:
-    """Read the answer to a bulk request, an item an action. Raises ConnectError if an index takes no documents."""
-    again, refused, outdated = [], [], []
-    if answer.get("errors"):
-        for sent, item in zip(actions, answer["items"], strict=True):
+def outcome(actions: Sequence[Action], response: Mapping[str, Any]) -> Outcome:
+    """Interpret a bulk response, which has one item per action.
+
+    Raises:
+        ConnectError: An index accepts no documents.
+    """
+    again, rejected, outdated = [], [], []
+    if response.get("errors"):
+        for sent, item in zip(actions, response["items"], strict=True):
             (kind, result) = next(iter(item.items()))
             status = result.get("status", 200)
             if kind == "update" and status == 409:
-                again.append(sent)  # somebody else changed the document meanwhile
+                again.append(sent)  # a concurrent update changed the document
                 continue
             if status < 300 or (kind == "delete" and status == 404):
                 continue
             reason = _reason(error := result.get("error"))
             if status == 409:
                 outdated.append(sent)
-            elif isinstance(error, dict) and error.get("type") in _OF_THE_INDEX:
-                way_out = "Create or open it, give the cluster room for its shards, or change index.name."
-                raise ConnectError(f"The index {result.get('_index')} takes no documents: {reason}. {way_out}")
+            elif isinstance(error, dict) and error.get("type") in _INDEX_ERRORS:
+                remedy = "Create or open it, add shard capacity to the cluster, or change index.name."
+                raise ConnectError(f"The index {result.get('_index')} accepts no documents: {reason}. {remedy}")
             elif (status == 429 or status >= 500) and "blocked by: [TOO_MANY" not in reason:
                 again.append(sent)
             else:
-                refused.append((sent, reason))
-    # Upserts have no versions: the later actions on a document must follow the repeated one again.
-    repeated, failed, waiting = {id(sent) for sent in again}, {id(sent) for sent, _ in refused}, set()
+                rejected.append((sent, reason))
+    # Upserts are not versioned, so later actions on a document must be resent after a retried one.
+    repeated, failed, waiting = {id(sent) for sent in again}, {id(sent) for sent, _ in rejected}, set()
     again = []
-    for sent, item in zip(actions, answer["items"] if repeated else (), strict=False):
+    for sent, item in zip(actions, response["items"] if repeated else (), strict=False):
         (result,) = item.values()
         target = result.get("_index"), result.get("_id", id(sent))
         if id(sent) in repeated or (target in waiting and id(sent) not in failed):
             waiting.add(target)
             again.append(sent)
-    return Outcome(again, refused, outdated)
+    return Outcome(again, rejected, outdated)
 
 
 def _reason(error: Any) -> str:

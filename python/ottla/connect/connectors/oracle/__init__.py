@@ -1,6 +1,7 @@
-"""Oracle as a source, by LogMiner or by polling, in Debezium's envelope. Extra `ottla[oracle]`.
+"""The Oracle source, by LogMiner or by polling, in Debezium's envelope. Requires `ottla[oracle]`.
 
-Tested by contract only: no Oracle Database was at hand. `ottla connect doctor oracle` tries it on a real one.
+It has only contract tests and has not run against a real Oracle Database. `ottla connect doctor oracle` checks it
+against a real one.
 """
 
 from ottla.connect.api import Connector

@@ -1,4 +1,4 @@
-"""PURE. Oracle's types as Debezium's. Queries and SQL_REDO both give text, in the formats that `SESSION` sets."""
+"""The mapping from Oracle types to Debezium's. Queries and SQL_REDO return text in the formats set by `SESSION`."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Column(NamedTuple):
 
     @property
     def selection(self) -> str:
-        """The server makes the text: the driver would round numbers to floats and drop time zones."""
+        """The SELECT expression, which returns text: the driver would round numbers to floats and drop time zones."""
         if self.data_type in (*_TEXTS, "BLOB"):
             return quote(self.name)
         return f"{'RAWTOHEX' if self.data_type == 'RAW' else 'TO_CHAR'}({quote(self.name)})"
@@ -67,7 +67,7 @@ def _type(kind: str, precision: int | None, scale: int | None, modes: Modes) -> 
 def column(
     name: str, kind: str, precision: int | None, scale: int | None, nullable: str, *, modes: Modes
 ) -> Column | None:
-    """From a row of ALL_TAB_COLS. None: the type is not supported."""
+    """Create a column from a row of ALL_TAB_COLS. Return None if the type is not supported."""
     if (found := _type(kind, precision, scale, modes)) is None:
         return None
     schema, parse = found
@@ -76,6 +76,6 @@ def column(
         try:
             return None if text is None else parse(text)
         except (ValueError, ArithmeticError):
-            return text  # the converter refuses this one record
+            return text  # the converter rejects only this record
 
     return Column(name, optional(schema) if nullable == "Y" else schema, convert, kind)

@@ -1,4 +1,4 @@
-"""Every statement that the task sends to Oracle, through oracledb's thin mode. All of it blocks."""
+"""Blocking queries to Oracle, through oracledb's thin mode."""
 
 from __future__ import annotations
 
@@ -56,11 +56,11 @@ def explained() -> Iterator[None]:
     try:
         yield
     except (oracledb.Error, OSError) as error:
-        said = " ".join(str(error).partition("Help:")[0].split())
+        message = " ".join(str(error).partition("Help:")[0].split())
         for codes, name, remedy in _REMEDIES:
-            if re.match(f"ORA-({codes})", said):
-                raise ConfigError(name, f"{remedy}. {said}") from error
-        raise ConnectError(f"Oracle (database.hostname, database.port, database.dbname): {said}") from error
+            if re.match(f"ORA-({codes})", message):
+                raise ConfigError(name, f"{remedy}. {message}") from error
+        raise ConnectError(f"Oracle (database.hostname, database.port, database.dbname): {message}") from error
 
 
 class Database:
@@ -94,20 +94,24 @@ class Database:
         return int(self.query("SELECT CURRENT_SCN FROM V$DATABASE")[0][0])
 
     def written_scn(self) -> int:
-        """All redo up to this SCN is in the logs. The current SCN may still be in the log buffer."""
+        """Return the SCN up to which all redo is in the logs. The current SCN may still be in the log buffer."""
         return int(self.query("SELECT MIN(LAST_REDO_CHANGE#) FROM V$THREAD WHERE STATUS = 'OPEN'")[0][0]) - 1
 
     def oldest_open_scn(self) -> int:
-        """No transaction that is open now, or later, has a change before this SCN."""
+        """Return an SCN before which no open or future transaction has a change."""
         now = self.current_scn()
         return min(now, int(self.query("SELECT MIN(START_SCN) FROM GV$TRANSACTION WHERE START_SCN > 0")[0][0] or now))
 
     def tables(self) -> dict[TableId, int]:
-        """The wanted tables, with about how many rows they have."""
+        """Return the captured tables with their estimated row counts."""
         return {TableId(*row[:2]): row[2] or 0 for row in self.query(_TABLES) if self._config.wants(TableId(*row[:2]))}
 
     def describe(self, table: TableId) -> Table[Column]:
-        """Raises ConfigError for a wanted column that cannot be read."""
+        """Return a table's columns and key.
+
+        Raises:
+            ConfigError: A captured column has an unsupported type.
+        """
         config, binds = self._config, {"o": table.database, "t": table.table}
         key, columns = tuple(name for (name,) in self.query(_KEY, **binds)), []
         for row in self.query(_COLUMNS, **binds):
@@ -121,11 +125,13 @@ class Database:
     def read(
         self, table: Table[Column], after: Sequence[str] | None, *, as_of: int = 0, since: int = 0, by: str = ""
     ) -> Iterator[tuple[list[Row], Sequence[str]]]:
-        """Batches of rows in the order of their key or ROWID, each with the `after` that goes on behind it.
+        """Yield batches of rows in key or ROWID order, each with the value of `after` that resumes after it.
 
         Args:
-            as_of: Read the table as it was at this SCN.
-            since: Only rows whose ORA_ROWSCN is greater.
+            table: The table to read.
+            after: Resume after this position.
+            as_of: Read the table as of this SCN.
+            since: Read only rows whose ORA_ROWSCN is greater.
             by: Order by this column first.
         """
         ordered = [table.by_name[name] for name in dict.fromkeys([by, *table.key]) if name]
@@ -137,11 +143,11 @@ class Database:
             now = "SYSTIMESTAMP" if kind.endswith("ZONE") else "SYSDATE"
             conditions.append(f"{quote(by)} < {now} - NUMTODSINTERVAL({self._config.poll_delay_ms / 1000}, 'SECOND')")
         if after:
-            behind = "1 = 0"
+            is_after = "1 = 0"
             for at, (name, _, form) in reversed(list(enumerate(order))):
                 bind = form.format(f":k{at}")
-                behind = f"{name} >= {bind} AND ({name} > {bind} OR {behind})"
-            conditions.append(behind)
+                is_after = f"{name} >= {bind} AND ({name} > {bind} OR {is_after})"
+            conditions.append(is_after)
         selected = ", ".join([*(c.selection for c in table.columns), *(selection for _, selection, _ in order)])
         sql = f"SELECT {selected} FROM {quote(*table.id)}{f' AS OF SCN {as_of:d}' if as_of else ''} t "
         sql += f"WHERE {' AND '.join(conditions)} ORDER BY {', '.join('t.' + name for name, _, _ in order)}"
@@ -149,17 +155,21 @@ class Database:
             yield [dict(zip(table.by_name, row, strict=False)) for row in rows], rows[-1][len(table.columns) :]
 
     def logs(self, first_scn: int, last_scn: int) -> list[str]:
-        """Raises LogMissing. An archived copy is preferred, since an online log may be overwritten."""
+        """Return the redo logs for an SCN range. Archived copies are preferred, since online logs may be overwritten.
+
+        Raises:
+            LogMissing: The logs do not cover the range.
+        """
         found = [Log(*row) for sql in (_ONLINE, _ARCHIVED) for row in self.query(sql, first_scn=first_scn)]
         return logs_to_mine(found, first_scn, last_scn)
 
     def mine(self, first_scn: int, last_scn: int) -> Iterator[Mined]:
-        """One LogMiner session, which frees its memory on the server at its end."""
+        """Yield the rows of one LogMiner session. Ending the session frees its memory on the server."""
         for path in self.logs(first_scn, last_scn):
             self.query(_ADD, log_path=path)
         self.query(_START, first_scn=first_scn, last_scn=last_scn)
         began_ms, pdb = now_ms(), self._config.database_pdb_name
         for rows in self._batches(_CONTENTS, first_scn=first_scn, last_scn=last_scn, pdb=pdb):
-            for *row, age_ms, sql in rows:  # TIMESTAMP is in the server's time zone; an age needs none
+            for *row, age_ms, sql in rows:  # use the age, since TIMESTAMP is in the server's time zone
                 yield Mined._make((*row, began_ms - int(age_ms or 0), sql))
         self.query("BEGIN SYS.DBMS_LOGMNR.END_LOGMNR; END;")

@@ -17,7 +17,7 @@ from ottla.connect.connectors.oracle.database import Database, explained
 
 
 class Check(NamedTuple):
-    """`remedy` is None where the check passed."""
+    """The result of one check. `remedy` is None if it passed."""
 
     name: str
     setting: str
@@ -34,7 +34,11 @@ def _check(name: str, setting: str, holds: Callable[[], object], remedy: str) ->
 
 
 def examine(config: OracleConfig) -> Iterator[Check]:
-    """Changes nothing. Raises ConfigError or ConnectError where it cannot log in."""
+    """Run all checks without changing anything.
+
+    Raises:
+        ConfigError, ConnectError: The login failed.
+    """
     with explained(), closing(Database(config, is_root=True)) as root, closing(Database(config)) as database:
         yield Check("login", "database.user", None)
         to = f"TO {config.database_user}" + " CONTAINER=ALL" * bool(config.database_pdb_name)
@@ -78,7 +82,7 @@ def _table(config: OracleConfig, database: Database, table_id: TableId) -> Itera
         table = database.describe(table_id)
         polled = table.by_name.get(config.poll_column)
         if config.capture_mode == "column" and (polled is None or polled.schema.optional):
-            raise ConfigError("poll.column", f"poll.column must be a NOT NULL column of {table_id}, in its own case")
+            raise ConfigError("poll.column", f"poll.column must be a NOT NULL column of {table_id}, in matching case")
         if config.mines and max(map(len, (table_id.table, *table.by_name))) > 30:
             raise ConfigError("capture.mode", "LogMiner ignores names over 30 characters: use another capture.mode")
         when = f" AS OF SCN {database.current_scn()}" if as_of else ""
@@ -96,7 +100,7 @@ def _table(config: OracleConfig, database: Database, table_id: TableId) -> Itera
 
 
 def require(config: OracleConfig) -> None:
-    """Raises ConfigError for the first check that fails."""
+    """Raise ConfigError for the first check that fails."""
     for check in list(examine(config)):
         if check.remedy:
             raise ConfigError(check.setting, f'Oracle fails the check "{check.name}" ({check.setting}): {check.remedy}')

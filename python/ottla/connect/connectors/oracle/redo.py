@@ -1,4 +1,4 @@
-"""PURE. LogMiner's SQL_REDO as rows, and the choice of redo logs."""
+"""Parsing of LogMiner's SQL_REDO into rows, and selection of redo logs."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Log(NamedTuple):
 
 
 def logs_to_mine(found: Iterable[Log], first_scn: int, last_scn: int) -> list[str]:
-    """One file for each sequence. `found` are the logs that end behind `first_scn`; the last copy of each counts."""
+    """Select one file per sequence. `found` are the logs that end after `first_scn`; the last copy of each is used."""
     logs = sorted({log[:2]: log for log in found}.values())
     threads = [list(group) for _, group in groupby(logs, key=lambda log: log.thread)]
     is_covered = any(log.first_scn <= first_scn for log in logs) and all(
@@ -43,7 +43,11 @@ def logs_to_mine(found: Iterable[Log], first_scn: int, last_scn: int) -> list[st
 
 
 def parse(sql: str) -> tuple[Operation, Values | None, Values | None]:
-    """The operation, and the row before and after it, with values as text. Raises ValueError."""
+    """Return the operation and the row before and after it, with values as text.
+
+    Raises:
+        ValueError: The statement cannot be parsed.
+    """
     try:
         return _Parser(sql).statement()
     except (IndexError, RecursionError):
@@ -74,7 +78,7 @@ class _Parser:
         token = self._tokens.pop()
         value: str | None = token
         if token == "'":
-            raise ValueError("a text has no end")
+            raise ValueError("a string literal is not terminated")
         if token[0] == "'":
             value = token[1:-1].replace("''", "'")
         elif token.upper() == "NULL" or self._accept("type"):  # Unsupported Type
@@ -120,10 +124,10 @@ class _Parser:
             self._table()
             found = "d", self._pairs("where"), None
         if self._tokens not in ([], [";"]):
-            raise ValueError("the statement goes on behind its end")
+            raise ValueError("the statement has trailing tokens")
         return found
 
 
 def _joined(text: str | None) -> str | None:
-    """UNISTR spells a character beyond U+FFFF as two surrogates."""
+    """Join surrogate pairs, which UNISTR uses for characters beyond U+FFFF."""
     return text and text.encode("utf-16-be", "surrogatepass").decode("utf-16-be", "surrogatepass")

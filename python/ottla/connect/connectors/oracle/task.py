@@ -23,12 +23,14 @@ from ottla.connect.connectors.oracle.transactions import DDL, Mined, Place, Tran
 log = logging.getLogger("ottla.connect.oracle")
 
 _LAST_XID: Final = "~"
-"""Sorts behind every transaction's id."""
+"""Sorts after every transaction id."""
 
 
 class OracleTask(TablesTask[OracleConfig]):
-    """LogMiner's offsets are {scn}, behind which mining starts again, and the `Place` of the last change. Polling has
-    an entry for each table: the last row's place in the order, or the SCN before the last round.
+    """The task of the Oracle source.
+
+    With LogMiner, the offset has `scn`, after which mining resumes, and the `Place` of the last change. With polling,
+    it has an entry for each table: the sort key of the last row, or the SCN before the last scan.
     """
 
     explained = staticmethod(explained)
@@ -36,7 +38,7 @@ class OracleTask(TablesTask[OracleConfig]):
     def connect(self, offset: Json) -> Json:
         config, mode = self.config, {"mode": self.config.capture_mode}
         if offset and offset.get("mode") != config.capture_mode:
-            raise ConfigError("capture.mode", "The offsets are of another capture.mode or connector: reset them")
+            raise ConfigError("capture.mode", "The offsets belong to another capture.mode or connector: reset them")
         require(config)
         self._database = self.resources.enter_context(closing(Database(config)))
         self._describe = cache(self._database.describe)
@@ -47,9 +49,9 @@ class OracleTask(TablesTask[OracleConfig]):
             try:
                 root.logs(offset["scn"] + 1, offset["scn"] + 1)
             except LogMissing:
-                log.warning("the redo logs behind SCN %d are gone: reading all rows again", offset["scn"])
+                log.warning("the redo logs after SCN %d are gone: reading all rows again", offset["scn"])
                 offset = {}
-        scn = root.oldest_open_scn() - 1  # first: a transaction may commit right behind the snapshot's SCN
+        scn = root.oldest_open_scn() - 1  # query this first: a transaction may commit right after the snapshot's SCN
         place = Place(root.current_scn(), _LAST_XID, 0)
         return offset or {**mode, "scn": scn, **place._asdict(), "snapshot": config.takes_snapshot}
 
@@ -94,7 +96,7 @@ class OracleTask(TablesTask[OracleConfig]):
                 self.offset = {**self.offset, name: json.dumps(last)}
                 yield snapshot_records(table, rows, source, self.offset)
             return
-        # A round that was interrupted goes on behind its last row, and keeps the SCN from before its first.
+        # An interrupted scan resumes after its last row, and keeps the SCN from before its first row.
         since, began, after = json.loads(self.offset.get(name, "[0, null, null]"))
         began = began or database.current_scn()
         for rows, last in database.read(table, after, since=since):
@@ -141,7 +143,7 @@ class OracleTask(TablesTask[OracleConfig]):
             operation, before, after = parse(sql)
             logged = after or before or {}
             if not table.columns or any(re.fullmatch(r"COL \d+", name) for name in logged.keys() - table.by_name):
-                raise ValueError("the table has changed since, and LogMiner knows only today's columns")
+                raise ValueError("the table has changed since, and LogMiner knows only the current columns")
             if missing := [c.name for c in table.columns if not c.schema.optional and c.name not in logged]:
                 raise ValueError(f"it lacks {missing[0]}; the table needs ADD SUPPLEMENTAL LOG DATA (ALL) COLUMNS")
         except ValueError as error:

@@ -1,4 +1,4 @@
-"""Sorts LogMiner's rows into committed transactions. A temporary SQLite database spills large ones to disk."""
+"""Grouping of LogMiner rows into committed transactions. A temporary SQLite database spills large ones to disk."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Mined(NamedTuple):
 
 
 class Place(NamedTuple):
-    """The order of committed changes."""
+    """The position of a change in commit order."""
 
     commit_scn: int
     xid: str
@@ -54,11 +54,11 @@ class Transactions:
         self._store.close()
 
     def restart_scn(self, mined_scn: int) -> int:
-        """After a restart, mining behind this SCN finds all changes of the transactions that are open now."""
+        """Return the SCN after which mining must restart to find all changes of the open transactions."""
         return min(self._first_scns.values(), default=mined_scn + 1) - 1
 
     def committed(self, rows: Iterable[Mined]) -> Iterator[tuple[Place, Mined]]:
-        """Take all rows of a range of SCNs, and yield the changes of the transactions that commit in it."""
+        """Consume all rows of an SCN range, and yield the changes of the transactions that commit in it."""
         commits = []
         for row in _whole(rows):
             if row.xid.endswith("FFFFFFFF"):  # an undo whose transaction began before the range lacks its sequence

@@ -1,4 +1,4 @@
-"""PURE. OTLP's export requests as plain values: one for each log record, span or data point."""
+"""Conversion of OTLP export requests to plain values, one per log record, span or data point."""
 
 from __future__ import annotations
 
@@ -22,12 +22,16 @@ _IDS: Final = frozenset({"traceId", "spanId", "parentSpanId"})
 
 
 def _with_base64_ids(found: dict[str, Any]) -> dict[str, Any]:
-    """OTLP's JSON has ids in hex. Protobuf's parser would take them for base64, and return other bytes."""
+    """Re-encode the hex ids of OTLP's JSON as base64, which Protobuf's JSON parser expects."""
     return found | {name: b64encode(bytes.fromhex(found[name] or "")).decode() for name in _IDS & found.keys()}
 
 
 def parse(signal: str, body: bytes, *, is_json: bool) -> Any:
-    """`signal` is logs, metrics or spans. Raises ValueError."""
+    """Parse an export request. `signal` is logs, metrics or spans.
+
+    Raises:
+        ValueError: The body is malformed.
+    """
     try:
         request = _REQUESTS[signal]()
         if not is_json:
@@ -60,7 +64,7 @@ def _plain(value: Any, name: str = "") -> Any:
 
 
 def flattened(signal: str, request: Any) -> Iterator[dict[str, Any]]:
-    """Fields have OTLP's names. Each value also has `resource` and `scope`, and a number's point has `value`."""
+    """Yield values with OTLP's field names, plus `resource` and `scope`. Numeric data points have `value`."""
     for resource in getattr(request, "resource_" + signal):
         attributes = _plain(resource.resource.attributes, "attributes")
         for scope in getattr(resource, "scope_" + signal):

@@ -1,4 +1,7 @@
-"""PostgreSQL as a source: all rows once, then logical replication, in Debezium's envelope. `ottla[postgresql]`."""
+"""The PostgreSQL source: a snapshot, then logical replication, in Debezium's envelope.
+
+Requires `ottla[postgresql]`.
+"""
 
 from ottla.connect.api import Connector
 from ottla.connect.connectors.postgresql.config import PostgresConfig

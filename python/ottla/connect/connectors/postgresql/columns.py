@@ -1,4 +1,4 @@
-"""PURE. PostgreSQL's types as Debezium's. Snapshots and the slot both give text, so one function serves both."""
+"""The mapping from PostgreSQL types to Debezium's. Snapshots and the slot both return text, so they share parsers."""
 
 from __future__ import annotations
 
@@ -85,9 +85,9 @@ def _type(name: str, modifier: int, modes: Modes) -> Type:
 
 
 def column(name: str, type_name: str, modifier: int, *, is_array: bool, is_key: bool, modes: Modes) -> PlainColumn:
-    """A value that its schema cannot hold (NaN, a year BC) stays text: the converter then refuses that one record.
+    """Create a column. All non-key columns are optional, since the log does not record nullability.
 
-    The log does not say which columns may be null, so all but the key's are optional.
+    A value that its schema cannot represent (NaN, a year BC) stays a string, so the converter rejects only that record.
     """
     schema, parse = _type(type_name, modifier, modes)
     special = _INFINITE.get(schema.type, {})

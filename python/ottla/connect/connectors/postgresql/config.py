@@ -1,4 +1,4 @@
-"""PURE. The configuration of the PostgreSQL source, by Debezium's names."""
+"""The configuration of the PostgreSQL source, with Debezium's names."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ def _check_name(text: str) -> str | None:
 
 @dataclass(frozen=True, kw_only=True)
 class PostgresConfig(TablesConfig):
-    database_hostname: Annotated[str, Setting("Where the server is.", paths=libpq_sockets)] = "localhost"
-    database_port: Annotated[int, Setting("Its port.", minimum=1, maximum=65535)] = 5432
+    database_hostname: Annotated[str, Setting("The server's host name.", paths=libpq_sockets)] = "localhost"
+    database_port: Annotated[int, Setting("The server's port.", minimum=1, maximum=65535)] = 5432
     database_dbname: Annotated[str, Setting("The database to read.")]
     database_user: Annotated[str, Setting("A user with REPLICATION, and SELECT on the tables.")]
     database_password: Annotated[Secret | None, Setting("The user's password.")] = None
@@ -37,13 +37,13 @@ class PostgresConfig(TablesConfig):
     publication_autocreate_mode: Annotated[
         str,
         Setting(
-            "all_tables: create a missing publication for all tables, as a superuser. filtered: set it to the wanted "
+            "all_tables: create a missing publication for all tables, as a superuser. filtered: set it to the captured "
             "tables at each start. disabled: it has to exist.",
             choices=("all_tables", "filtered", "disabled"),
         ),
     ] = "all_tables"
     schema_include_list: Annotated[str | None, names("The schemas to read")] = None
-    schema_exclude_list: Annotated[str | None, names("The schemas to leave out")] = None
+    schema_exclude_list: Annotated[str | None, names("The schemas to exclude")] = None
 
     def wants(self, table: TableId) -> bool:
         return is_listed(table.database, self.schema_include_list, self.schema_exclude_list) and super().wants(table)

@@ -1,4 +1,4 @@
-"""What the connector asks PostgreSQL by queries. All of it blocks."""
+"""Blocking queries to PostgreSQL."""
 
 from __future__ import annotations
 
@@ -39,17 +39,17 @@ def explained() -> Iterator[None]:
     try:
         yield
     except psycopg.Error as error:
-        said = " ".join(str(error).split())  # libpq gives no SQLSTATE for a failed login
-        if "password" in said:
-            raise ConfigError("database.password", f"Check database.user and database.password: {said}") from error
-        if "walsender" in said or "WAL sender" in said:
-            raise ConfigError("database.user", f"database.user needs ALTER ROLE ... REPLICATION: {said}") from error
+        message = " ".join(str(error).split())  # libpq gives no SQLSTATE for a failed login
+        if "password" in message:
+            raise ConfigError("database.password", f"Check database.user and database.password: {message}") from error
+        if "walsender" in message or "WAL sender" in message:
+            raise ConfigError("database.user", f"database.user needs ALTER ROLE ... REPLICATION: {message}") from error
         if error.sqlstate == "42501":
             remedy = "GRANT SELECT on the tables, and have their owner create the publication in publication.name"
-            raise ConfigError("database.user", f"database.user lacks a privilege: {said}. {remedy}.") from error
+            raise ConfigError("database.user", f"database.user lacks a privilege: {message}. {remedy}.") from error
         if error.sqlstate == "55006":
-            raise ConnectError(f"{said}: give each connector its own slot.name") from error
-        raise ConnectError(f"PostgreSQL (database.hostname, database.port, database.dbname): {said}") from error
+            raise ConnectError(f"{message}: give each connector its own slot.name") from error
+        raise ConnectError(f"PostgreSQL (database.hostname, database.port, database.dbname): {message}") from error
 
 
 def open_connection(config: PostgresConfig, **more: Any) -> psycopg.Connection[Any]:
@@ -87,7 +87,7 @@ class Database:
         return bool(self.query("SELECT 1 FROM pg_publication WHERE pubname = %s", self._config.publication_name))
 
     def check(self) -> None:
-        """Raises ConfigError where the server cannot replicate, or where publishing would break the application."""
+        """Raise ConfigError if the server cannot replicate, or if publishing would break the application's writes."""
         if (level := self.query("SHOW wal_level")[0][0]) != "logical":
             remedy = "ALTER SYSTEM SET wal_level = logical, and restart the server"
             raise ConfigError("database.hostname", f"The server's wal_level is {level}: {remedy}.")
@@ -103,17 +103,17 @@ class Database:
             if not has_identity and (mode == "all_tables" or self._config.wants(TableId(schema, name))):
                 raise ConfigError(
                     "publication.autocreate.mode",
-                    f"{schema}.{name} has no primary key, so PostgreSQL would refuse every UPDATE and DELETE once it "
-                    f"is published. ALTER TABLE {schema}.{name} REPLICA IDENTITY FULL, or leave it out with "
+                    f"{schema}.{name} has no primary key, so PostgreSQL would reject every UPDATE and DELETE once it "
+                    f"is published. ALTER TABLE {schema}.{name} REPLICA IDENTITY FULL, or exclude it with "
                     "table.exclude.list and publication.autocreate.mode=filtered.",
                 )
 
     def tables(self) -> dict[TableId, int]:
-        """The wanted tables with their oids."""
+        """Return the captured tables with their OIDs."""
         return {TableId(*row[:2]): row[2] for row in self.query(_TABLES) if self._config.wants(TableId(*row[:2]))}
 
     def publish(self) -> dict[TableId, int]:
-        """Create or update the publication. Returns the wanted tables that it has."""
+        """Create or update the publication. Return the captured tables that it contains."""
         name, wanted = self._config.publication_name, self.tables()
         if self._config.publication_autocreate_mode == "filtered":
             sql = "ALTER PUBLICATION {} SET TABLE {}" if self._is_published() else "CREATE PUBLICATION {} FOR TABLE {}"
@@ -132,7 +132,7 @@ class Database:
         return published
 
     def relation(self, table: TableId, oid: int) -> Relation:
-        """The table as it is now. pgoutput leaves out generated columns, so this does too."""
+        """Return the table's current definition. Generated columns are omitted, as in pgoutput."""
         rows = self.query(
             "SELECT true, attname, atttypid, atttypmod FROM pg_attribute "
             "WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum",
@@ -165,7 +165,7 @@ class Database:
         return column(attribute.name, name, modifier, is_array=is_array, is_key=is_key, modes=self._config.modes)
 
     def read(self, table: Table[PlainColumn], oid: int, after: Sequence[str] | None) -> Iterator[list[Row]]:
-        """The rows behind a key, as text and in the order of keys. Needs an open transaction."""
+        """Yield the rows after a key, as text and in key order. Requires an open transaction."""
         names, key = list(table.by_name), SQL(", ").join(map(Identifier, table.key))
         only = "" if self.query("SELECT 1 FROM pg_partitioned_table WHERE partrelid = %s", oid) else "ONLY"
         sql = SQL("DECLARE found CURSOR FOR SELECT {} FROM {} {}").format(

@@ -1,4 +1,4 @@
-"""PURE. The messages of pgoutput, version 1: "Logical Replication Message Formats" in PostgreSQL's manual."""
+"""The messages of pgoutput, version 1. See "Logical Replication Message Formats" in the PostgreSQL manual."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Relation(NamedTuple):
 
 
 class RowChanged(NamedTuple):
-    """Values are text, in the order of the relation's attributes."""
+    """A row change. Values are text, in the order of the relation's attributes."""
 
     oid: int
     operation: Operation
@@ -48,7 +48,11 @@ class RowChanged(NamedTuple):
 
 
 def decode(data: bytes) -> list[Begin | Commit | Relation | RowChanged]:
-    """A truncation gives one change for each table. Raises ConnectError for an unknown message."""
+    """Decode a message. A truncation gives one change per table.
+
+    Raises:
+        ConnectError: The message type is unknown.
+    """
     reader = Reader(data)
     match kind := reader.take(1):
         case b"B":

@@ -24,7 +24,7 @@ class Replication:
         self.is_streaming = False
 
     def create_slot(self) -> tuple[int, str]:
-        """Returns the slot's position, and the name of a snapshot at exactly that position."""
+        """Create the slot. Return its position and the name of a snapshot at exactly that position."""
         row = self._connection.execute(f'CREATE_REPLICATION_SLOT "{self._slot}" LOGICAL pgoutput').fetchall()[0]
         high, low = row[1].split("/")
         return int(high, 16) << 32 | int(low, 16), row[2]
@@ -37,7 +37,7 @@ class Replication:
         self.is_streaming = True
 
     def read(self, wait_s: float) -> tuple[int, bytes] | None:
-        """The next message and its position. An empty message says how far the server has read. None: silence."""
+        """Return the next position and message, or None on timeout. An empty message is a keepalive with progress."""
         if time.monotonic() >= self._status_at_s:
             self.confirm(0)
         while (found := self._libpq.get_copy_data(1))[0] == 0:
@@ -56,7 +56,7 @@ class Replication:
         return lsn, data[25:]
 
     def confirm(self, lsn: int) -> None:
-        """Let the server remove its log up to `lsn`. 0 is a sign of life, and does not hold up a server's shutdown."""
+        """Let the server remove its WAL up to `lsn`. 0 is a keepalive, which does not delay a server shutdown."""
         self._libpq.put_copy_data(struct.pack(">cQQQq?", b"r", self._received, lsn, lsn, 0, False))
         self._libpq.flush()
         self._status_at_s = time.monotonic() + _STATUS_INTERVAL_S

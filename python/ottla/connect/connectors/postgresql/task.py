@@ -20,8 +20,10 @@ log = logging.getLogger("ottla.connect.postgresql")
 
 
 class PostgresTask(TablesTask[PostgresConfig]):
-    """Offsets are {lsn_commit}, behind the last whole transaction, and {transaction, changes}: the commit position of
-    the next one, and how many of its changes were read.
+    """The task of the PostgreSQL source.
+
+    In the offset, `lsn_commit` points after the last complete transaction. `transaction` is the commit position of the
+    next one, and `changes` is the number of its changes that were read.
     """
 
     explained = staticmethod(explained)

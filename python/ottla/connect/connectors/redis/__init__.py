@@ -1,4 +1,4 @@
-"""Redis streams as a source, with the settings and records of Redis's own connector. Extra `ottla[redis]`."""
+"""The Redis streams source, with the settings and records of Redis's own connector. Requires `ottla[redis]`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from ottla.connect.api import (
     struct,
 )
 from ottla.connect.connectors.changes.envelope import topic_name
-from ottla.connect.connectors.redis.position import Position, Stream, beginning, behind, loss
+from ottla.connect.connectors.redis.position import Position, Stream, advance, beginning, loss
 from ottla.connect.paths import url_paths
 
 log = logging.getLogger("ottla.connect.redis")
@@ -39,16 +39,16 @@ def _check_start(text: str) -> str | None:
 @dataclass(frozen=True, kw_only=True)
 class RedisConfig:
     redis_uri: Annotated[Secret, Setting("redis://HOST:PORT/DATABASE, or rediss:// for TLS.", paths=url_paths)]
-    redis_username: Annotated[str | None, Setting("A user who may read the streams.")] = None
+    redis_username: Annotated[str | None, Setting("A user with read access to the streams.")] = None
     redis_password: Annotated[Secret | None, Setting("The password.")] = None
-    redis_stream_name: Annotated[tuple[str, ...], Setting("The streams to read. Tasks share them.")]
-    redis_stream_offset: Annotated[str, Setting("The id to begin behind; $: the end.", check=_check_start)] = "0-0"
+    redis_stream_name: Annotated[tuple[str, ...], Setting("The streams to read. They are divided among the tasks.")]
+    redis_stream_offset: Annotated[str, Setting("The id to start after, or $ for the end.", check=_check_start)] = "0-0"
     topic: Annotated[str, Setting("The topic to write to; ${stream} is the stream's name.")] = "${stream}"
-    batch_size: Annotated[int, Setting("So many entries of a stream at a time.", minimum=1)] = 500
-    body_format: Annotated[str, Setting("What the values of entries are.", choices=("string", "bytes"))] = "string"
-    on_data_loss: Annotated[
-        str, Setting("What to do when unread entries were trimmed away.", choices=("fail", "warn"))
-    ] = "fail"
+    batch_size: Annotated[int, Setting("Maximum number of entries per stream and poll.", minimum=1)] = 500
+    body_format: Annotated[str, Setting("The type of the entries' values.", choices=("string", "bytes"))] = "string"
+    on_data_loss: Annotated[str, Setting("What to do when unread entries were trimmed.", choices=("fail", "warn"))] = (
+        "fail"
+    )
 
 
 @contextmanager
@@ -56,7 +56,7 @@ def _explained() -> Iterator[None]:
     try:
         yield
     except redis.AuthenticationError as error:
-        raise ConfigError("redis.password", f"Redis refuses redis.username and redis.password: {error}") from error
+        raise ConfigError("redis.password", f"Redis rejected redis.username and redis.password: {error}") from error
     except redis.exceptions.NoPermissionError as error:
         grant = "ACL SETUSER NAME ~STREAM +xread +xrange +xinfo +multi +exec"
         raise ConfigError("redis.username", f"redis.username needs {grant}: {error}") from error
@@ -77,7 +77,7 @@ def _connect(config: RedisConfig) -> Any:
 
 
 def _read(client: Any, name: str, after: str, count: int) -> tuple[Stream, list[Any]]:
-    """The state of a stream and its next entries, as of one moment."""
+    """Return the state of a stream and its next entries, read atomically."""
     info, entries = client.pipeline().xinfo_stream(name).xrange(name, "(" + after, count=count).execute(False)
     if isinstance(entries, Exception):
         raise ConfigError("redis.stream.name", f"{name} in redis.stream.name is not a stream: {entries}")
@@ -90,7 +90,7 @@ def _read(client: Any, name: str, after: str, count: int) -> tuple[Stream, list[
 
 
 def _text(data: bytes) -> str | bytes:
-    """Bytes that are no UTF-8 stay bytes: the converter refuses that record, and `errors.tolerance` decides."""
+    """Decode UTF-8. Invalid data stays bytes, so the converter rejects the record and `errors.tolerance` applies."""
     try:
         return data.decode()
     except UnicodeDecodeError:
@@ -98,7 +98,7 @@ def _text(data: bytes) -> str | bytes:
 
 
 class RedisTask(SourceTask[RedisConfig]):
-    """Reads without a consumer group: the offsets, {id, entries} for each {stream}, are the whole state."""
+    """A task that reads without a consumer group. Its only state is the offset (`id`, `entries`) of each stream."""
 
     def start(self) -> None:
         self._client = _connect(self.config)
@@ -126,12 +126,14 @@ class RedisTask(SourceTask[RedisConfig]):
         stream, entries = _read(self._client, name, position.id, config.batch_size)
         if lost := loss(position, stream):
             if config.on_data_loss == "fail":
-                raise ConnectError(f"Stream {name}: {lost}. Set on.data.loss=warn to go on with what it has now.")
+                raise ConnectError(
+                    f"Stream {name}: {lost}. Set on.data.loss=warn to continue with the remaining entries."
+                )
             log.warning("stream %s: %s", name, lost)
             position, entries = beginning(stream, "0-0"), []
         topic, partition = topic_name(config.topic.replace("${stream}", name)), {"stream": name}
         for entry_id, fields in entries:
-            position = behind(position, entry_id.decode(), stream)
+            position = advance(position, entry_id.decode(), stream)
             body = {_text(k): _text(v) if config.body_format == "string" else v for k, v in fields.items()}
             yield SourceRecord(
                 topic=topic,

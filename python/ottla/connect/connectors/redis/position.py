@@ -1,6 +1,6 @@
-"""PURE. A position in a Redis stream, and whether entries behind it were lost.
+"""Positions in a Redis stream, and detection of entries that were lost after a position.
 
-Ids have gaps, and trimming leaves no trace of the ids that it removed. So a position also counts entries, and is
+Ids have gaps, and trimming leaves no trace of the removed ids. A position therefore also counts entries, and is
 compared with `entries-added` and `length` of XINFO STREAM (Redis 7).
 """
 
@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 
 class Stream(NamedTuple):
-    """What XINFO STREAM says. The defaults describe a stream that does not exist."""
+    """The result of XINFO STREAM. The defaults describe a stream that does not exist."""
 
     added: int = 0
     length: int = 0
@@ -19,7 +19,7 @@ class Stream(NamedTuple):
 
 
 class Position(NamedTuple):
-    """Behind the entry `id`, which is number `entries` of all that were ever added."""
+    """The position after the entry `id`. `entries` counts all entries ever added, up to and including that one."""
 
     id: str
     entries: int
@@ -30,22 +30,22 @@ def _order(entry_id: str) -> list[int]:
 
 
 def beginning(stream: Stream, start: str) -> Position:
-    """`start` is an id, or `$` for the end."""
+    """Return the initial position. `start` is an id, or `$` for the end."""
     if start == "$" or _order(start) >= _order(stream.last_id):
         return Position(stream.last_id, stream.added)
     return Position(start, stream.added - stream.length)
 
 
 def loss(position: Position, stream: Stream) -> str | None:
-    """Describe what was lost behind the position; None: nothing."""
+    """Describe what was lost after the position, or return None if nothing was."""
     if stream.added < position.entries or _order(stream.last_id) < _order(position.id):
         return f"it was deleted or set back after {position.id} was read"
     missed = stream.added - stream.length - position.entries
     if missed > 0 and (stream.first_id is None or _order(stream.first_id) > _order(position.id)):
-        return f"{missed} entries behind {position.id} were removed before they were read"
+        return f"{missed} entries after {position.id} were removed before they were read"
     return None
 
 
-def behind(position: Position, entry_id: str, stream: Stream) -> Position:
-    """The position behind the next entry. The stream's end corrects the count for entries that XDEL removed."""
+def advance(position: Position, entry_id: str, stream: Stream) -> Position:
+    """Return the position after the next entry. At the stream's end, correct the count for entries removed by XDEL."""
     return Position(entry_id, stream.added if entry_id == stream.last_id else position.entries + 1)

@@ -1,4 +1,4 @@
-"""Topics into tables of PostgreSQL, MySQL or MariaDB. Extras `ottla[postgresql]` and `ottla[mysql]`."""
+"""The SQL sinks for PostgreSQL, MySQL and MariaDB. Requires `ottla[postgresql]` or `ottla[mysql]`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from ottla.connect.connectors.sql_sink.target import Target
 
 
 class SqlSinkTask(SinkTask[JdbcConfig]):
-    """Each `put` is one transaction."""
+    """A task that writes each `put` in one transaction."""
 
     def start(self) -> None:
         self._target = Target(self.config)
@@ -56,7 +56,7 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         return Write(self.config.offsets_table or "", "UPSERT", key, values)
 
     def _lock_offset(self, partition: TopicPartition) -> int:
-        """The lock keeps a task that has lost the partition, and does not know yet, from writing the same records."""
+        """Lock and return the stored offset. The lock keeps a zombie task from writing the same records."""
         row = self._offset_row(partition, None)
         sql = f"SELECT next_offset FROM {self._target.dialect.table(row.table)} "
         sql += "WHERE connector = %s AND topic = %s AND topic_partition = %s FOR UPDATE"
@@ -66,38 +66,38 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
         self.flush()
         if not records:
             return
-        writes, refused = [], []
+        writes, rejected = [], []
         for record in records:  # before BEGIN, since MySQL commits at each CREATE and ALTER
             try:
                 if self._prepare(write := write_of(self.config, record)):
                     writes.append((record, write))
             except DataError as error:
-                refused.append((record, error))
+                rejected.append((record, error))
         ends = {at: record.offset + 1 for record in records if (at := record.origin) in self._guarded}
         self._target.execute("BEGIN")
         try:
             stored = {partition: self._lock_offset(partition) for partition in sorted(ends)}
-            refused += self._attempt([(r, write) for r, write in writes if r.offset >= stored.get(r.origin, 0)])
+            rejected += self._attempt([(r, write) for r, write in writes if r.offset >= stored.get(r.origin, 0)])
             self._write([self._offset_row(at, end) for at, end in ends.items() if end > stored[at]])
         except RetriableError:
             self._target.execute("ROLLBACK")
             raise
         self._is_pending = True
-        for record, cause in refused:
+        for record, cause in rejected:
             self.context.report(record, cause)
-        if not refused:  # else the next call commits: it comes only if the refused records were tolerated
+        if not rejected:  # otherwise the next call commits, which happens only if the errors were tolerated
             self.flush()
 
     def flush(self) -> None:
         if self._is_pending:
             try:
                 self._target.execute("COMMIT")
-            except RetriableError as error:  # the records are gone from here, so the task has to read them again
+            except RetriableError as error:  # the records are no longer buffered, so the task must consume them again
                 raise ConnectError(str(error)) from error
             self._is_pending = False
 
     def _attempt(self, writes: Sequence[tuple[SinkRecord, Write]]) -> list[tuple[SinkRecord, DataError]]:
-        """Write in order, and return the records that the database refuses. Halving the batch finds them."""
+        """Write in order, and return the records that the database rejects, found by bisecting the batch."""
         self._target.execute("SAVEPOINT batch")
         try:
             self._write([write for _, write in writes])
@@ -115,7 +115,7 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
             self._target.execute_many(self._target.dialect.statement(alike[0]), [write.parameters for write in alike])
 
     def _prepare(self, write: Write) -> bool:
-        """Make the table fit the write. False: it deletes from a table that is yet to be created."""
+        """Create or alter the table for the write. Return False for a deletion from a table that does not exist yet."""
         target, table = self._target, write.table
         if table not in self._columns:
             if target.columns(table) is None:
@@ -126,7 +126,7 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
                     return False
                 try:
                     target.execute(target.dialect.create(write))
-                except DataError as error:  # PostgreSQL's answer where another task creates it at the same moment
+                except DataError as error:  # PostgreSQL fails this way if another task creates the table concurrently
                     raise RetriableError(str(error)) from error
             self._columns[table] = target.columns(table) or {}
         if write.action == "UPSERT" and (table, *write.key) not in self._keys:
@@ -144,7 +144,7 @@ class SqlSinkTask(SinkTask[JdbcConfig]):
 
     def _add_column(self, write: Write, name: str, cell: Cell) -> None:
         target, table = self._target, write.table
-        if not cell.kind:  # a null without a schema says nothing about the type
+        if not cell.kind:  # a null without a schema has no type
             del write.values[name]
             return
         if target.folded(name) not in (target.columns(table) or {}):

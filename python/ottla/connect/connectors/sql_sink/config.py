@@ -1,4 +1,4 @@
-"""PURE. The configuration of the SQL sinks, by the names of the JDBC sinks of Confluent and Aiven."""
+"""The configuration of the SQL sinks, with the names of Confluent's and Aiven's JDBC sinks."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _EVOLVE = Setting("Add missing columns.")
 class JdbcConfig:
     refused = ((r"field\.(in|ex)clude\.list$|fields\.blacklist$", "use fields.whitelist"),)
     connection_url: Annotated[
-        Secret, Setting("postgresql://HOST:PORT/DATABASE or mysql://...; jdbc: may come first.", paths=url_paths)
+        Secret, Setting("postgresql://HOST:PORT/DATABASE or mysql://...; a jdbc: prefix is allowed.", paths=url_paths)
     ]
     connection_user: Annotated[str | None, Setting("The user.")] = None
     connection_password: Annotated[Secret | None, Setting("The user's password.")] = None
@@ -36,7 +36,7 @@ class JdbcConfig:
     auto_create: Annotated[bool, _CREATE] = False
     auto_evolve: Annotated[bool, _EVOLVE] = False
     offsets_table: Annotated[
-        str | None, Setting("A table that keeps the offsets in the transaction of the rows: exactly once.")
+        str | None, Setting("A table that stores offsets in the same transaction as the rows, for exactly-once writes.")
     ] = None
 
     def __post_init__(self) -> None:
@@ -58,7 +58,7 @@ class JdbcConfig:
 
 @dataclass(frozen=True, kw_only=True)
 class UpsertConfig(JdbcConfig):
-    """Other defaults: the table mirrors the topic."""
+    """The configuration of `SqlSink`, whose defaults make the table mirror the topic."""
 
     insert_mode: Annotated[str, _INSERT_MODE] = "UPSERT"
     pk_mode: Annotated[str, _PK_MODE] = "record_key"

@@ -1,4 +1,4 @@
-"""PURE. The statements of PostgreSQL and MySQL. All are for a driver that fills in `%s`, so `%` is doubled."""
+"""SQL statements for PostgreSQL and MySQL. The drivers use `%s` placeholders, so a literal `%` is doubled."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _TYPES: Final = {  # PostgreSQL, MySQL
 class Dialect:
     is_mysql: bool
     key_collation: str = ""
-    """MySQL's collation for keys. Its default would take "a", "A" and "ä" for the same key."""
+    """MySQL's collation for keys. The default would treat "a", "A" and "ä" as the same key."""
 
     def quote(self, *parts: str) -> str:
         mark = "`" if self.is_mysql else '"'
@@ -56,7 +56,7 @@ class Dialect:
         return f"CREATE TABLE IF NOT EXISTS {self.table(write.table)} ({', '.join(parts)})"
 
     def statement(self, write: Write) -> str:
-        """For `write.parameters`."""
+        """Return the statement whose placeholders match `write.parameters`."""
         table, key, values = self.table(write.table), [*map(self.quote, write.key)], [*map(self.quote, write.values)]
         where = " AND ".join(f"{name} = %s" for name in key) or "TRUE"
         if write.action == "DELETE":

@@ -1,4 +1,4 @@
-"""PURE. What a record does to a table."""
+"""Conversion of records to table writes."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _LOGICAL: Final[Mapping[str | None, tuple[str, Converter]]] = {
 
 
 class Cell(NamedTuple):
-    """A value for the driver, and the kind of column that holds it; "" for a null without a schema."""
+    """A value for the driver, with its column type. `kind` is empty for a null without a schema."""
 
     kind: str
     value: Any
@@ -55,7 +55,7 @@ class Cell(NamedTuple):
 
 @dataclass(slots=True)
 class Write:
-    """`action` is INSERT, UPSERT, UPDATE or DELETE. A DELETE without a key empties the table."""
+    """One write to a table. `action` is INSERT, UPSERT, UPDATE or DELETE. A DELETE without a key empties the table."""
 
     table: str
     action: str
@@ -64,7 +64,7 @@ class Write:
 
     @property
     def shape(self) -> tuple[Any, ...]:
-        """Writes of one shape share a statement."""
+        """The table, action and columns. Writes of the same shape share a statement."""
         return self.table, self.action, tuple(self.key), tuple(self.values)
 
     @property
@@ -116,7 +116,11 @@ def _key(config: JdbcConfig, record: SinkRecord, values: dict[str, Cell]) -> dic
 
 
 def write_of(config: JdbcConfig, record: SinkRecord) -> Write:
-    """Unwraps Debezium's envelope. Raises DataError."""
+    """Convert a record to a write, unwrapping Debezium's envelope.
+
+    Raises:
+        DataError: The record cannot be written with this configuration.
+    """
     table = config.table_name_format.replace("${topic}", record.topic.replace(".", "_"))
     row, schema, is_truncation = record.value, record.value_schema, False
     if isinstance(row, dict) and {"op", "after", "source"} <= row.keys():

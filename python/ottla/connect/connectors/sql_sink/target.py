@@ -1,4 +1,4 @@
-"""A connection to PostgreSQL or MySQL, with errors sorted by what the sink does about them. All of it blocks."""
+"""A blocking connection to PostgreSQL or MySQL, with errors classified by how the sink handles them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ottla.connect.connectors.sql_sink.config import JdbcConfig
 from ottla.connect.connectors.sql_sink.dialect import Dialect
 
 _BAD_ROW: Final = ("42804", "42883", "54000", "P0001", 1292, 1364, 1644, 3140, 3819, 4025)
-"""SQLSTATEs and MySQL's codes that blame the row, and that the drivers do not call DataError or IntegrityError."""
+"""SQLSTATEs and MySQL codes caused by the row that the drivers do not map to DataError or IntegrityError."""
 _CONFLICT: Final = ("40001", "40P01", "42701", 1060, 1205, 1213)
 _FULL: Final = ("53100", 1021, 1114)
 _DENIED: Final = ("42501", 1044, 1142, 1143)
@@ -24,7 +24,7 @@ class MissingTable(ConnectError):
 
 
 class Target:
-    """Each statement commits by itself, unless BEGIN came before it."""
+    """A connection to the target database, in autocommit mode unless BEGIN was executed."""
 
     def __init__(self, config: JdbcConfig) -> None:
         is_mysql = config.url.scheme in ("mysql", "mariadb")
@@ -49,27 +49,27 @@ class Target:
         try:
             yield
         except UnicodeError as error:
-            raise DataError(f"a text is not valid Unicode: {error.args[-1]}") from error
+            raise DataError(f"a string is not valid Unicode: {error.args[-1]}") from error
         except self._driver.Error as error:
             code = error.args[0] if self.dialect.is_mysql else error.sqlstate
-            said = " ".join(str(error).split())
+            message = " ".join(str(error).split())
             is_bad_row = isinstance(error, self._driver.DataError | self._driver.IntegrityError) or code in _BAD_ROW
-            if is_bad_row or "can not be used with MySQL" in said:
-                raise DataError(f"the database refuses the row: {said}") from error
+            if is_bad_row or "can not be used with MySQL" in message:
+                raise DataError(f"the database rejected the row: {message}") from error
             if code in _CONFLICT:
-                raise RetriableError(said) from error
+                raise RetriableError(message) from error
             if code in ("42P01", 1146):
-                raise MissingTable(said) from error
+                raise MissingTable(message) from error
             if code in _FULL:
-                raise ConnectError(f"The database at connection.url is full; make room there: {said}") from error
+                raise ConnectError(f"The database at connection.url is full; free space there: {message}") from error
             if code in _DENIED:
                 grant = "GRANT SELECT, INSERT, UPDATE, DELETE, and CREATE or ALTER for auto.create or auto.evolve"
-                raise ConfigError("connection.user", f"connection.user needs {grant}: {said}") from error
-            if code == 1045 or (code is None and "password" in said):
+                raise ConfigError("connection.user", f"connection.user needs {grant}: {message}") from error
+            if code == 1045 or (code is None and "password" in message):
                 raise ConfigError(
-                    "connection.password", f"Check connection.user and connection.password: {said}"
+                    "connection.password", f"Check connection.user and connection.password: {message}"
                 ) from error
-            raise ConnectError(f"The database at connection.url says: {said}") from error
+            raise ConnectError(f"The database at connection.url reported an error: {message}") from error
 
     def execute(self, sql: str, *parameters: Any) -> Sequence[Any]:
         with self._explained():
@@ -81,7 +81,7 @@ class Target:
             self._cursor.executemany(sql, rows)
 
     def columns(self, table: str) -> dict[str, bool] | None:
-        """For each column by its `folded` name, whether it holds integers. None: there is no such table."""
+        """Return whether each column holds integers, by `folded` name, or None if the table does not exist."""
         try:
             self.execute(f"SELECT * FROM {self.dialect.table(table)} LIMIT 0")
         except MissingTable:
@@ -90,7 +90,7 @@ class Target:
         return {self.folded(column[0]): column[1] in integers for column in self._cursor.description or ()}
 
     def has_unique_key(self, table: str, key: Sequence[str]) -> bool:
-        """Without one, MySQL's upsert adds a second row in silence."""
+        """Return whether these columns have a unique index. Without one, MySQL's upsert silently adds a second row."""
         if self.dialect.is_mysql:
             found = [
                 (row[2], row[4]) for row in self.execute(f"SHOW INDEX FROM {self.dialect.table(table)}") if not row[1]

@@ -1,4 +1,4 @@
-"""Syslog over TCP and UDP into a topic."""
+"""The syslog source, over TCP and UDP."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ log = logging.getLogger("ottla.connect.syslog")
 
 RECEIVE_BYTES = 65_536
 MESSAGES_MAX = 10_000
-"""So many wait at most: then TCP senders wait, and the system drops datagrams."""
+"""Maximum number of queued messages. Beyond it, TCP senders block and the kernel drops datagrams."""
 BATCH_MAX = 1_000
 
 
@@ -24,12 +24,12 @@ BATCH_MAX = 1_000
 class SyslogConfig:
     topic: Annotated[str, Setting("The topic to write to.")]
     host: Annotated[str, Setting("The address to listen on.")] = "127.0.0.1"
-    port: Annotated[int, Setting("The port, of TCP and UDP.", minimum=1, maximum=65_535)] = 5514
+    port: Annotated[int, Setting("The port for TCP and UDP.", minimum=1, maximum=65_535)] = 5514
     protocols: Annotated[tuple[str, ...], Setting("tcp, udp, or both.", choices=("tcp", "udp"))] = ("tcp", "udp")
 
 
 class SyslogTask(SourceTask[SyslogConfig]):
-    """Listens. Syslog has no acknowledgements: what a crash finds on its way is lost, as everywhere."""
+    """A task that listens for syslog. The protocol has no acknowledgements, so a crash loses in-flight messages."""
 
     async def start(self) -> None:
         config = self.config
@@ -70,9 +70,9 @@ class SyslogTask(SourceTask[SyslogConfig]):
                 for message in frames.feed(bytes(data)):
                     await self._take(message, sender)
         except (trio.BrokenResourceError, OSError):
-            log.info("the connection of %s broke", sender)
+            log.info("the connection from %s broke", sender)
         except FramingError as error:
-            log.warning("the connection of %s is closed: %s", sender, error)
+            log.warning("the connection from %s was closed: %s", sender, error)
 
     async def _receive_datagrams(self, socket: trio.socket.SocketType) -> None:
         while True:
@@ -101,7 +101,7 @@ class SyslogTask(SourceTask[SyslogConfig]):
 
 
 class SyslogSource(Connector[SyslogConfig]):
-    """Syslog over TCP and UDP."""
+    """Receives syslog messages over TCP and UDP."""
 
     config_type = SyslogConfig
     task_type = SyslogTask

@@ -1,4 +1,4 @@
-"""PURE. Syslog messages (RFC 5424, and RFC 3164 as senders write it), and how TCP frames them (RFC 6587)."""
+"""Parsing of syslog messages (RFC 5424, and RFC 3164 as used in practice) and their TCP framing (RFC 6587)."""
 
 from __future__ import annotations
 
@@ -35,17 +35,21 @@ _DATA: Final = re.compile(r'\[([^\s\]]+)|([^\s=\]]+)="((?:[^"\\]|\\.)*)"')
 
 
 class FramingError(ValueError):
-    """The sender does not keep to a frame's form: nothing after it can be told apart."""
+    """The framing is invalid, so the rest of the stream cannot be split into messages."""
 
 
 class Frames:
-    """Cuts a TCP stream: `LENGTH MESSAGE` where a message begins with a digit, else lines."""
+    """A splitter for TCP streams: `LENGTH MESSAGE` if a frame begins with a digit, otherwise lines."""
 
     def __init__(self) -> None:
         self._data = bytearray()
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Raises FramingError."""
+        """Add received bytes and return the complete messages.
+
+        Raises:
+            FramingError: A length is invalid or a message is too long.
+        """
         self._data += data
         found = []
         while self._data:
@@ -54,7 +58,7 @@ class Frames:
                 if not space and len(self._data) < 10:
                     break
                 if not length.isdigit() or int(length) > FRAME_BYTES_MAX:
-                    raise FramingError(f"a frame begins with {bytes(self._data[:10])!r}, which is no length")
+                    raise FramingError(f"a frame begins with {bytes(self._data[:10])!r}, which is not a valid length")
                 start, end = len(length) + 1, len(length) + 1 + int(length)
                 if len(self._data) < end:
                     break
@@ -77,7 +81,7 @@ def _given(text: str | None) -> str | None:
 
 
 def parse(data: bytes, *, sender: str, year: int) -> Mapping[str, Any]:
-    """A message as a struct. What is no syslog is all `message`. `year`: the old format has none."""
+    """Parse a message into a struct. Other text goes into `message`. `year` is for RFC 3164 times, which lack one."""
     text = data.decode(errors="replace")
     found: dict[str, Any] = {"message": text, "sender": sender}
     priority = _PRIORITY.match(text)
@@ -114,7 +118,7 @@ def _time(text: str, year: int | None = None) -> datetime | None:
 
 
 def _data(text: str) -> dict[str, str] | None:
-    """`[id@1 key="value"]` as `{"id@1.key": "value"}`."""
+    """Convert `[id@1 key="value"]` to `{"id@1.key": "value"}`."""
     if text == "-":
         return None
     found, element = {}, ""
