@@ -233,7 +233,7 @@ def test_email_logs_in_over_tls(tmp_path: Path) -> None:
     try:
         with pytest.raises(ConnectError, match=r"ssl\.ca"):
             send(password="right")
-        with pytest.raises(ConnectError, match="refuses user and password"):
+        with pytest.raises(ConnectError, match="rejected user and password"):
             send(password="wrong", ssl_ca=tmp_path / "ca.pem")
         send(password="right", ssl_ca=tmp_path / "ca.pem")
     finally:

@@ -141,7 +141,7 @@ def test_a_full_target(server: Any) -> None:
         server.execute("ALTER TABLE shop.log ADD CHECK (no_room())")
     else:
         server.execute("ALTER TABLE shop.log ENGINE=MEMORY MAX_ROWS=1")
-    with sink(server, **APPEND) as task, pytest.raises(ConnectError, match="make room"):
+    with sink(server, **APPEND) as task, pytest.raises(ConnectError, match="free space"):
         task.put(records(*[(None, {"n": 1})] * 5000))
     assert server.execute("SELECT next_offset FROM shop.offsets") == [(None,)]
 

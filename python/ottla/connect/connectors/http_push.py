@@ -28,8 +28,8 @@ class EndpointConfig:
     topic: Annotated[str, Setting("The topic to write to.")]
     host: Annotated[str, Setting("The address to listen on.")] = "127.0.0.1"
     port: Annotated[int, Setting("The port.", minimum=1, maximum=65_535)] = 8090
-    token: Annotated[Secret | None, Setting("If set, requests need `Authorization: Bearer TOKEN`.")] = None
-    max_request_bytes: Annotated[int, Setting("Maximum size of a request body.", minimum=1)] = 1_000_000
+    token: Annotated[Secret | None, Setting("Requests need `Authorization: Bearer TOKEN`.")] = None
+    max_request_bytes: Annotated[int, Setting("Larger requests are refused.", minimum=1)] = 1_000_000
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -41,7 +41,7 @@ C = TypeVar("C", bound=EndpointConfig)
 
 
 class Refused(Exception):
-    """A rejected request, with its HTTP status."""
+    """A request that gives no records, with its HTTP status."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
@@ -52,11 +52,7 @@ class EndpointTask(SourceTask[C]):
     """An HTTP server that responds to a request once the brokers have acknowledged its records."""
 
     def records(self, request: Request, body: bytes) -> list[SourceRecord]:
-        """Return the records for a request.
-
-        Raises:
-            Refused: The request is invalid.
-        """
+        """Raises Refused."""
         raise NotImplementedError
 
     def answer(self, request: Request, refused: Refused | None) -> Any:
@@ -75,7 +71,7 @@ class EndpointTask(SourceTask[C]):
         http.accesslog, http.loglevel, http.graceful_timeout = None, "WARNING", 1
         http.keep_alive_max_requests, http.keep_alive_timeout = 2**31, 120
         try:
-            http.create_sockets().insecure_sockets[0].close()  # an error in `serve` would not reach the caller
+            http.create_sockets().insecure_sockets[0].close()  # `serve` would fail where no caller sees it
         except OSError as error:
             raise ConnectError(f"{http.bind[0]} (host, port) cannot be listened on: {error.strerror}") from error
         trio.lowlevel.spawn_system_task(self._run, http)
@@ -98,15 +94,14 @@ class EndpointTask(SourceTask[C]):
             await written.wait()
         if skipped := [n for n, record in enumerate(records) if self._skipped.pop(id(record), None) is not None]:
             text = f"{len(skipped)} of {len(records)} records cannot be written, the first at index {skipped[0]}"
-            return self.answer(request, Refused(400, f"{text}: see the worker's log"))
+            return self.answer(request, Refused(400, f"{text}: the worker's log says why"))
         return self.answer(request, None)
 
     async def _body(self, request: Request) -> bytes:
         token, given = self.config.token, request.headers.get("authorization", "")
         is_allowed = token is None or compare_digest(given.encode(), f"Bearer {token.reveal()}".encode())
         body = bytearray()
-        # read to the end: a client that is still sending would miss the error response
-        async for part in request.stream():
+        async for part in request.stream():  # to its end: a client that is still sending would miss the refusal
             if is_allowed and len(body) <= self.config.max_request_bytes:
                 body += part
         if not is_allowed:
@@ -119,11 +114,7 @@ class EndpointTask(SourceTask[C]):
             raise Refused(413, f"a request may have {self.config.max_request_bytes} bytes (max.request.bytes)")
 
     def inflated(self, body: bytes, encoding: str | None) -> bytes:
-        """Decompress a request body.
-
-        Raises:
-            Refused: The encoding is unsupported, or the body is corrupt or too large.
-        """
+        """Raises Refused."""
         if encoding in (None, "identity"):
             return body
         if encoding not in ("gzip", "deflate"):

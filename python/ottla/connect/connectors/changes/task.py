@@ -57,11 +57,11 @@ class ChangesTask(SourceTask[C]):
         raise NotImplementedError
 
     def changes(self) -> Batches:
-        """Return the tables that the snapshot has yet to read, in order, each with the key to resume after."""
+        """Yield the changes after `offset` indefinitely, and an empty batch after `WAIT_S` without a change."""
         raise NotImplementedError
 
     def tables_left(self, tables: Iterable[TableId]) -> dict[TableId, str | None]:
-        """Return the tables that the snapshot has yet to read, in order, each with the `snapshot_key` to resume after."""
+        """Return the remaining tables of the snapshot, in order, each with the `snapshot_key` to resume after."""
         reached, key = self.offset["snapshot"], self.offset.get("snapshot_key")
         left = [table for table in sorted(tables, key=str) if reached is True or str(table) >= reached]
         if not left:

@@ -30,7 +30,7 @@ _GRPC_STATUS: Final = {400: 3, 401: 16, 404: 12, 413: 8, 415: 12}
 class OpenTelemetryConfig(EndpointConfig):
     topic: Annotated[str, Setting("The topic; ${signal} is logs, metrics or spans.")] = "otlp_${signal}"
     port: Annotated[int, Setting("The port, for HTTP and gRPC.", minimum=1, maximum=65_535)] = 4318
-    max_request_bytes: Annotated[int, Setting("Maximum size of a request body.", minimum=1)] = 20 << 20
+    max_request_bytes: Annotated[int, Setting("Larger requests are refused.", minimum=1)] = 20 << 20
     encoding: Annotated[
         str,
         Setting(
@@ -41,8 +41,8 @@ class OpenTelemetryConfig(EndpointConfig):
     ] = "flat"
 
 
-class _GrpcResponse:
-    """A gRPC response: an empty message (omitted after an error), with the status in the trailers."""
+class _GrpcAnswer:
+    """An empty message, or none after an error, with the status in the trailers."""
 
     def __init__(self, status: int = 0, message: str = "") -> None:
         self._body = b"" if status else bytes(5)
@@ -77,7 +77,7 @@ class OpenTelemetryTask(EndpointTask[OpenTelemetryConfig]):
 
     def answer(self, request: Request, refused: Refused | None) -> Any:
         if _is_grpc(request):
-            return _GrpcResponse(_GRPC_STATUS[refused.status], str(refused)) if refused else _GrpcResponse()
+            return _GrpcAnswer(_GRPC_STATUS[refused.status], str(refused)) if refused else _GrpcAnswer()
         if refused:
             return JSONResponse({"code": _GRPC_STATUS[refused.status], "message": str(refused)}, refused.status)
         is_json = "json" in request.headers.get("content-type", "")
