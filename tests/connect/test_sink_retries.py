@@ -30,7 +30,7 @@ def test_http_resumes_at_the_failed_batch_and_finds_the_refused_record() -> None
     async def main() -> None:
         await task.start()
         task._client = httpx.AsyncClient(transport=httpx.MockTransport(answer))
-        with pytest.raises(RetriableError, match=r"^hook answers 503"):
+        with pytest.raises(RetriableError, match=r"^hook responded with 503"):
             await task.put(records := records_of(range(6)))
         await task.put(records)
 

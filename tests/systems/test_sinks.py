@@ -140,7 +140,9 @@ def test_prometheus(feed: Feed, tmp_path: Path) -> None:
         feed.write()
         feed.arrives(lambda: server.values("events_n"))
         feed.write(1, at=feed.first_ms - 1)
-        feed.fails("again", f"events-0@{feed.count // 2}: 127.0.0.1:{server.port} answers 400 out of order sample")
+        feed.fails(
+            "again", f"events-0@{feed.count // 2}: 127.0.0.1:{server.port} responded with 400 out of order sample"
+        )
 
 
 def test_opentelemetry(feed: Feed, tmp_path: Path) -> None:
