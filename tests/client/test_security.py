@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ottla._auth.oauth_client import ClientCredentials
+from ottla._http.oauth import ClientCredentials
 from ottla.client import Admin, Producer
 from ottla.client._configuration import PRODUCER, translate
 from ottla.errors import KafkaError

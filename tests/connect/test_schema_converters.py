@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 
+from ottla._schemas.core import Request
+from ottla._schemas.framing import with_id
 from ottla.connect.api import DataError
 from ottla.connect.convert.json import JsonConfig, JsonConverter
-from ottla.connect.registry_client import RegistryClient, with_id
 from ottla.connect.schema import (
     BOOLEAN,
     BYTES,
@@ -73,14 +74,13 @@ def registry(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
     """What was registered; an id is a place in the list."""
     schemas: list[dict[str, Any]] = []
 
-    def ask(self: RegistryClient, method: str, path: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
-        if method == "GET":
-            return schemas[int(path.rsplit("/", maxsplit=1)[-1].split("?", maxsplit=1)[0])]
-        assert body is not None
-        schemas.append(body)
-        return {"id": len(schemas) - 1}
+    def send(request: Request, context: None) -> tuple[int, bytes]:
+        if request.body is None:
+            return 200, json.dumps(schemas[int(request.url.rpartition("/")[2].partition("?")[0])]).encode()
+        schemas.append(json.loads(request.body))
+        return 200, json.dumps({"id": len(schemas) - 1}).encode()
 
-    monkeypatch.setattr(RegistryClient, "_ask", ask)
+    monkeypatch.setattr("ottla._schemas.client._send", send)
     return schemas
 
 

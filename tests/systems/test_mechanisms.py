@@ -14,7 +14,7 @@ import trio
 
 from ottla._auth.jaas import OAUTH_MODULE, PLAIN_MODULE, SASL_MECHANISMS, SCRAM_MODULE
 from ottla._auth.kerberos import KerberosLogin
-from ottla._auth.oauth_client import ClientCredentials
+from ottla._http.oauth import ClientCredentials
 from ottla._protocol.messages.sasl_authenticate import SaslAuthenticateRequest
 from ottla._protocol.messages.sasl_handshake import SaslHandshakeRequest
 from ottla._protocol.versions import ApiKey

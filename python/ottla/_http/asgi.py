@@ -1,35 +1,52 @@
-"""What HTTP applications share."""
+"""ASGI middleware: the guard against requests from web sites, the body size limit, and routing by raw path."""
 
 from __future__ import annotations
 
 import socket
-from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Collection
 from functools import cache
 from ipaddress import ip_address
+from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 import trio
 from starlette.datastructures import Headers
+from starlette.exceptions import HTTPException
 from starlette.responses import JSONResponse
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+DRAIN_TIMEOUT_S: Final = 5.0
 
 
-@contextmanager
-def naming_the_address(bind: str) -> Iterator[None]:
-    """Wrap the startup of a server. Raises: OSError with the address, which Hypercorn's own error lacks."""
-    try:
-        yield
-    except* OSError as errors:
-        error: BaseException = errors
-        while isinstance(error, BaseExceptionGroup):
-            error = error.exceptions[0]
-        reason = getattr(error, "strerror", None) or error
-        raise OSError(f"cannot listen on {bind}: {reason}. Choose another port (see --help).") from errors
+class BodyLimit:
+    """Middleware that makes reading a body of more than `max_bytes` raise `HTTPException` with status 413.
+
+    The application's exception handler formats the response. The rest of the body is discarded first, because a client
+    that is still sending would miss the response.
+    """
+
+    def __init__(self, app: ASGIApp, max_bytes: int) -> None:
+        self._app, self._max_bytes = app, max_bytes
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        size = 0
+
+        async def receive_within_limit() -> Message:
+            nonlocal size
+            message = await receive()
+            size += len(message.get("body", b""))
+            if size <= self._max_bytes:
+                return message
+            with trio.move_on_after(DRAIN_TIMEOUT_S):
+                while message.get("more_body"):
+                    message = await receive()
+            raise HTTPException(413, f"the request body exceeds the limit of {self._max_bytes} bytes")
+
+        await self._app(scope, receive_within_limit, send)
 
 
 class KeepEncodedPaths:
-    """Routes by the path as it was sent, so that a name may have a slash (%2F); takes a slash at the end."""
+    """Middleware that routes by the undecoded path, so that a name may contain `%2F`. It ignores trailing slashes."""
 
     def __init__(self, app: ASGIApp) -> None:
         self._app = app
@@ -41,20 +58,23 @@ class KeepEncodedPaths:
         await self._app(scope, receive, send)
 
 
-class RefuseWebSites:
-    """Keeps web sites from using a server through a user's browser, on any address.
+class AllowedHosts(NamedTuple):
+    """The DNS names that a server accepts in addition to `localhost` and this host's own names."""
 
-    `Host` must be an IP address or a known name, which stops DNS rebinding. `Origin` and `Sec-Fetch-Site`, which only
-    browsers send, must not name another origin. On loopback, the `Origin` may be any of this machine.
+    names: Collection[str]
+    setting: str
+    """The setting or option in which an operator configures the names, for the error message."""
 
-    Args:
-        app: The application to protect.
-        hosts: DNS names to accept in addition to `localhost` and this machine's own.
-        setting: Where an operator adds names, for the error message.
+
+class OriginGuard:
+    """Middleware that prevents web sites from reaching a server through a user's browser.
+
+    `Host` must be an IP address or an allowed name, which stops DNS rebinding. `Origin` and `Sec-Fetch-Site`, which
+    only browsers send, must not name another origin. A server on loopback accepts any `Origin` on loopback.
     """
 
-    def __init__(self, app: ASGIApp, hosts: Collection[str] = (), *, setting: str) -> None:
-        self._app, self._hosts, self._setting = app, [*hosts, socket.gethostname()], setting
+    def __init__(self, app: ASGIApp, allowed: AllowedHosts) -> None:
+        self._app, self._hosts, self._setting = app, [*allowed.names, socket.gethostname()], allowed.setting
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         problem = await self._problem(scope) if scope["type"] == "http" else None
@@ -75,12 +95,12 @@ class RefuseWebSites:
 
 @cache
 def _full_host_name() -> str:
-    """Blocks on DNS."""
+    """Return the fully qualified name of this host. Blocks on DNS."""
     return socket.getfqdn()
 
 
 def is_known_host(host: str, names: Collection[str]) -> bool:
-    """Whether a `Host` header is `localhost`, one of `names`, or an IP address, which DNS cannot rebind."""
+    """Return whether a `Host` header is `localhost`, one of `names`, or an IP address, which DNS cannot rebind."""
     try:
         name = (urlsplit(f"//{host}").hostname or "").removesuffix(".")
         is_named = name == "localhost" or name in (known.lower() for known in names if known)
@@ -90,7 +110,7 @@ def is_known_host(host: str, names: Collection[str]) -> bool:
 
 
 def is_cross_origin(headers: Headers, *, allow_links: bool = False, allow_local: bool = False) -> bool:
-    """Whether a browser sent the request for a page of another origin.
+    """Return whether a browser sent the request on behalf of a page from another origin.
 
     `allow_links` ignores `Sec-Fetch-Site`, and `allow_local` accepts an `Origin` on loopback.
     """

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
-from ottla._auth.tls import urlopen
 from ottla._common.extras import needs_extra
 from ottla.cli import connect_doctor
 from ottla.cli.options import BOOTSTRAP_DEFAULT, AsJson, BootstrapOverFile, with_servers
@@ -39,6 +39,7 @@ def _serve(texts: dict[str, str], found: Any, files: list[Path]) -> None:
     from ottla.cli.clients import reach
 
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s", level=logging.INFO)
+    logging.getLogger("httpx").setLevel(logging.WARNING)  # at INFO it logs every request
 
     def say(address: str) -> None:
         print(f"connect worker listening on {address}", flush=True)
@@ -155,32 +156,35 @@ def _chosen(words: list[str], wanted: str | None, url: str) -> tuple[dict[str, s
         if wanted is not None and wanted not in names:
             raise typer.BadParameter(f"there is no connector {wanted!r}: there are {', '.join(names)}")
         return found.connectors[wanted or names[0]], found.worker
-    import json
-    import urllib.error
-    import urllib.request
     from urllib.parse import quote
 
     from ottla.connect.access import Access, set_default
 
-    address = f"{url.rstrip('/')}/connectors/{quote(words[0], safe='')}"
+    get = partial(_get, url, context=f"{words[0]} is not a file, and ")
+    path = f"/connectors/{quote(words[0], safe='')}"
+    config = get(f"{path}/config")
+    set_default(Access(**get(f"{path}/access")))  # the connector has no more rights here than in its worker
+    if get(f"{path}/config") != config:
+        raise typer.BadParameter(f"{words[0]} was changed while it was read: try again")
+    converters = get("/converters")
+    if hidden := [name for name, text in (converters | config).items() if text == "[hidden]"]:
+        raise typer.BadParameter(f"the worker hides {', '.join(hidden)}: give the connector as a file instead")
+    return config, converters
+
+
+def _get(url: str, path: str, context: str = "") -> Any:
+    """Return the JSON response of a worker. `context` is the beginning of the message of `typer.BadParameter`."""
+    from ottla._http.client import request
+
     try:
-        with urlopen(f"{address}/config", timeout=30) as answer:
-            config = json.load(answer)
-        with urlopen(f"{address}/access", timeout=30) as response:
-            set_default(Access(**json.load(response)))  # the connector has no more rights here than in its worker
-        with urlopen(f"{address}/config", timeout=30) as response:
-            if json.load(response) != config:
-                raise typer.BadParameter(f"{words[0]} was changed while it was read: try again")
-        with urlopen(f"{url.rstrip('/')}/converters", timeout=30) as answer:
-            converters = json.load(answer)
-        if hidden := [name for name, text in (converters | config).items() if text == "[hidden]"]:
-            raise typer.BadParameter(f"the worker hides {', '.join(hidden)}: give the connector as a file instead")
-        return config, converters
-    except urllib.error.HTTPError as refused:
-        refused.close()
-        raise typer.BadParameter(f"{words[0]} is no file, and no connector of {url}") from refused
+        response = request("GET", url.rstrip("/") + path, timeout_s=30)
     except OSError as error:
-        raise typer.BadParameter(f"{words[0]} is no file, and no worker answers at {url}: {error}") from error
+        raise typer.BadParameter(f"{context}no worker responds at {url}: {error}") from error
+    if not response.is_success:
+        raise typer.BadParameter(
+            f"{context}{url} responds to GET {path} with {response.status_code} {response.reason_phrase}"
+        )
+    return response.json()
 
 
 def _parts(config: dict[str, str], worker_texts: dict[str, str], bootstrap_server: str) -> Any:
@@ -317,21 +321,12 @@ def status(url: Url = "http://localhost:8083", as_json: AsJson = False) -> None:
 
     Example: ottla connect status
     """
-    import json
-
     from ottla.cli.output import print_rows
     from ottla.connect.worker.progress import progress_text
 
-    def ask(path: str) -> Any:
-        try:
-            with urlopen(url.rstrip("/") + path, timeout=30) as answer:
-                return json.load(answer)
-        except OSError as error:
-            raise typer.BadParameter(f"no worker answers at {url}: {error}") from error
-
-    progress = {(row["connector"], row["task"]): progress_text(row) for row in ask("/progress")}
+    progress = {(row["connector"], row["task"]): progress_text(row) for row in _get(url, "/progress")}
     rows = []
-    for name, found in ask("/connectors?expand=status").items():
+    for name, found in _get(url, "/connectors?expand=status").items():
         if "status" not in found:
             continue
         parts = [("", found["status"]["connector"]), *((task["id"], task) for task in found["status"]["tasks"])]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import socket
 import sys
 from ipaddress import ip_address
 from typing import Annotated
@@ -11,6 +10,7 @@ from typing import Annotated
 import typer
 
 from ottla._common.extras import needs_extra
+from ottla._http.listener import listen
 from ottla.cli.options import BOOTSTRAP_DEFAULT, Bootstrap
 
 app = typer.Typer(add_completion=False)
@@ -39,10 +39,7 @@ def console(
     for url in (connect, registry):
         if url is not None and not url.startswith(("http://", "https://")):
             raise typer.BadParameter(f"{url!r} does not begin with http:// or https://")
-    try:
-        listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
-    except OSError as error:
-        raise OSError(f"cannot listen on {host}:{port}: {error.strerror}. See --host and --port.") from error
+    listener = listen(host, port, setting="--host and --port")
     gc.disable()  # imports leave no garbage, and collecting takes a twentieth of the start
     with needs_extra("console", "the console"):
         from ottla.console.server import run

@@ -5,8 +5,7 @@ from contextlib import contextmanager
 from types import TracebackType
 from typing import Any, Generic, Literal, Protocol, Self, Unpack
 
-from ottla._auth.acl import Acl
-from ottla._auth.acl import AclFilter
+from ottla._auth.acl import Acl, AclFilter
 from ottla._auth.acl import Operation as AclOperation
 from ottla._auth.acl import PatternType as AclPattern
 from ottla._auth.acl import ResourceType as AclResource

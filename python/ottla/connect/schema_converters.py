@@ -5,16 +5,44 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, Any, ClassVar, TypeVar
 
-from ottla.connect.api import DataError, Setting
+from ottla._schemas.client import run
+from ottla._schemas.core import Operation, Registry, RequestRejected
+from ottla._schemas.framing import split_id, with_id
+from ottla.connect.api import DataError, RetriableError, Secret, Setting
 from ottla.connect.convert.json_values import decoder, encoder, read_json, write_json
 from ottla.connect.convert.names import with_allowed_names
-from ottla.connect.registry_client import RegistryClient, RegistryConfig, split_id, with_id
 from ottla.connect.schema import PerSchema, Schema
 
 Write = tuple[str, Callable[[Any], bytes]]
 Read = Callable[[bytes], tuple[Schema | None, Any]]
+T = TypeVar("T")
+
+
+def _check_urls(urls: tuple[str, ...]) -> str | None:
+    is_http = all(url.lower().startswith(("http://", "https://")) for url in urls)
+    return None if is_http else "each URL must begin with http:// or https://"
+
+
+@dataclass(frozen=True, kw_only=True)
+class RegistryConfig:
+    """The registry settings, named as in Confluent's converters."""
+
+    schema_registry_url: Annotated[tuple[str, ...], Setting("Where the schema registry is.", check=_check_urls)]
+    auto_register_schemas: Annotated[bool, Setting("New schemas are registered; else they have to be there.")] = True
+    basic_auth_user_info: Annotated[Secret | None, Setting("`user:password` of the registry.")] = None
+
+
+def _run(operation: Operation[T]) -> T:
+    """Run a registry operation. A rejection raises `DataError`, and an unavailable registry `RetriableError`."""
+    try:
+        return run(operation)
+    except (ValueError, RequestRejected) as error:
+        is_login = isinstance(error, RequestRejected) and error.status in (401, 403)
+        raise DataError(f"{error}; check basic.auth.user.info" if is_login else str(error)) from None
+    except ConnectionError as error:
+        raise RetriableError(str(error)) from None
 
 
 class SchemaConverter:
@@ -24,7 +52,9 @@ class SchemaConverter:
     schema_type: ClassVar[str]
 
     def __init__(self, config: RegistryConfig, *, is_key: bool = False) -> None:
-        self._registry = RegistryClient(config)
+        user = config.basic_auth_user_info
+        self._registry = Registry(config.schema_registry_url, None if user is None else user.reveal())
+        self._register = config.auto_register_schemas
         self._suffix = "-key" if is_key else "-value"
         self._writers: PerSchema[Write] = PerSchema(self._writer)
         self._readers: dict[int, Read] = {}
@@ -35,13 +65,18 @@ class SchemaConverter:
                 return None
             raise DataError(f"{type(self).__name__} needs a value with a schema")
         text, write = self._writers(schema)
-        schema_id = self._registry.id_of(topic + self._suffix, text, self.schema_type)
+        schema_id = _run(
+            self._registry.schema_id(topic + self._suffix, text, self.schema_type, register=self._register)
+        )
         return with_id(schema_id, write(value))
 
     def from_bytes(self, topic: str, data: bytes | None) -> tuple[Schema | None, Any]:
         if data is None:
             return None, None
-        schema_id, payload = split_id(data)
+        try:
+            schema_id, payload = split_id(data)
+        except ValueError as error:
+            raise DataError(str(error)) from None
         read = self._readers.get(schema_id)
         if read is None:
             read = self._readers[schema_id] = self._reader(schema_id)
@@ -69,7 +104,7 @@ class AvroConverter(SchemaConverter):
     def _reader(self, schema_id: int) -> Read:
         from ottla.connect.convert.avro import avro_reader
 
-        *referenced, own = map(json.loads, self._registry.with_references(schema_id).values())
+        *referenced, own = map(json.loads, _run(self._registry.with_references(schema_id)).values())
         return avro_reader(own, referenced)
 
 
@@ -99,7 +134,7 @@ class JsonSchemaConverter(SchemaConverter):
     def _reader(self, schema_id: int) -> Read:
         from ottla.connect.convert.json_schema import from_json_schema
 
-        found = json.loads(self._registry.schema(schema_id)["schema"])
+        found = json.loads(_run(self._registry.schema(schema_id)))
         try:
             schema = from_json_schema(found)
         except DataError:  # Connect's schemas have no choices and no references
@@ -123,4 +158,4 @@ class ProtobufConverter(SchemaConverter):
     def _reader(self, schema_id: int) -> Read:
         from ottla.connect.convert.protobuf import protobuf_reader
 
-        return protobuf_reader(self._registry.with_references(schema_id, "?format=serialized"))
+        return protobuf_reader(_run(self._registry.with_references(schema_id, serialized=True)))

@@ -10,8 +10,6 @@ from functools import partial
 from typing import Any
 
 import trio
-from hypercorn.config import Config
-from hypercorn.trio import serve
 from starlette.applications import Starlette
 from starlette.middleware import Middleware
 from starlette.middleware.gzip import GZipMiddleware
@@ -21,8 +19,9 @@ from starlette.routing import BaseRoute, Mount, Route
 from starlette.staticfiles import StaticFiles
 
 from ottla._http.asgi import KeepEncodedPaths
+from ottla._http.server import serve
 from ottla.client import Admin
-from ottla.console.guard import Guard
+from ottla.console.guard import BODY_BYTES_MAX, Guard
 from ottla.console.pages import cluster, connectors, groups, messages, schemas, streams, topics
 from ottla.console.site import STATIC, Options, PageError, Site
 from ottla.console.watch import REQUEST_TIMEOUT_MS, Watcher
@@ -59,11 +58,9 @@ def application(site: Site) -> Starlette:
 
 async def run(servers: str, options: Options, *, listener: socket.socket, on_ready: Callable[[str], None]) -> None:
     """Serve until SIGTERM or SIGINT, whether the cluster answers or not. Takes the bound `listener` over."""
-    config = Config()
-    config.bind = [f"fd://{listener.detach()}"]
-    config.accesslog = None
-    config.keep_alive_timeout = 75  # clients drop idle connections first, so none closes under a request
-    config.loglevel = "WARNING"
+    # `Guard` has stricter Host and Origin rules than the launcher, but allows links from other sites.
+    # The idle timeout is longer than a browser's, so the server never closes a connection that is being reused.
+    launch = partial(serve, allowed_hosts=None, max_body_bytes=BODY_BYTES_MAX, idle_timeout_s=75)
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with (
             Admin(servers, client_id="ottla-console", request_timeout_ms=REQUEST_TIMEOUT_MS) as admin,
@@ -74,7 +71,6 @@ async def run(servers: str, options: Options, *, listener: socket.socket, on_rea
                 site.templates.get_template(template)
             gc.freeze()
             tasks.start_soon(site.watcher.run)
-            (address,) = await tasks.start(serve, application(site), config)
-            on_ready(address)
+            on_ready(await tasks.start(launch, application(site), listener))
             await anext(signals)
             tasks.cancel_scope.cancel()

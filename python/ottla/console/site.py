@@ -20,7 +20,6 @@ import jinja2
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
-from ottla._auth.tls import client_context
 from ottla.client import Admin
 from ottla.console import drawing, health, markup, words
 from ottla.console.filters import BadInput
@@ -157,12 +156,14 @@ class Site:
         return self._asking
 
     @cached_property
-    def _http(self) -> httpx.AsyncClient:
+    def _http(self) -> httpx.AsyncClient:  # noqa: TID251
         import httpx  # takes a tenth of a second, which the first page does not need
+
+        from ottla._http.client import async_client
 
         # Servers close idle connections after as little as 5 s, and a request that crosses the close fails.
         limits = httpx.Limits(max_connections=100, keepalive_expiry=1)
-        return httpx.AsyncClient(timeout=None, limits=limits, verify=client_context())
+        return async_client(timeout=None, limits=limits)
 
     async def rest(self, base: str | None, path: str, method: str = "GET", body: Any = None) -> Any:
         """The JSON that a Connect worker, a registry or an application answers. Raises: PageError."""

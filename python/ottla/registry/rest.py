@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from importlib.metadata import version as version_of
 from typing import Any, Final, TypeVar
 from urllib.parse import unquote
@@ -15,7 +15,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
-from ottla._http.asgi import KeepEncodedPaths, RefuseWebSites
+from ottla._http.asgi import KeepEncodedPaths
 from ottla.registry import changes
 from ottla.registry.changes import Change, SchemaRequest
 from ottla.registry.errors import RegistryError, invalid_schema
@@ -60,13 +60,8 @@ def _subject(request: Request) -> str:
 
 
 async def _body(request: Request) -> object:
-    body = bytearray()
-    async for part in request.stream():
-        body += part
-        if len(body) > BODY_BYTES_MAX:
-            raise RegistryError(413, f"a request may have {BODY_BYTES_MAX} bytes")
     try:
-        return from_json(bytes(body))
+        return from_json(await request.body())
     except ValueError as error:
         raise RegistryError(400, f"the body is not JSON: {error}") from error
 
@@ -311,11 +306,10 @@ async def _on_deep_nesting(request: Request, error: Exception) -> Response:
     return await _on_registry_error(request, invalid_schema("The schema is nested too deeply"))
 
 
-def application(topic: SchemasTopic, hosts: Collection[str] = ()) -> ASGIApp:
+def application(topic: SchemasTopic) -> ASGIApp:
     handlers: dict[Any, Any] = {
         RegistryError: _on_registry_error,
         HTTPException: _on_http_error,
         RecursionError: _on_deep_nesting,
     }
-    app = KeepEncodedPaths(Starlette(routes=_routes(Pages(topic)), exception_handlers=handlers))
-    return RefuseWebSites(app, hosts, setting="the registry's --allow-host")
+    return KeepEncodedPaths(Starlette(routes=_routes(Pages(topic)), exception_handlers=handlers))

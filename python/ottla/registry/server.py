@@ -6,11 +6,11 @@ import signal
 from collections.abc import Callable, Sequence
 
 import trio
-from hypercorn.config import Config
-from hypercorn.trio import serve
 
-from ottla._http.asgi import naming_the_address
-from ottla.registry.rest import application
+from ottla._http.asgi import AllowedHosts
+from ottla._http.listener import listen
+from ottla._http.server import serve
+from ottla.registry.rest import BODY_BYTES_MAX, application
 from ottla.registry.topic import SchemasTopic
 
 
@@ -26,11 +26,6 @@ async def run(
 ) -> None:
     """Serve until SIGTERM or SIGINT. `on_ready` is told the address once the topic was read. Raises KafkaError."""
     schemas = SchemasTopic(bootstrap_servers, topic, timeout_ms=timeout_ms)
-    config = Config()
-    config.bind = [f"[{host}]:{port}" if ":" in host else f"{host}:{port}"]
-    config.graceful_timeout = 2
-    config.accesslog = None
-    config.loglevel = "WARNING"
     stop = trio.Event()
 
     async with trio.open_nursery() as nursery:
@@ -43,14 +38,19 @@ async def run(
                         nursery.cancel_scope.cancel()
                     stop.set()
 
-        async def serve_http(task_status: trio.TaskStatus[list[str]]) -> None:
-            app = application(schemas, [host, *allowed_hosts])
-            await serve(app, config, shutdown_trigger=stop.wait, task_status=task_status)  # type: ignore[arg-type]
+        async def serve_http(task_status: trio.TaskStatus[str]) -> None:
+            await serve(
+                application(schemas),
+                listen(host, port, setting="--host and --port"),
+                allowed_hosts=AllowedHosts([host, *allowed_hosts], "the registry's --allow-host"),
+                max_body_bytes=BODY_BYTES_MAX,
+                until=stop.wait,
+                shutdown_timeout_s=2,
+                task_status=task_status,
+            )
             nursery.cancel_scope.cancel()
 
         await nursery.start(stop_on_signal)
         nursery.start_soon(schemas.run)
         await schemas.ready.wait()
-        with naming_the_address(config.bind[0]):
-            (address,) = await nursery.start(serve_http)
-        on_ready(address)
+        on_ready(await nursery.start(serve_http))

@@ -21,7 +21,7 @@ from ottla.streams.node_specs import SourceSpec
 from ottla.streams.queries import KeyQueryMetadata, Query, Row
 from ottla.streams.runtime.environment import Environment, Restoration, StandbyEvent
 from ottla.streams.runtime.global_thread import GlobalThread
-from ottla.streams.runtime.interactive import Interactive, QueryServer
+from ottla.streams.runtime.interactive import Interactive
 from ottla.streams.runtime.settings import RuntimeSettings
 from ottla.streams.runtime.status import status
 from ottla.streams.runtime.thread import State, StreamThread
@@ -95,7 +95,7 @@ class Streams:
         self._threads: list[StreamThread] = []
         self._environment: Environment | None = None
         self._global: GlobalThread | None = None
-        self._server: QueryServer | None = None
+        self._close_server: Callable[[], None] = lambda: None
 
     # ---- lifecycle ----
 
@@ -126,12 +126,14 @@ class Streams:
                 is_paused=self._paused.is_set,
             )
             if address := self.settings.application_server:
+                from ottla.streams.runtime.query_server import QueryServer  # the HTTP libraries are slow to import
+
                 try:
                     interactive = Interactive(self._environment, self._query_here)
-                    self._server = QueryServer(address, interactive, self._query_here, self.status)
-                except OSError as error:
+                    self._close_server = QueryServer(address, interactive, self._query_here, self.status).close
+                except OSError:
                     self._environment.close()
-                    raise OSError(error.errno, f"application.server {address}: {error.strerror}") from error
+                    raise
             self._set_state("REBALANCING")
             if self.topology.global_stores:
                 self._global = GlobalThread(self._environment, self._on_error)
@@ -217,8 +219,7 @@ class Streams:
             return False
         until_s = time.monotonic() + timeout_s
         ended = all(thread.join(max(0.0, until_s - time.monotonic())) for thread in self._threads)
-        if self._server is not None:
-            self._server.close()
+        self._close_server()
         if self._global is not None:
             self._global.stop()
             self._global.join(max(0.0, until_s - time.monotonic()))

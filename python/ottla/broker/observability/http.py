@@ -1,9 +1,14 @@
-"""A few read-only pages over HTTP/1.1: `/metrics`, `/livez`, `/readyz`. One request a connection, no library."""
+"""The read-only pages `/metrics`, `/livez` and `/readyz`, served with one HTTP/1.1 request per connection.
+
+This uses h11 instead of `ottla._http`, whose libraries would lengthen the broker's startup.
+"""
 
 from __future__ import annotations
 
 import socket
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import trio
@@ -12,71 +17,53 @@ from ottla.broker.observability.event_log import EventLog
 
 log = EventLog("http")
 
+CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 HEAD_BYTES_MAX: Final = 8192
 REQUEST_TIMEOUT_S: Final = 10.0
 
 Page = Callable[[], tuple[int, str] | Awaitable[tuple[int, str]]]
-"""Returns status and text."""
-
-_REASONS: Final = {
-    200: "OK",
-    400: "Bad Request",
-    404: "Not Found",
-    405: "Method Not Allowed",
-    500: "Internal Server Error",
-    503: "Service Unavailable",
-}
+"""A function that returns the status and the text of a response."""
 
 
 async def serve_pages(listening: socket.socket, pages: Mapping[str, Page]) -> None:
-    """Serve until cancelled, then close."""
-
-    async def serve(stream: trio.SocketStream) -> None:
-        await _serve(stream, pages)
-
-    await trio.serve_listeners(serve, [trio.SocketListener(trio.socket.from_stdlib_socket(listening))])
+    """Serve `pages`, keyed by path, until cancelled. Then close the socket."""
+    listener = trio.SocketListener(trio.socket.from_stdlib_socket(listening))
+    await trio.serve_listeners(partial(_serve, pages), [listener])
 
 
-async def _serve(stream: trio.SocketStream, pages: Mapping[str, Page]) -> None:
+async def _serve(pages: Mapping[str, Page], stream: trio.SocketStream) -> None:
+    from http import HTTPStatus
+
+    import h11
+
+    connection = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
     with trio.move_on_after(REQUEST_TIMEOUT_S):
         try:
-            status, text, with_body = await _answer(await _head(stream), pages)
+            method, status, text = b"GET", 400, "bad request\n"
+            with suppress(h11.RemoteProtocolError):
+                while (request := connection.next_event()) is h11.NEED_DATA:
+                    connection.receive_data(await stream.receive_some(4096))
+                if not isinstance(request, h11.Request):
+                    return  # the peer closed the connection without a request
+                method = request.method
+                status, text = await _render(method, request.target.decode("latin-1"), pages)
             body = text.encode()
-            head = (
-                f"HTTP/1.1 {status} {_REASONS[status]}\r\nContent-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
-                f"Content-Length: {len(body)}\r\nConnection: close\r\n\r\n"
-            )
-            await stream.send_all(head.encode() + (body if with_body else b""))
+            headers = [("Content-Type", CONTENT_TYPE), ("Content-Length", str(len(body))), ("Connection", "close")]
+            head = connection.send(h11.Response(status_code=status, reason=HTTPStatus(status).phrase, headers=headers))
+            await stream.send_all(head if method == b"HEAD" else head + body)
             await stream.send_eof()
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             log.debug("peer_left")
 
 
-async def _head(stream: trio.SocketStream) -> bytes:
-    """Receive up to the empty line; b"" when there is none in time or in bounds."""
-    head = b""
-    while b"\r\n\r\n" not in head and len(head) <= HEAD_BYTES_MAX:
-        chunk = await stream.receive_some(4096)
-        if not chunk:
-            break
-        head += chunk
-    return head if b"\r\n\r\n" in head else b""
-
-
-async def _answer(head: bytes, pages: Mapping[str, Page]) -> tuple[int, str, bool]:
-    parts = head.split(b"\r\n", 1)[0].split(b" ")
-    if len(parts) != 3 or not parts[2].startswith(b"HTTP/1."):
-        return 400, "bad request\n", True
-    with_body = parts[0] == b"GET"
-    if not with_body and parts[0] != b"HEAD":
-        return 405, "method not allowed\n", True
-    page = pages.get(parts[1].split(b"?", 1)[0].decode("latin-1"))
-    if page is None:
-        return 404, "not found\n", with_body
+async def _render(method: bytes, target: str, pages: Mapping[str, Page]) -> tuple[int, str]:
+    if method not in (b"GET", b"HEAD"):
+        return 405, "method not allowed\n"
+    if (page := pages.get(target.partition("?")[0])) is None:
+        return 404, "not found\n"
     try:
-        answer = page()
-        status, text = answer if isinstance(answer, tuple) else await answer
+        result = page()
+        return result if isinstance(result, tuple) else await result
     except Exception as error:
-        log.error("page_failed", path=parts[1].decode("latin-1"), error=error)
-        status, text = 500, "internal error\n"
-    return status, text, with_body
+        log.error("page_failed", path=target, error=error)
+        return 500, "internal error\n"

@@ -96,7 +96,7 @@ def _login(security: ListenerSecurity, config: BrokerConfig) -> tuple[str, Calla
             kerberos = KerberosLogin(service=service, principal=needed("principal"), keytab=login.options.get("keyTab"))
             return mechanism, kerberos.begin
         if mechanism == OAUTHBEARER:
-            from ottla._auth.oauth_client import ClientCredentials
+            from ottla._http.oauth import ClientCredentials
 
             get_token = ClientCredentials(
                 needed(setting="sasl.oauthbearer.token.endpoint.url"),

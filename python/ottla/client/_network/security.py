@@ -184,7 +184,7 @@ def _token_source(settings: SecuritySettings) -> GetToken:
         return token
     if (url := settings.get("sasl_token_endpoint_url")) is None:
         raise ValueError("sasl_mechanism='OAUTHBEARER' needs sasl_token")
-    from ottla._auth.oauth_client import ClientCredentials
+    from ottla._http.oauth import ClientCredentials
 
     client_id, secret = _required(settings, "sasl_client_id"), _required(settings, "sasl_client_secret")
     return ClientCredentials(url, client_id, secret, scope=settings.get("sasl_scope"))

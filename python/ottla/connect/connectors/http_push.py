@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 import zlib
 from collections.abc import Sequence
 from contextlib import suppress
@@ -11,13 +12,14 @@ from hmac import compare_digest
 from typing import Annotated, Any, TypeVar
 
 import trio
-from hypercorn.config import Config
-from hypercorn.trio import serve
 from starlette.applications import Starlette
+from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
+from ottla._http.listener import listen
+from ottla._http.server import serve
 from ottla.connect.api import ConnectError, Connector, Header, Secret, Setting, SourceRecord, SourceTask
 
 REQUESTS_MAX = 1_000
@@ -29,7 +31,7 @@ class EndpointConfig:
     host: Annotated[str, Setting("The address to listen on.")] = "127.0.0.1"
     port: Annotated[int, Setting("The port.", minimum=1, maximum=65_535)] = 8090
     token: Annotated[Secret | None, Setting("Requests need `Authorization: Bearer TOKEN`.")] = None
-    max_request_bytes: Annotated[int, Setting("Larger requests are refused.", minimum=1)] = 1_000_000
+    max_request_bytes: Annotated[int, Setting("Larger requests are rejected.", minimum=1)] = 1_000_000
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -40,8 +42,8 @@ class HttpPushConfig(EndpointConfig):
 C = TypeVar("C", bound=EndpointConfig)
 
 
-class Refused(Exception):
-    """A request that gives no records, with its HTTP status."""
+class Rejected(Exception):
+    """The rejection of a request, with its HTTP status."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
@@ -52,40 +54,37 @@ class EndpointTask(SourceTask[C]):
     """An HTTP server that responds to a request once the brokers have acknowledged its records."""
 
     def records(self, request: Request, body: bytes) -> list[SourceRecord]:
-        """Raises Refused."""
+        """Raises Rejected."""
         raise NotImplementedError
 
-    def answer(self, request: Request, refused: Refused | None) -> Any:
-        return JSONResponse({"error": str(refused)}, refused.status) if refused else Response(status_code=204)
+    def response(self, request: Request, rejected: Rejected | None) -> Any:
+        return JSONResponse({"error": str(rejected)}, rejected.status) if rejected else Response(status_code=204)
 
     async def start(self) -> None:
-        config = self.config
         self._send, self._receive = trio.open_memory_channel[tuple[list[SourceRecord], trio.Event]](REQUESTS_MAX)
         self._waiting: dict[int, trio.Event] = {}
         """The pending requests, by the id of their last record."""
         self._skipped: dict[int, SourceRecord] = {}
         """The skipped records by id, kept until the response to their request is sent."""
         self._stop, self._ended = trio.Event(), trio.Event()
-        http = Config()
-        http.bind = [f"[{config.host}]:{config.port}" if ":" in config.host else f"{config.host}:{config.port}"]
-        http.accesslog, http.loglevel, http.graceful_timeout = None, "WARNING", 1
-        http.keep_alive_max_requests, http.keep_alive_timeout = 2**31, 120
         try:
-            http.create_sockets().insecure_sockets[0].close()  # `serve` would fail where no caller sees it
+            listener = listen(self.config.host, self.config.port, setting="the settings host and port")
         except OSError as error:
-            raise ConnectError(f"{http.bind[0]} (host, port) cannot be listened on: {error.strerror}") from error
-        trio.lowlevel.spawn_system_task(self._run, http)
+            raise ConnectError(str(error)) from error
+        trio.lowlevel.spawn_system_task(self._run, listener)
 
-    async def _run(self, http: Config) -> None:
-        application = Starlette(routes=[Route("/{path:path}", self._take, methods=["POST", "PUT"])])
-        await serve(application, http, shutdown_trigger=self._stop.wait)  # type: ignore[arg-type]
+    async def _run(self, listener: socket.socket) -> None:
+        app = Starlette(routes=[Route("/{path:path}", self._take, methods=["POST", "PUT"])])
+        limit = self.config.max_request_bytes
+        # Webhooks arrive under any DNS name, so `token` protects this port instead of a Host check.
+        await serve(app, listener, allowed_hosts=None, max_body_bytes=limit, until=self._stop.wait, idle_timeout_s=120)
         self._ended.set()
 
     async def _take(self, request: Request) -> Any:
         try:
             records = self.records(request, await self._body(request))
-        except Refused as refused:
-            return self.answer(request, refused)
+        except Rejected as rejected:
+            return self.response(request, rejected)
         except ClientDisconnect:
             return Response(status_code=400)
         if records:
@@ -94,37 +93,38 @@ class EndpointTask(SourceTask[C]):
             await written.wait()
         if skipped := [n for n, record in enumerate(records) if self._skipped.pop(id(record), None) is not None]:
             text = f"{len(skipped)} of {len(records)} records cannot be written, the first at index {skipped[0]}"
-            return self.answer(request, Refused(400, f"{text}: the worker's log says why"))
-        return self.answer(request, None)
+            return self.response(request, Rejected(400, f"{text}: the worker's log says why"))
+        return self.response(request, None)
 
     async def _body(self, request: Request) -> bytes:
         token, given = self.config.token, request.headers.get("authorization", "")
-        is_allowed = token is None or compare_digest(given.encode(), f"Bearer {token.reveal()}".encode())
-        body = bytearray()
-        async for part in request.stream():  # to its end: a client that is still sending would miss the refusal
-            if is_allowed and len(body) <= self.config.max_request_bytes:
-                body += part
-        if not is_allowed:
-            raise Refused(401, "the token is missing or wrong")
-        self._check_size(body)
-        return self.inflated(bytes(body), request.headers.get("content-encoding"))
+        if token is not None and not compare_digest(given.encode(), f"Bearer {token.reveal()}".encode()):
+            with suppress(HTTPException):
+                async for _ in request.stream():  # a client that is still sending would miss the response
+                    continue
+            raise Rejected(401, "the token is missing or wrong")
+        try:
+            return self.inflated(await request.body(), request.headers.get("content-encoding"))
+        except HTTPException:
+            raise self._too_large() from None
 
-    def _check_size(self, body: bytes | bytearray) -> None:
-        if len(body) > self.config.max_request_bytes:
-            raise Refused(413, f"a request may have {self.config.max_request_bytes} bytes (max.request.bytes)")
+    def _too_large(self) -> Rejected:
+        return Rejected(413, f"a request may have {self.config.max_request_bytes} bytes (max.request.bytes)")
 
     def inflated(self, body: bytes, encoding: str | None) -> bytes:
-        """Raises Refused."""
+        """Raises Rejected."""
         if encoding in (None, "identity"):
             return body
         if encoding not in ("gzip", "deflate"):
-            raise Refused(415, "the only compressions are gzip and deflate")
+            raise Rejected(415, "the only compressions are gzip and deflate")
         inflater = zlib.decompressobj(zlib.MAX_WBITS | 32)
         with suppress(zlib.error):
-            self._check_size(found := inflater.decompress(body, self.config.max_request_bytes + 1))
+            found = inflater.decompress(body, self.config.max_request_bytes + 1)
+            if len(found) > self.config.max_request_bytes:
+                raise self._too_large()
             if inflater.eof and not inflater.unused_data:
                 return found
-        raise Refused(400, f"the body is not one whole {encoding} stream")
+        raise Rejected(400, f"the body is not one whole {encoding} stream")
 
     async def poll(self) -> list[SourceRecord]:
         records: list[SourceRecord] = []
@@ -163,7 +163,7 @@ class HttpPushTask(EndpointTask[HttpPushConfig]):
         try:
             found = json.loads(body) if is_json else body.decode()
         except (ValueError, RecursionError) as error:
-            raise Refused(400, f"the body is not {'JSON' if is_json else 'UTF-8'}: {error}") from None
+            raise Rejected(400, f"the body is not {'JSON' if is_json else 'UTF-8'}: {error}") from None
         return [self._record(value, request.url.path) for value in (found if isinstance(found, list) else [found])]
 
     def _record(self, value: Any, path: str) -> SourceRecord:

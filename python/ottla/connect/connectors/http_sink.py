@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 import httpx
 
 from ottla._auth.tls import client_context
+from ottla._http.client import async_client
 from ottla.connect.api import (
     ConfigError,
     ConnectError,
@@ -64,10 +65,10 @@ class HttpTask(SinkTask[C]):
         headers = {name.strip(): text.strip() for name, text in (header.split(":", 1) for header in config.headers)}
         if config.token is not None:
             headers["Authorization"] = f"Bearer {config.token.reveal()}"
-        self._client = httpx.AsyncClient(
+        self._client = async_client(
+            client_context(config.ssl_ca),
             headers=headers,
             auth=(config.user, config.password.reveal() if config.password else "") if config.user else None,
-            verify=client_context(config.ssl_ca),
             timeout=config.timeout_ms / 1000,
         )
 

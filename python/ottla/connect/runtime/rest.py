@@ -5,9 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import time
-import urllib.error
-import urllib.request
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict
 from importlib.metadata import version as version_of
@@ -21,8 +19,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
-from ottla._auth.tls import urlopen
-from ottla._http.asgi import KeepEncodedPaths, RefuseWebSites
+from ottla._http.asgi import KeepEncodedPaths
 from ottla.connect import plugins
 from ottla.connect.api import ConnectError
 from ottla.connect.convert.text import float_text
@@ -72,11 +69,7 @@ async def read_body(request: Request) -> Any:
     """The JSON of a request. What is none is answered with 500, as Kafka Connect does."""
     if request.headers.get("content-type", "").split(";")[0].strip().lower() != "application/json":
         raise RestError(415, "HTTP 415 Unsupported Media Type: the body has to be application/json")
-    body = bytearray()
-    async for part in request.stream():
-        body += part
-        if len(body) > BODY_BYTES_MAX:
-            raise RestError(413, f"a request may have {BODY_BYTES_MAX} bytes")
+    body = await request.body()
     try:
         return json.loads(body)
     except (ValueError, RecursionError) as error:
@@ -382,27 +375,22 @@ class _Forwarding:
         query = "&".join(part for part in (request.url.query, "forward=false") if part)
         headers = {"Content-Type": kind} if (kind := request.headers.get("content-type")) else {}
         target = f"{url}{request.scope['path']}?{query}"
-        asked = urllib.request.Request(target, await request.body() or None, headers, method=request.method)
-        response: Response = await _in_thread(_ask, asked)
+        response: Response = await _in_thread(_forward, request.method, target, headers, await request.body())
         with suppress(KafkaError):
             await self._worker.journal.catch_up()  # the caller's next request may read here what it has just written
         return response
 
 
-def _ask(request: urllib.request.Request) -> Response:
-    """Blocks."""
+def _forward(method: str, url: str, headers: Mapping[str, str], body: bytes) -> Response:
+    """Send a request to another worker, and return its response. Blocking."""
+    from ottla._http.client import request
+
     try:
-        with urlopen(request, timeout=FORWARD_TIMEOUT_S) as found:
-            status, content, location = found.status, found.read(), found.headers.get("Location")
-    except urllib.error.HTTPError as refused:
-        with refused:
-            status, content, location = refused.code, refused.read(), None
+        found = request(method, url, timeout_s=FORWARD_TIMEOUT_S, headers=headers, content=body)
     except OSError as error:
         raise RestError(409, f"the leader of the workers does not answer (rebalance): {error}") from error
-    headers = {"Location": location} if location else {}
-    if not content:
-        return Response(status_code=status, headers=headers)
-    return Response(content, status, media_type="application/json", headers=headers)
+    location = {"Location": found.headers["Location"]} if "Location" in found.headers else None
+    return Response(found.content, found.status_code, location, "application/json" if found.content else None)
 
 
 def _routes(pages: Pages, forwarding: _Forwarding) -> list[Route]:
@@ -465,8 +453,8 @@ async def _on_http_error(request: Request, error: Exception) -> Response:
     return answer({"error_code": error.status_code, "message": text}, error.status_code)
 
 
-def application(worker: Worker, operations: Operations, cluster_id: str, hosts: Collection[str] = ()) -> ASGIApp:
-    """Serve a worker that has read its topics, under the DNS names `hosts` and those of this machine."""
+def application(worker: Worker, operations: Operations, cluster_id: str) -> ASGIApp:
+    """Create the REST API of a worker that has read its topics."""
     made = Starlette(
         routes=_routes(Pages(worker, operations, cluster_id), _Forwarding(worker)),
         exception_handlers={
@@ -476,4 +464,4 @@ def application(worker: Worker, operations: Operations, cluster_id: str, hosts: 
             Exception: _on_failure,
         },
     )
-    return RefuseWebSites(KeepEncodedPaths(made), hosts, setting="the worker's ottla.allowed.hosts")
+    return KeepEncodedPaths(made)

@@ -10,20 +10,20 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 from urllib.parse import urlsplit
 
 import trio
-from hypercorn.config import Config
-from hypercorn.trio import serve
 
-from ottla._http.asgi import naming_the_address
+from ottla._http.asgi import AllowedHosts
+from ottla._http.listener import listen
+from ottla._http.server import serve
 from ottla.connect.access import set_default
 from ottla.connect.runtime.clients import open_admin
 from ottla.connect.runtime.journal import Journal, JournalTopic, LocalJournal, TopicJournal
 from ottla.connect.runtime.members import WorkerMembership, follow_members
 from ottla.connect.runtime.operations import Operations
-from ottla.connect.runtime.rest import application
+from ottla.connect.runtime.rest import BODY_BYTES_MAX, application
 from ottla.connect.runtime.worker import Worker
 from ottla.connect.settings import ConfigError, InvalidConfig
 from ottla.connect.worker.assignment import Members
@@ -130,13 +130,9 @@ async def run(
     """
     access = settings.access(files)
     set_default(access)
-    http = Config()
-    http.bind = [listening_address(settings)]
-    advertised = settings.config.rest_advertised_host_name or ""
-    hosts = [http.bind[0].rpartition(":")[0], advertised, *settings.config.allowed_hosts]
-    http.graceful_timeout = 1
-    http.accesslog = None
-    http.loglevel = "WARNING"
+    host, _, port = listening_address(settings).rpartition(":")
+    names = [host, settings.config.rest_advertised_host_name or "", *settings.config.allowed_hosts]
+    hosts = AllowedHosts(names, "the worker's ottla.allowed.hosts")
     stop = trio.Event()
     is_serving = False
 
@@ -161,9 +157,13 @@ async def run(
                     nursery.start_soon(journal.follow)
                 worker = Worker(settings, journal, access, connectors)
                 operations = Operations(worker)
-                made: Any = application(worker, operations, cluster_id, hosts)
-                with naming_the_address(http.bind[0]):
-                    (address,) = await nursery.start(partial(serve, made, http, shutdown_trigger=stop.wait))
+                app, listener = (
+                    application(worker, operations, cluster_id),
+                    listen(host, int(port), setting="--port or listeners"),
+                )
+                address = await nursery.start(
+                    partial(serve, app, listener, allowed_hosts=hosts, max_body_bytes=BODY_BYTES_MAX, until=stop.wait)
+                )
                 worker.worker_id = worker_id(settings, address.removeprefix("http://"))
                 if settings.config.group_id is not None:
                     await nursery.start(_join, settings, worker)

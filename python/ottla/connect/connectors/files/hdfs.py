@@ -14,6 +14,7 @@ from urllib.parse import quote, urlsplit
 import httpx
 
 from ottla._auth.tls import client_context
+from ottla._http.client import blocking_client
 from ottla.connect.api import ConnectError, Connector, RetriableError, Secret, Setting
 from ottla.connect.connectors.certificates import TRUSTED
 from ottla.connect.connectors.files.config import FilesConfig
@@ -51,7 +52,7 @@ class WebHdfs:
         self._root = posixpath.join("/", urlsplit(config.hdfs_url[0]).path, config.topics_dir.strip("/")).rstrip("/")
         token = config.hdfs_delegation_token
         self._login = {"delegation": token.reveal()} if token else {"user.name": config.hdfs_user or getpass.getuser()}
-        self._client = httpx.Client(timeout=120, verify=client_context(config.ssl_ca))
+        self._client = blocking_client(client_context(config.ssl_ca), timeout=120)
 
     def _request(self, method: str, operation: str, path: str, content: bytes = b"", **more: str) -> httpx.Response:
         """Send a request, trying each NameNode.

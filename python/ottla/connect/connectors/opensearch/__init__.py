@@ -12,6 +12,7 @@ import httpx
 
 from ottla._auth.tls import client_context
 from ottla._common.backoff import backoff
+from ottla._http.client import async_client
 from ottla.connect.api import (
     ConfigError,
     ConnectError,
@@ -75,9 +76,9 @@ class OpenSearchTask(SinkTask[OpenSearchConfig]):
         if config.connection_username is not None:
             password = config.connection_password
             credentials = httpx.BasicAuth(config.connection_username, "" if password is None else password.reveal())
-        self._client = httpx.AsyncClient(
+        self._client = async_client(
+            client_context(config.ssl_ca),
             auth=credentials,
-            verify=client_context(config.ssl_ca),
             timeout=httpx.Timeout(config.read_timeout_ms / 1000, connect=config.connection_timeout_ms / 1000),
         )
         self._url = 0

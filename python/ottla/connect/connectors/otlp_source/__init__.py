@@ -11,7 +11,7 @@ from starlette.responses import JSONResponse, Response
 from starlette.types import Receive, Scope, Send
 
 from ottla.connect.api import BYTES, Connector, Setting, SourceRecord
-from ottla.connect.connectors.http_push import EndpointConfig, EndpointTask, Refused
+from ottla.connect.connectors.http_push import EndpointConfig, EndpointTask, Rejected
 from ottla.connect.connectors.otlp_source.signals import flattened, parse
 
 _GRPC: Final = "/opentelemetry.proto.collector."
@@ -30,7 +30,7 @@ _GRPC_STATUS: Final = {400: 3, 401: 16, 404: 12, 413: 8, 415: 12}
 class OpenTelemetryConfig(EndpointConfig):
     topic: Annotated[str, Setting("The topic; ${signal} is logs, metrics or spans.")] = "otlp_${signal}"
     port: Annotated[int, Setting("The port, for HTTP and gRPC.", minimum=1, maximum=65_535)] = 4318
-    max_request_bytes: Annotated[int, Setting("Larger requests are refused.", minimum=1)] = 20 << 20
+    max_request_bytes: Annotated[int, Setting("Larger requests are rejected.", minimum=1)] = 20 << 20
     encoding: Annotated[
         str,
         Setting(
@@ -41,7 +41,7 @@ class OpenTelemetryConfig(EndpointConfig):
     ] = "flat"
 
 
-class _GrpcAnswer:
+class _GrpcResponse:
     """An empty message, or none after an error, with the status in the trailers."""
 
     def __init__(self, status: int = 0, message: str = "") -> None:
@@ -62,24 +62,24 @@ def _is_grpc(request: Request) -> bool:
 class OpenTelemetryTask(EndpointTask[OpenTelemetryConfig]):
     def records(self, request: Request, body: bytes) -> list[SourceRecord]:
         if (signal := _SIGNALS.get(request.url.path)) is None:
-            raise Refused(404, "OTLP goes to /v1/logs, /v1/metrics or /v1/traces")
+            raise Rejected(404, "OTLP goes to /v1/logs, /v1/metrics or /v1/traces")
         if _is_grpc(request):
             body = self.inflated(body[5:], request.headers.get("grpc-encoding") if body[:1] == b"\1" else None)
         try:
             found = parse(signal, body, is_json="json" in request.headers.get("content-type", ""))
         except ValueError as error:
-            raise Refused(400, f"the body is not an OTLP request: {error}") from None
+            raise Rejected(400, f"the body is not an OTLP request: {error}") from None
         topic = self.config.topic.replace("${signal}", signal)
         if self.config.encoding == "otlp_proto":
             return [SourceRecord(topic=topic, value=found.SerializeToString(), value_schema=BYTES)]
         key = "name" if signal == "metrics" else "trace_id"
         return [SourceRecord(topic=topic, key=value.get(key), value=value) for value in flattened(signal, found)]
 
-    def answer(self, request: Request, refused: Refused | None) -> Any:
+    def response(self, request: Request, rejected: Rejected | None) -> Any:
         if _is_grpc(request):
-            return _GrpcAnswer(_GRPC_STATUS[refused.status], str(refused)) if refused else _GrpcAnswer()
-        if refused:
-            return JSONResponse({"code": _GRPC_STATUS[refused.status], "message": str(refused)}, refused.status)
+            return _GrpcResponse(_GRPC_STATUS[rejected.status], str(rejected)) if rejected else _GrpcResponse()
+        if rejected:
+            return JSONResponse({"code": _GRPC_STATUS[rejected.status], "message": str(rejected)}, rejected.status)
         is_json = "json" in request.headers.get("content-type", "")
         return JSONResponse({}) if is_json else Response(media_type="application/x-protobuf")
 

@@ -1,0 +1,125 @@
+"""The client side of Confluent's schema registry API, sans-I/O: requests, failover, errors and caches."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Generator, Sequence
+from typing import Any, Final, NamedTuple, TypeVar
+from urllib.parse import quote, unquote, urlsplit
+
+CONTENT_TYPE: Final = "application/vnd.schemaregistry.v1+json"
+
+
+class Request(NamedTuple):
+    """An HTTP request for the driver to send."""
+
+    method: str
+    url: str
+    headers: dict[str, str]
+    body: bytes | None
+
+
+T = TypeVar("T")
+Operation = Generator[Request, tuple[int, bytes] | OSError, T]
+"""A generator that yields requests. The driver sends it the status and body of each response, or the I/O error."""
+
+
+class RequestRejected(ConnectionError):
+    """A rejection that is not about the schema, for example because of wrong credentials or a wrong URL."""
+
+    def __init__(self, message: str, status: int = 0) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+class Registry:
+    """The operations on one schema registry. Ids and schemas are immutable, so they are cached.
+
+    An operation raises `ValueError` if the registry does not know or accept the schema, `RequestRejected` for any
+    other status below 500, and `ConnectionError` if no URL returned a usable response.
+
+    Args:
+        urls: The registry's base URLs, tried in order. `user:password@` in a URL is sent as basic authentication.
+        user_info: `user:password` for the URLs that contain no credentials.
+    """
+
+    def __init__(self, urls: Sequence[str], user_info: str | None = None) -> None:
+        self._headers_by_url: dict[str, dict[str, str]] = {}
+        for parts in map(urlsplit, urls):
+            credentials, _, address = parts.netloc.rpartition("@")
+            headers = {"Content-Type": CONTENT_TYPE, "Accept": CONTENT_TYPE}
+            if user := unquote(credentials) or user_info:
+                headers["Authorization"] = f"Basic {base64.b64encode(user.encode()).decode()}"
+            self._headers_by_url[f"{parts.scheme}://{address}{parts.path.rstrip('/')}"] = headers
+        self._ids: dict[tuple[str, str], int] = {}
+        self._responses: dict[str, dict[str, Any]] = {}
+
+    def schema_id(self, subject: str, schema: str, schema_type: str, *, register: bool) -> Operation[int]:
+        """Return the id of a schema in a subject. With `register`, add the schema to the subject if it is new."""
+        if (subject, schema) not in self._ids:
+            body = {"schema": schema} | ({} if schema_type == "AVRO" else {"schemaType": schema_type})
+            found = yield from self._call(_subject_path(subject) + ("/versions" if register else ""), body)
+            self._ids[subject, schema] = int(found["id"])
+        return self._ids[subject, schema]
+
+    def latest_id(self, subject: str) -> Operation[int]:
+        """Return the id of a subject's latest schema. The result is not cached."""
+        return int((yield from self._call(f"{_subject_path(subject)}/versions/latest"))["id"])
+
+    def schema(self, schema_id: int) -> Operation[str]:
+        """Return the text of a schema."""
+        return str((yield from self._get_cached(f"/schemas/ids/{schema_id}"))["schema"])
+
+    def with_references(self, schema_id: int, *, serialized: bool = False) -> Operation[dict[str, str]]:
+        """Return the texts of a schema and of all schemas that it references, by reference name.
+
+        Each schema comes after its dependencies. The requested one is last, and has the empty name. With `serialized`,
+        Protobuf schemas are file descriptors in Base64.
+        """
+        texts: dict[str, str] = {}
+        query = "?format=serialized" if serialized else ""
+
+        def add(name: str, found: dict[str, Any]) -> Operation[None]:
+            for other in found.get("references") or ():
+                if other["name"] not in texts:
+                    path = f"{_subject_path(other['subject'])}/versions/{other['version']}{query}"
+                    yield from add(other["name"], (yield from self._call(path)))
+            texts[name] = found["schema"]
+
+        yield from add("", (yield from self._get_cached(f"/schemas/ids/{schema_id}{query}")))
+        return texts
+
+    def _get_cached(self, path: str) -> Operation[dict[str, Any]]:
+        if path not in self._responses:
+            self._responses[path] = yield from self._call(path)
+        return self._responses[path]
+
+    def _call(self, path: str, body: dict[str, str] | None = None) -> Operation[dict[str, Any]]:
+        method, data = ("GET", None) if body is None else ("POST", json.dumps(body).encode())
+        problem = "no URL is configured"
+        for url, headers in self._headers_by_url.items():
+            response = yield Request(method, url + path, headers, data)
+            if isinstance(response, OSError):
+                problem = str(response)
+                continue
+            status, content = response
+            if status < 300:
+                try:
+                    return dict(json.loads(content))
+                except (ValueError, TypeError):
+                    problem = f"the response to {method} {path} is not a JSON object"
+                    continue
+            text = content[:1_000].decode(errors="replace")
+            problem = f"responded to {method} {path} with {status}: {text}"
+            if status == 409:
+                problem += "; to allow this change, set the subject's compatibility with PUT /config/SUBJECT"
+            if status in (404, 409, 422) and "error_code" in text:  # without it, the response may be a proxy's
+                raise ValueError(f"the schema registry at {url} {problem}")
+            if status < 500:
+                raise RequestRejected(f"the schema registry at {url} {problem}", status)
+        raise ConnectionError(f"the schema registry at {', '.join(self._headers_by_url)} is unavailable: {problem}")
+
+
+def _subject_path(subject: str) -> str:
+    return f"/subjects/{quote(subject, safe='')}"
