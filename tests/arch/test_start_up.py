@@ -23,7 +23,7 @@ def test_kio_is_not_imported(entry_point: str) -> None:
 
 def test_a_broker_starts_without_the_libraries_that_explain_a_command_line() -> None:
     """They take a third of what a start takes; nor are groups imported before there are any."""
-    heavy = ("typer", "rich", "pydantic", "ottla.broker.groups.core.machine")
+    heavy = ("typer", "rich", "pydantic", "h11", "httpx", "hypercorn", "starlette", "ottla.broker.groups.core.machine")
     code = (
         "import sys, ottla.cli.entry, ottla.broker.foreground; from ottla.broker.command_line import parse; "
         f"parse(['--port', '0']); print(*[m for m in {heavy} if m in sys.modules])"

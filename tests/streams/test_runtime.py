@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import anyio
+import httpx
 import pytest
 
 import ottla
@@ -153,6 +154,20 @@ def test_a_foreign_key_finds_rows_that_another_hash_has_placed(lab: Lab) -> None
     with Streams(builder.build(), lab.config(retry_backoff_ms=50)):
         found = lab.read(shipments, lambda records: len({record.key for record in records}) == len(names))
     assert {record.value for record in found} == {b"found"}
+
+
+def test_the_query_port_rejects_web_sites_and_invalid_requests(lab: Lab) -> None:
+    lines, counts, address = lab.topic("lines"), lab.topic("counts"), f"127.0.0.1:{free_port()}"
+    config = lab.config(application_server=address)
+    with Streams(word_count(lines, counts), config), httpx.Client(base_url=f"http://{address}", timeout=60) as client:
+        assert client.get("/status").status_code == 200
+        assert client.get("/status", headers={"host": "rebound.test"}).status_code == 403
+        assert client.get("/status", headers={"origin": "http://other.test"}).status_code == 403
+        assert client.get("/stores/missing").status_code == client.get("/other").status_code == 404
+        assert client.post("/stores/counts?partition=0", content=b"x").status_code == 400
+        assert client.post("/stores/counts?partition=0", content=bytes(2 << 20)).status_code == 413
+        with pytest.raises(OSError, match=rf"cannot listen on {address}: .*application\.server"):
+            Streams(word_count(lines, counts), config).start()
 
 
 def test_an_instance_that_failed_closes_itself(lab: Lab) -> None:

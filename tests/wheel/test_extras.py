@@ -43,8 +43,7 @@ EXTRAS = {
     ),
     "cassandra": connector("CassandraSource", "cassandra"),
     "connect": Extra(
-        "_http.asgi connect.runtime connect.convert connect.schema_converters connect.connectors.http_push "
-        "connect.connectors.http_sink connect.connectors.monitoring.otlp",
+        "connect.runtime connect.convert connect.schema_converters connect.connectors.monitoring.otlp",
         "ottla connect run lines.yaml --port 0 -b {servers}",
         "/connector-plugins",
     ),
@@ -75,8 +74,11 @@ EXTRAS = {
         python("from ottla.streams.runtime.snapshots import Snapshots; Snapshots('memory:///', 'a', interval_ms=1)"),
     ),
 }
+VALIDATED_WITHOUT_EXTRA = {"hdfs", "opensearch"}
+"""These connectors import only base dependencies. Running them takes a worker, which needs `ottla[connect]`."""
 FILES = {
     "lines.yaml": "name: lines\nconnector.class: FileStreamSource\nfile: lines.yaml\ntopic: lines\n",
+    "lines.json": json.dumps({"name": "lines", "connector.class": "FileStreamSource", "topic": "lines"}),
     "oauth.json": json.dumps(
         {
             "listeners": "SASL_PLAINTEXT://127.0.0.1:0",
@@ -132,7 +134,9 @@ def test_every_extra_is_covered(installed: Environment) -> None:
 def test_without_an_extra_the_error_names_it(project: Environment, servers: str) -> None:
     project.run(f"echo '{{}}' | ottla produce t -b {servers}")
     for name, extra in EXTRAS.items():
-        assert f"ottla[{name}]" in project.run(extra.command.format(servers=servers), status=None), name
+        output = project.run(extra.command.format(servers=servers), status=None)
+        assert (f"ottla[{name}]" in output) == (name not in VALIDATED_WITHOUT_EXTRA), name
+    assert "ottla[connect]" in project.run(f"ottla connect run lines.json --port 0 -b {servers}", status=None)
     with project.serving("ottla dev --port 0", "Ctrl-C") as lines:
         assert sum("ottla[dev]" in line for line in lines) == 3
 

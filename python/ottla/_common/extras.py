@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from importlib.util import find_spec
 
 
 class MissingExtra(ModuleNotFoundError):
@@ -11,9 +12,16 @@ class MissingExtra(ModuleNotFoundError):
 
 
 @contextmanager
-def needs_extra(extra: str, feature: str) -> Iterator[None]:
-    """Wrap the imports that `feature` needs from `ottla[extra]`, and raise `MissingExtra` if one is missing."""
+def needs_extra(extra: str, feature: str, *lazy_modules: str) -> Iterator[None]:
+    """Wrap the imports of `feature`, which needs `ottla[extra]`, and check that `lazy_modules` are installed too.
+
+    Raises:
+        MissingExtra: A module is not installed.
+    """
     try:
+        for name in lazy_modules:
+            if find_spec(name) is None:
+                raise ModuleNotFoundError(name=name)
         yield
     except ModuleNotFoundError as error:
         raise MissingExtra(f"{feature} needs {error.name}: pip install 'ottla[{extra}]'", name=error.name) from None

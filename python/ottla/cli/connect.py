@@ -28,7 +28,7 @@ def _serve(texts: dict[str, str], found: Any, files: list[Path]) -> None:
     import logging
 
     gc.disable()  # until the modules are imported: they leave no garbage
-    with needs_extra("connect", "Connect"):
+    with needs_extra("connect", "Connect", "fastavro"):
         import trio
 
         from ottla.connect.errors import RestError

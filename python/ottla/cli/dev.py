@@ -35,7 +35,7 @@ _NEEDS: Final = {
     "schema registry": ("avro", "hypercorn", "jsonschema", "proto_schema_parser", "starlette"),
     "connect worker": ("fastavro", "httpx", "hypercorn", "starlette"),
 }
-"""The modules that a part needs from its extra."""
+"""The third-party modules that each part needs."""
 
 
 def _reserve(wanted: Sequence[int]) -> list[socket.socket]:

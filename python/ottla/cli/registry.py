@@ -29,7 +29,7 @@ def registry(
 
     Example: ottla registry -b localhost:9092, then {"schema.registry.url": "http://localhost:8081"} in a serializer
     """
-    with needs_extra("registry", "the schema registry"):
+    with needs_extra("registry", "the schema registry", "avro", "jsonschema", "proto_schema_parser"):
         from ottla.registry.server import run
     import trio
 

@@ -30,8 +30,7 @@ _ORDER: Final[tuple[Kind, ...]] = (
 )
 KAFKA: Final = "org.apache.kafka.connect."
 _EXTRAS: Final = {
-    **{name: name for name in ("cassandra", "mongodb", "mysql", "opensearch", "oracle", "postgresql", "redis")},
-    "files.hdfs": "hdfs",
+    **{name: name for name in ("cassandra", "mongodb", "mysql", "oracle", "postgresql", "redis")},
     "files.s3": "s3",
     "monitoring.prometheus": "prometheus",
     "otlp_source": "opentelemetry",

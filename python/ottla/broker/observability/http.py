@@ -53,7 +53,7 @@ async def _serve(pages: Mapping[str, Page], stream: trio.SocketStream) -> None:
             await stream.send_all(head if method == b"HEAD" else head + body)
             await stream.send_eof()
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            log.debug("peer_left")
+            log.debug("peer_disconnected")
 
 
 async def _render(method: bytes, target: str, pages: Mapping[str, Page]) -> tuple[int, str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import struct
 import urllib.error
 import urllib.request
@@ -166,6 +167,16 @@ def test_pages_tell_health_and_metrics(data_dir: Path) -> None:
         assert page(port, "/livez") == (200, "ok\n")
         assert page(port, "/readyz") == (200, "ok\n")
         assert page(port, "/nothing")[0] == 404
+        for request, status, ending in [
+            (b"GET /livez?x HTTP/1.0\r\n\r\n", b"200", b"ok\n"),
+            (b"HEAD /livez HTTP/1.1\r\nHost: h\r\n\r\n", b"200", b"\r\n\r\n"),
+            (b"POST /livez HTTP/1.1\r\nHost: h\r\n\r\n", b"405", b"not allowed\n"),
+            (b"nonsense\r\n\r\n", b"400", b"bad request\n"),
+        ]:
+            with socket.create_connection(("127.0.0.1", port), 10) as peer, peer.makefile("rb") as reader:
+                peer.sendall(request)
+                response = reader.read()
+            assert (response.split()[1], response.endswith(ending)) == (status, True), request
         assert 'ottla_requests_total{api="API_VERSIONS"} 1\n' in page(port, "/metrics")[1]
 
 
