@@ -1,7 +1,8 @@
 """The longest gap between acknowledgements while a node fails: `python -m bench.failover`.
 
-An idempotent librdkafka producer with acks=all writes to six partitions with three replicas. The gap is that of the
-partition that waited longest. Each fault is repeated in one cluster, which becomes whole again in between.
+An idempotent producer with acks=all writes to six partitions with three replicas: librdkafka, or the Java client with
+`--jars`. The gap is that of the partition that waited longest. Each fault is repeated in one cluster, which recovers in
+between.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import itertools
 import random
 import signal
 import statistics
+import subprocess
 import tempfile
 import threading
 import time
@@ -34,6 +36,7 @@ PAUSE_S: Final = 0.01
 PRODUCER: Final = {"enable.idempotence": True, "retry.backoff.ms": 50, "reconnect.backoff.max.ms": 200, "log_level": 0}
 SHORT_TIMEOUTS: Final = {"request.timeout.ms": 2000, "socket.timeout.ms": 3000}
 """For a frozen broker: with its defaults the client waits a minute before it asks another one."""
+LIBRDKAFKA_ONLY: Final = ("log_level", "socket.timeout.ms")
 
 
 def _wait(condition: Callable[[], object]) -> None:
@@ -52,7 +55,7 @@ class Load:
 
     def __init__(self, settings: dict[str, Any]) -> None:
         self.longest_gap_s = 0.0
-        self._producer = Producer({**settings, "on_delivery": self._on_delivery})
+        self._settings = settings
         self._acknowledged_s: dict[int, float] = {}
         self._sent_s: dict[int, float] = {}
         """When the last acknowledged record of each partition was sent."""
@@ -61,16 +64,19 @@ class Load:
     def _on_delivery(self, error: object, message: Any) -> None:
         if error is not None:
             raise RuntimeError(error)
-        now_s, index = time.monotonic(), message.partition()
+        self._on_acknowledged(message.partition(), message.latency())
+
+    def _on_acknowledged(self, index: int, latency_s: float) -> None:
+        now_s = time.monotonic()
         self.longest_gap_s = max(self.longest_gap_s, now_s - self._acknowledged_s.get(index, now_s))
-        self._acknowledged_s[index], self._sent_s[index] = now_s, now_s - message.latency()
+        self._acknowledged_s[index], self._sent_s[index] = now_s, now_s - latency_s
 
     def _send(self) -> None:
+        producer = Producer({**self._settings, "on_delivery": self._on_delivery})
         for number in itertools.takewhile(lambda _: not self._stopping.wait(PAUSE_S), itertools.count()):
-            self._producer.produce(TOPIC, bytes(100), partition=number % PARTITIONS)
-            self._producer.poll(0)
-        self._producer.flush(PATIENCE_S)
-        del self._producer  # it refers to this object, and would stay connected until a garbage collection
+            producer.produce(TOPIC, bytes(100), partition=number % PARTITIONS)
+            producer.poll(0)
+        producer.flush(PATIENCE_S)
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
@@ -88,6 +94,29 @@ class Load:
         """Return when each partition has acknowledged a record that was sent after this call."""
         now_s = time.monotonic()
         _wait(lambda: self._sender.done() or all(self._sent_s.get(i, 0) > now_s for i in range(PARTITIONS)))
+
+
+class JavaLoad(Load):
+    """The same load from Apache Kafka's producer, in a JVM that prints a line for each acknowledgement."""
+
+    def __init__(self, settings: dict[str, Any], jars: Path) -> None:
+        super().__init__({key: value for key, value in settings.items() if key not in LIBRDKAFKA_ONLY})
+        self._jars = jars
+
+    def _send(self) -> None:
+        java = ["java", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp", f"{self._jars}/*"]
+        load = [str(Path(__file__).with_name("FailoverLoad.java")), TOPIC, str(PARTITIONS), str(round(PAUSE_S * 1000))]
+        settings = [f"{key}={value}" for key, value in self._settings.items()]
+        with subprocess.Popen([*java, *load, *settings], stdout=subprocess.PIPE, text=True) as process:
+            try:
+                for line in process.stdout or ():
+                    index, latency_ns = map(int, line.split())
+                    self._on_acknowledged(index, latency_ns / 1e9)
+                    if self._stopping.is_set():
+                        return
+            finally:
+                process.kill()
+        raise RuntimeError("the Java producer has failed: see its output")
 
 
 class _Cluster:
@@ -133,10 +162,11 @@ def _freeze(node: BrokerProcess, load: Load) -> None:
     node.send_signal(signal.SIGCONT)
 
 
-def _gap_s(cluster: _Cluster, fault: str) -> float:
+def _gap_s(cluster: _Cluster, fault: str, jars: Path | None) -> float:
     wait_whole(cluster.servers)
     action, _, role = fault.partition("-")
-    load = Load({"bootstrap.servers": cluster.servers, **PRODUCER, **(SHORT_TIMEOUTS if action == "freeze" else {})})
+    settings = {"bootstrap.servers": cluster.servers, **PRODUCER, **(SHORT_TIMEOUTS if action == "freeze" else {})}
+    load = Load(settings) if jars is None else JavaLoad(settings, jars)
     victim = cluster.controller()
     if role == "leader":
         victim = random.choice([node for node in cluster.brokers if node is not victim])
@@ -163,6 +193,7 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", choices=GOALS_S, default=list(GOALS_S))
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--separate", action="store_true", help="three brokers, and three nodes that are controllers")
+    parser.add_argument("--jars", type=Path, help="produce with the Java client in this directory: .tools/java/lib")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         cluster = _Cluster(Path(directory), is_separate=arguments.separate)
@@ -170,7 +201,7 @@ def main() -> None:
             _wait(lambda: len(admin.describe_cluster().brokers) == 3)
             admin.topics.create([NewTopic(name=TOPIC, partitions=PARTITIONS, replication_factor=3)])
             for fault in arguments.only:
-                gaps_s = [_gap_s(cluster, fault) for _ in range(arguments.rounds)]
+                gaps_s = [_gap_s(cluster, fault, arguments.jars) for _ in range(arguments.rounds)]
                 each = " ".join(f"{gap_s:.2f}" for gap_s in gaps_s)
                 summary = f"median {statistics.median(gaps_s):.2f} s, longest {max(gaps_s):.2f} s"
                 print(f"{fault}: {summary}, goal {GOALS_S[fault]} s ({each})", flush=True)

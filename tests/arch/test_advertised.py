@@ -5,27 +5,25 @@ from __future__ import annotations
 import importlib
 from pathlib import Path
 
-from ottla._protocol.versions import API_VERSIONS, ApiKey
+import ottla
+from ottla._protocol.versions import ApiKey
+from ottla.broker.network.handlers import NATIVE
 
 BROKER = Path(__file__).parents[2] / "python" / "ottla" / "broker"
-dispatch = importlib.import_module("ottla.broker.network.dispatch")
-NATIVE = {ApiKey.PRODUCE, ApiKey.FETCH}
-"""Served inside the native module, without a Python handler."""
 
 
-def handled() -> dict[ApiKey, str]:
-    keys: dict[ApiKey, str] = {}
+def handled() -> dict[ApiKey, type]:
+    """The class with each API's handler, from the source of the `api` modules."""
+    found: dict[ApiKey, type] = {}
     for path in BROKER.rglob("*api.py"):
-        name = ".".join(("ottla.broker", *path.relative_to(BROKER).with_suffix("").parts))
-        for key in getattr(importlib.import_module(name), "HANDLERS", {}):
-            assert key not in keys, f"{key.name} is handled in {keys[key]} and {name}"
-            keys[key] = name
-    return keys
+        module = importlib.import_module(".".join(("ottla.broker", *path.relative_to(BROKER).with_suffix("").parts)))
+        for owner in (v for v in vars(module).values() if isinstance(v, type) and v.__module__ == module.__name__):
+            for api in (ApiKey[n.removeprefix("handle_").upper()] for n in vars(owner) if n.startswith("handle_")):
+                assert found.setdefault(api, owner) is owner, f"{api.name} is handled in {found[api]} and {owner}"
+    return found
 
 
 def test_advertised_is_exactly_what_is_handled() -> None:
-    assert set(dispatch.ADVERTISED) == set(handled()) | NATIVE
-
-
-def test_advertised_versions_are_kafkas() -> None:
-    assert set(dispatch.ADVERTISED) <= set(API_VERSIONS)
+    with ottla.embedded() as broker:
+        handlers = broker.server.handlers
+        assert {api: type(handlers[api].__self__) for api in handlers.versions() if api not in NATIVE} == handled()

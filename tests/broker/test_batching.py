@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from ottla.broker.batching import Together
+from ottla.broker.batching import RequestBatch
 from ottla.broker.coordinator.core.shard import Instant, Outcome, Reply
 from ottla.broker.groups.core import records
 from ottla.broker.groups.core.machine import GroupMachine
@@ -22,12 +22,12 @@ from tests.broker.groups.group_fakes import FakeCoordinator
 
 def test_what_is_to_be_done_before_the_end_is_done_once_all_have_come() -> None:
     notes: list[str] = []
-    together = Together()
-    together.before_end(partial(notes.append, "at once"))
-    with together:
-        with together:
-            together.before_end(lambda: together.before_end(partial(notes.append, "what follows")))
-            together.before_end(partial(notes.append, "last"))
+    request_batch = RequestBatch()
+    request_batch.before_end(partial(notes.append, "at once"))
+    with request_batch:
+        with request_batch:
+            request_batch.before_end(lambda: request_batch.before_end(partial(notes.append, "what follows")))
+            request_batch.before_end(partial(notes.append, "last"))
         notes.append("inside")
     assert notes == ["at once", "inside", "last", "what follows"]
 
@@ -39,20 +39,20 @@ def _fail_after(act: Callable[[], None]) -> None:
 
 def test_what_the_others_have_led_to_is_done_also_where_one_fails() -> None:
     notes: list[str] = []
-    together = Together()
-    with pytest.raises(RuntimeError), together:
-        _fail_after(partial(together.before_end, partial(notes.append, "first")))
-    together.before_end(partial(notes.append, "at once"))
+    request_batch = RequestBatch()
+    with pytest.raises(RuntimeError), request_batch:
+        _fail_after(partial(request_batch.before_end, partial(notes.append, "first")))
+    request_batch.before_end(partial(notes.append, "at once"))
     assert notes == ["first", "at once"]
 
 
 def test_what_requests_that_come_together_write_is_appended_and_followed_up_once() -> None:
     notes: list[str] = []
-    together = Together()
+    request_batch = RequestBatch()
 
     async def main() -> None:
         async with trio.open_nursery() as nursery:
-            coordinator = FakeCoordinator(on_decided=lambda *_: notes.append("follow up"), together=together)
+            coordinator = FakeCoordinator(on_decided=lambda *_: notes.append("follow up"), request_batch=request_batch)
             runtime, log = coordinator.runtime, coordinator.logs[0]
             await nursery.start(runtime.run)
             coordinator.start_all()
@@ -64,7 +64,7 @@ def test_what_requests_that_come_together_write_is_appended_and_followed_up_once
                 seen.append(None if latest is None else latest.record_offset)
                 return Outcome().write([records.offset_commit("group", "topic", 0, OffsetCommitValue(5))], Reply(token))
 
-            with together:
+            with request_batch:
                 answers = [runtime.write_nowait(0, commit) for _ in range(3)]
                 assert log.records == []
             assert seen == [None, 0, 1], "each sees what was decided before it"
@@ -82,7 +82,7 @@ def test_what_requests_that_come_together_write_is_appended_and_followed_up_once
 def test_who_asked_is_told_when_the_shard_breaks_by_what_follows(comes_alone: bool) -> None:
     """The write is in the log, and nobody is left who knows who waits for it."""
     is_broken = False
-    together = Together()
+    request_batch = RequestBatch()
 
     def on_decided(_partition: int, _machine: GroupMachine) -> None:
         nonlocal is_broken
@@ -96,12 +96,12 @@ def test_who_asked_is_told_when_the_shard_breaks_by_what_follows(comes_alone: bo
     async def main() -> None:
         nonlocal is_broken
         async with trio.open_nursery() as nursery:
-            coordinator = FakeCoordinator(on_decided=on_decided, together=together)
+            coordinator = FakeCoordinator(on_decided=on_decided, request_batch=request_batch)
             await nursery.start(coordinator.runtime.run)
             coordinator.start_all()
             is_broken = True
             answers: list[Get] = []
-            with nullcontext() if comes_alone else together:
+            with nullcontext() if comes_alone else request_batch:
                 finished(lambda: coordinator.runtime.write_nowait(0, commit), answers.append)
             await trio.sleep(60)
             (get,) = answers

@@ -11,9 +11,9 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import ottla
 from ottla._protocol.versions import API_VERSIONS, CONTROLLER_APIS, ApiKey
 from ottla.broker.config import DEVIATIONS
-from ottla.broker.network.dispatch import ADVERTISED
 from tests.golden.deviations import DEVIATIONS as ANSWERS_THAT_DIFFER
 
 ROOT = Path(__file__).parents[2]
@@ -27,12 +27,14 @@ def name_of(api: ApiKey) -> str:
 
 
 def apis() -> Iterator[str]:
+    with ottla.embedded() as broker:
+        advertised = broker.server.handlers.versions()
     yield "| key | API | Ottla | Kafka |"
     yield "|---|---|---|---|"
     for api, (low, high) in API_VERSIONS.items():
         if api in CONTROLLER_APIS:
             continue
-        ours = ADVERTISED.get(api)
+        ours = advertised.get(api)
         yield f"| {int(api)} | {name_of(api)} | {f'{ours[0]} to {ours[1]}' if ours else ''} | {low} to {high} |"
 
 

@@ -10,11 +10,9 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 from ottla.testing.broker import BrokerProcess
 from tests.compat.test_confluent_kafka import CLIENT, TIMEOUT_S, consumer, create, poll, values
-from tests.compat.transactions import check_history, needs_transactions
+from tests.compat.transactions import check_history
 
 __all__ = ["CLIENT"]
-
-pytestmark = needs_transactions
 
 
 def transactional(bootstrap: str, transactional_id: str) -> Producer:

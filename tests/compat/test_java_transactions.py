@@ -7,11 +7,9 @@ import pytest
 from ottla.testing.broker import BrokerProcess
 from tests.compat.batteries import JAVA, run, survive
 from tests.compat.test_java_clients import CLIENT
-from tests.compat.transactions import needs_transactions
 
 __all__ = ["CLIENT"]
 
-pytestmark = needs_transactions
 
 COMMAND = [*JAVA, "Transactions"]
 CHECKS = [

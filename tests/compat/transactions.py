@@ -1,20 +1,9 @@
-"""Whether the broker under test serves transactions, and what a history of transactions must have left behind."""
+"""What a history of transactions must have left behind."""
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 from collections.abc import Collection, Sequence
-
-import pytest
-
-from ottla._protocol.versions import ApiKey
-from ottla.broker.network.dispatch import ADVERTISED
-
-needs_transactions = pytest.mark.skipif(
-    ApiKey.ADD_PARTITIONS_TO_TXN not in ADVERTISED and not os.environ.get("OTTLA_COMPAT_BOOTSTRAP"),
-    reason="transactions are not served yet",
-)
 
 
 def check_history(

@@ -16,9 +16,10 @@ from ottla._protocol.messages.broker_registration import (
 )
 from ottla.broker.config import BrokerConfig
 from ottla.broker.controller.core.controller import Controller
-from ottla.broker.controller.core.feature_control import bootstrap_records, supported_feature_ranges
+from ottla.broker.controller.core.feature_control import bootstrap_records
 from ottla.broker.controller.core.result import Refused
 from ottla.broker.metadata.core.delta import MetadataDelta
+from ottla.broker.metadata.core.features import supported_feature_ranges
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration
 from ottla.broker.metadata.core.records import MetadataRecord, decode_record, encode_record
 

@@ -23,10 +23,10 @@ from ottla._protocol.messages.sasl_handshake import SaslHandshakeRequest
 from ottla._protocol.versions import ApiKey
 from ottla.broker.config import BrokerConfig
 from ottla.broker.metadata.core.image import MetadataImage
-from ottla.broker.network.connection import Last, Refuse
+from ottla.broker.network.connection import CloseConnection, FinalResponse
 from ottla.broker.observability.metrics import Metrics
 from ottla.broker.rpc.frames import FrameBuffer, framed, parse_request
-from ottla.broker.security.authentication import TOKEN, Authentication, Gate
+from ottla.broker.security.authentication import TOKEN, Authentication, SaslAuthenticator
 from ottla.broker.security.listener_security import ListenerSecurity
 
 LOGIN: Final = f"{PLAIN_MODULE} required username=node password=unguessable user_node=unguessable;"
@@ -102,7 +102,7 @@ class _Provider:
         raise AuthenticationFailed("unknown token")
 
 
-class _GateWithoutDelay(Gate):
+class _GateWithoutDelay(SaslAuthenticator):
     _fail = _nothing
 
 
@@ -112,8 +112,11 @@ _AUTHENTICATION.providers["FUZZ"] = _Provider()
 
 
 def knock(data: bytes) -> None:
-    """Send bytes to a gate. It must raise nothing and admit nobody."""
-    gate, client = _GateWithoutDelay(_AUTHENTICATION, ListenerSecurity(name="FUZZ", protocol="SASL_SSL")), _Stranger()
+    """Send bytes to an authenticator. It must raise nothing and admit nobody."""
+    authenticator, client = (
+        _GateWithoutDelay(_AUTHENTICATION, ListenerSecurity(name="FUZZ", protocol="SASL_SSL")),
+        _Stranger(),
+    )
     frames = FrameBuffer().feed(data)
     while True:
         try:
@@ -122,12 +125,14 @@ def knock(data: bytes) -> None:
         except (MalformedMessage, StopIteration):
             return
         try:
-            gate.answer(client, (0, key, version, correlation_id, None, body[version > 1 :]), _nothing).send(None)
+            authenticator.answer(client, (0, key, version, correlation_id, None, body[version > 1 :]), _nothing).send(
+                None
+            )
         except StopIteration as answered:
-            if isinstance(answered.value, (Last, Refuse)):
+            if isinstance(answered.value, (FinalResponse, CloseConnection)):
                 return
         else:
-            raise AssertionError("the gate waits")
+            raise AssertionError("the authenticator waits")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """The APIs of Apache Kafka 4.4 and the version range of each, as a 4.4.0 broker advertises them.
 
-`API_VERSIONS` lists what exists in the protocol. Ottla advertises the subset that has a handler: `ADVERTISED` in
-`ottla.broker.network.dispatch`. The source is the ApiVersions response of Apache Kafka 4.4.0.
+`API_VERSIONS` lists what exists in the protocol. Ottla advertises the subset that has a handler: `Handlers.versions` in
+`ottla.broker.network.handlers`. The source is the ApiVersions response of Apache Kafka 4.4.0.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from types import TracebackType
 
 
-class Together:
+class RequestBatch:
     """A context in which requests come together: what follows from all of them is done at its end. It may be nested.
 
     So what many requests have a coordinator decide is one batch in its log.

@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from ottla.broker.coordinator.core.shard import Instant
+from ottla.broker.instant import Instant
 
 CHECKS_TIMEOUT_S: Final = 10.0
 """How long `MovableClock.advance` waits for the checks that it has begun."""

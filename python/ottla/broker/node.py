@@ -1,16 +1,17 @@
-"""A broker as one tree of tasks: data directories, quorum, controller, coordinators, listeners.
+"""The startup and shutdown of a node: one tree of tasks, which `Server.run` owns.
 
-`Server.run` opens everything, reports that it is ready, and serves until it is told to stop. Tasks never outlive it.
-Stopping goes the other way round: no new connections, connections end, logs are flushed and closed.
+Every node takes the same path. It opens its listeners, finds its controller and log directories, and runs a
+`BrokerServer` unless it is only a controller. A single broker is a cluster of one: its controller is a `SingleNode`,
+where that of any other node is a `ClusterNode`.
 """
 
 from __future__ import annotations
 
 import contextlib
-import random
 import socket
+import time
 import uuid
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -20,38 +21,35 @@ import trio
 from ottla._common.frozen import frozen
 from ottla._common.topics import METADATA_PARTITION
 from ottla._native import DataPlane
-from ottla.broker.batching import Together
+from ottla.broker.batching import RequestBatch
 from ottla.broker.config import BrokerConfig, check_broker_config
 from ottla.broker.config.endpoints import Endpoint, parse_endpoints
 from ottla.broker.config.protection import check_protection
 from ottla.broker.config.roles import Membership, advertised_listeners, check_alone, client_listeners, membership
-from ottla.broker.controller.quorum import QuorumSettings
-from ottla.broker.controller.runtime import ControllerRuntime
-from ottla.broker.groups.runtime import GroupCoordinator
-from ottla.broker.groups.share.runtime import ShareGroups
+from ottla.broker.controller.single_node import SingleNode
+from ottla.broker.controller.wiring import register_admin_apis
+from ottla.broker.coordinator.wiring import register_find_coordinator
+from ottla.broker.groups.lag import GroupLag
+from ottla.broker.groups.wiring import Groups
 from ottla.broker.metadata.core.records import Endpoint as RegisteredEndpoint
-from ottla.broker.metadata.lifecycle import BrokerLifecycle
-from ottla.broker.metadata.runtime import MetadataPublisher
+from ottla.broker.metadata.runtime import MetadataPublisher, Published
+from ottla.broker.metadata.wiring import Metadata
 from ottla.broker.network.connection import Connection
 from ottla.broker.network.connections import Network, open_listener
-from ottla.broker.network.context import Broker
 from ottla.broker.network.dispatch import Dispatcher
+from ottla.broker.network.handlers import Handlers
+from ottla.broker.network.metrics import network_families
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.observability.exposition import metrics_page
 from ottla.broker.observability.http import Page, serve_pages
-from ottla.broker.observability.metrics import Metrics, render
-from ottla.broker.observability.replication import count_changes
-from ottla.broker.replication.leaders import PartitionLeaders
+from ottla.broker.observability.metrics import Family, Metrics, render
 from ottla.broker.replication.settings import configure_replication
-from ottla.broker.security.client_quotas import ClientQuotas
-from ottla.broker.security.listener_security import PROTOCOLS, protocol_map
-from ottla.broker.security.listeners import Entrances
-from ottla.broker.security.runtime import AccessControl
-from ottla.broker.share.coordinator import ShareCoordinator
-from ottla.broker.share.dead_letters import DeadLetters
-from ottla.broker.share.fetches import ShareFetches
-from ottla.broker.share.runtime import SharePartitions
-from ottla.broker.share.settings import ShareSettingsTable
+from ottla.broker.replication.wiring import Replication
+from ottla.broker.rpc.broker_peers import BrokerPeers
+from ottla.broker.security.listener_security import PROTOCOLS, inter_broker_security, protocol_map
+from ottla.broker.security.listeners import load_certificates
+from ottla.broker.security.wiring import Security
+from ottla.broker.share.core.coordinator.state import is_share_partition_key
+from ottla.broker.share.wiring import Share
 from ottla.broker.storage.data_dirs import (
     DataDirs,
     known_identity,
@@ -60,20 +58,20 @@ from ottla.broker.storage.data_dirs import (
     open_data_dirs,
     same_directory,
 )
-from ottla.broker.storage.directories import DirectoryAssignments, OfflineReplicas
 from ottla.broker.storage.held_partitions import HeldPartitions
-from ottla.broker.storage.log_moves import LogMoves
+from ottla.broker.storage.metrics import log_dir_families, log_families
 from ottla.broker.storage.plane_lifecycle import close_plane, drain_plane, open_plane
-from ottla.broker.storage.runtime import MaintenanceSettings, log_warnings, maintain_logs, tell_of_recoveries
+from ottla.broker.storage.runtime import log_recovery_progress, log_warnings
 from ottla.broker.storage.strays import set_strays_aside
+from ottla.broker.storage.wiring import Storage
 from ottla.broker.threads import in_thread, not_closed
-from ottla.broker.transactions.markers import TransactionMarkers
-from ottla.broker.transactions.producer_ids import ProducerIds
-from ottla.broker.transactions.runtime import TransactionCoordinator
-from ottla.broker.transactions.verifier import AddPartitions, TransactionVerifier
+from ottla.broker.transactions.metrics import transaction_families
+from ottla.broker.transactions.verifier import AddPartitions
+from ottla.broker.transactions.wiring import Transactions
 
 if TYPE_CHECKING:
     from ottla.broker.controller.cluster_node import ClusterNode
+    from ottla.broker.security.tls import ListenerTls
 
 log = EventLog("server")
 
@@ -83,8 +81,6 @@ LOADING_PATIENCE_S: Final = 1
 """How long opening the listeners may wait for groups and transactions to be loaded."""
 LEAVING_S: Final = 10.0
 """How long a stop waits for other brokers to take over."""
-DISK_THREADS: Final = 4
-"""For each log directory, of those that read in it for Python."""
 SWITCH_INTERVAL_S: Final = 0.0005
 """How long the event loop may have to wait for the GIL when a worker thread runs Python."""
 
@@ -113,6 +109,10 @@ class Ready:
         return next(iter(self.listeners.values())).port
 
 
+def _bound(endpoint: Endpoint, sock: socket.socket) -> Endpoint:
+    return Endpoint(name=endpoint.name, host=endpoint.host, port=sock.getsockname()[1])
+
+
 def _registered(endpoint: Endpoint, protocol: str, host: str) -> RegisteredEndpoint:
     """A listener as the metadata keeps it. Where it is every address, others are told this host."""
     is_every = endpoint.host in ("", "0.0.0.0", "::")
@@ -124,8 +124,207 @@ def _registered(endpoint: Endpoint, protocol: str, host: str) -> RegisteredEndpo
     )
 
 
+class BrokerServer:
+    """Connects the features of a broker, and starts them in order. Each `wiring` module builds one feature."""
+
+    def __init__(
+        self,
+        plane: DataPlane,
+        controller: SingleNode | ClusterNode,
+        dirs: DataDirs,
+        held: HeldPartitions,
+        *,
+        config: BrokerConfig,
+        listeners: Mapping[str, Endpoint],
+        advertised: Mapping[str, Endpoint],
+        handlers: Handlers,
+        connections: dict[int, Connection],
+        metrics: Metrics,
+        verify_with: AddPartitions | None,
+    ) -> None:
+        self._plane, self._controller, self._dirs, self._held = plane, controller, dirs, held
+        self._handlers, self._connections, self._metrics = handlers, connections, metrics
+        self._publisher = publisher = MetadataPublisher(
+            node_id=dirs.node_id, config=config, incarnation_id=uuid.uuid4()
+        )
+        credentials, protocols = controller.broker_credentials, protocol_map(config)
+        peers = BrokerPeers(
+            lambda: publisher.image, listener_name=inter_broker_security(config).name, credentials=credentials
+        )
+        request_batch = RequestBatch()
+
+        # A feature uses only those above it. The `_on_...` methods carry events in the other direction.
+        self._metadata = Metadata(
+            handlers,
+            publisher,
+            controller,
+            peers,
+            cluster_id=dirs.cluster_id,
+            directory_ids=dirs.directory_ids.values(),
+            advertised=advertised,
+            registered=[_registered(advertised.get(n, e), protocols[n], controller.host) for n, e in listeners.items()],
+        )
+        lifecycle = self._metadata.lifecycle
+        self._storage = Storage(
+            handlers,
+            plane,
+            publisher,
+            lifecycle,
+            dirs,
+            on_log_start=self._on_log_start,
+        )
+        disk_threads = self._storage.disk_threads
+        self._security = Security(handlers, plane, publisher, controller, on_acls_changed=self._on_acls_changed)
+        self._replication = Replication(
+            handlers,
+            plane,
+            publisher,
+            controller,
+            peers,
+            broker_epoch=lambda: lifecycle.broker_epoch,
+            credentials=credentials,
+            dirs=dirs,
+            held=held,
+            disk_threads=disk_threads,
+        )
+        leaders = self._replication.leaders
+        self._share = Share(handlers, plane, publisher, controller, peers, leaders=leaders, disk_threads=disk_threads)
+        self._groups = Groups(
+            handlers,
+            plane,
+            publisher,
+            controller,
+            request_batch=request_batch,
+            leaders=leaders,
+            share_states=self._share.states,
+            on_share_states_moved=self._share.partitions.forget_moved,
+        )
+        self._transactions = Transactions(
+            handlers,
+            plane,
+            publisher,
+            controller,
+            peers,
+            groups=self._groups.coordinator,
+            allocate_producer_ids=lifecycle.allocate_producer_ids,
+            verify_with=verify_with,
+        )
+        self._lag = GroupLag(plane, publisher, self._groups.coordinator, peers, disk_threads)
+        coordinators = (self._groups.coordinator, self._transactions.coordinator, self._share.coordinator)
+        self._runtimes = {each.topic.name: each.runtime for each in coordinators}
+        register_find_coordinator(handlers, self._metadata.endpoints, coordinators, is_share_partition_key)
+        register_admin_apis(handlers, publisher, controller, self._security.quotas, listeners)
+        self._network = Network(
+            plane,
+            connections,
+            on_high_watermark=self._on_high_watermark,
+            verify=self._transactions.verifier.start,
+            on_closed=self._share.fetches.on_connection_closed,
+            request_batch=request_batch,
+            metrics=metrics,
+        )
+        publisher.follow(self._on_published)
+
+    def _on_published(self, published: Published) -> None:
+        """Peers and ACLs are current before a coordinator acts. Groups load before transactions write markers."""
+        self._metadata.on_published(published)
+        configure_replication(self._plane, self._dirs.node_id, published)
+        self._security.on_published(published)
+        self._storage.assignments.on_published(published)
+        self._groups.coordinator.on_published(published)
+        self._transactions.on_published(published)
+        self._share.on_published(published)
+        self._network.configure(published.config)
+
+    def _on_acls_changed(self) -> None:
+        self._groups.coordinator.heartbeat_cache.withdraw_all()  # its responses were authorized under the old ACLs
+
+    def _on_log_start(self, topic: str, partition: int) -> None:
+        self._share.partitions.on_log_start(topic, partition)
+
+    def _on_high_watermark(self, topic: str, partition: int, high_watermark: int) -> None:
+        if topic in self._runtimes:
+            self._runtimes[topic].on_partition_moved(partition, high_watermark)
+        self._share.partitions.on_high_watermark(topic, partition)
+        self._replication.leaders.on_high_watermark(topic, partition)
+        self._transactions.markers.on_high_watermark(topic, partition)
+
+    async def start(self, services: trio.Nursery) -> None:
+        """Start all features in `services`. Returns when the broker is unfenced and serves its partitions."""
+        plane, publisher, last_registration = self._plane, self._publisher, self._controller.last_registration
+        found = plane.log_dirs()
+        await in_thread(self._storage.moves.recover)
+        services.start_soon(self._network.run)
+        services.start_soon(log_recovery_progress, plane)
+        # The coordinators must run before the first publication assigns them partitions.
+        for feature in (self._groups, self._transactions, self._share):
+            await feature.start(services)
+
+        # Stray partitions are recognised by the whole metadata log, and set aside before any partition is opened.
+        await services.start(self._controller.follow, publisher)
+        await in_thread(partial(set_strays_aside, plane, publisher.topic, self._held, publisher.node_id))
+        services.start_soon(self._replication.manager.run)
+
+        begin = partial(last_registration.begin, publisher.incarnation_id, publisher.registration, found)
+        await self._metadata.lifecycle.start(previous_broker_epoch=await in_thread(begin))
+        last_registration.has_opened_logs = True
+
+        # These need the broker epoch.
+        await self._metadata.start(services, disconnect_clients=self.disconnect_clients)
+        self._replication.start(services)
+        services.start_soon(self._storage.assignments.run)
+        services.start_soon(self._storage.moves.run)
+
+        # A client that finds its coordinator loading backs off, and most coordinators load at once.
+        with trio.move_on_after(LOADING_PATIENCE_S):
+            for runtime in self._runtimes.values():
+                await runtime.wait_loaded()
+        self._storage.start_maintenance(services, self._on_high_watermark)
+
+    def accept(
+        self,
+        sockets: Mapping[str, socket.socket],
+        tls: Mapping[str, ListenerTls],
+        *,
+        services: trio.Nursery,
+        requests: trio.Nursery,
+    ) -> None:
+        """Accept clients on the listeners, by name. Handlers that need a task run in `requests`."""
+
+        def start_task(handle: Any, *arguments: object) -> None:
+            if not requests.cancel_scope.cancel_called:  # else the nursery is about to close
+                requests.start_soon(handle, *arguments)
+
+        listeners = self._security.start(services, sockets, tls, self._connections, self._metrics)
+        dispatcher = Dispatcher(self._handlers, self._security.access, self._security.quotas, self._metrics)
+        self._network.serve(sockets.items(), listeners, dispatcher, start_task)
+
+    async def drain(self) -> None:
+        """Move leadership away, then stop receiving and acknowledge what was appended."""
+        with trio.move_on_after(LEAVING_S):
+            await self._controller.leave(self._metadata.lifecycle)
+        await drain_plane(self._plane)
+
+    def disconnect_clients(self) -> None:
+        self._network.close()
+
+    async def metrics_page(self) -> tuple[int, str]:
+        """The response to `/metrics`. It takes a few microseconds per partition."""
+        families = [
+            *await self._lag.families(),
+            *network_families(self._metrics, self._plane.metrics(), connections=len(self._connections)),
+            *log_dir_families(self._plane, self._dirs),
+            *log_families(self._plane),
+            *transaction_families(self._plane, self._publisher.broker_config),
+            *self._share.families(),
+            *self._metadata.families(),
+            Family("process_cpu_seconds_total", "counter", "CPU time of the process.").add(time.process_time()),
+        ]
+        return 200, render(families)
+
+
 class Server:
-    """One broker."""
+    """One node: a broker, a controller, or both."""
 
     def __init__(self, settings: Mapping[str, str]) -> None:
         """Args: settings: Configuration by Kafka's keys, as text. Raises: InvalidConfig."""
@@ -136,6 +335,7 @@ class Server:
         self.add_partitions: AddPartitions | None = None
         """Asked about transactional writes instead of this broker's coordinator: a test's own."""
         self.connections: dict[int, Connection] = {}
+        self.handlers = Handlers()
         self.plane: DataPlane | None = None
         """While it runs."""
         self._metrics = Metrics()
@@ -157,50 +357,103 @@ class Server:
         directory that is damaged or in use), QuorumDamagedError.
         """
         with contextlib.ExitStack() as resources:
-            await self._run(resources, task_status)
+            async with trio.open_nursery() as quorum:
+                await self._run(quorum, resources, task_status)
+                quorum.cancel_scope.cancel()
         if left := not_closed():
             log.error("stopped", not_closed=", ".join(left))
         else:
             log.info("stopped")
         self._stopped.set()
 
-    async def _run(self, resources: contextlib.ExitStack, task_status: trio.TaskStatus[Ready]) -> None:
+    async def _run(
+        self, quorum: trio.Nursery, resources: contextlib.ExitStack, task_status: trio.TaskStatus[Ready]
+    ) -> None:
         config = self.config
         advertised = advertised_listeners(config)
         log_dirs = list(config.names("log.dirs") or config.names("log.dir"))
         node_id = config.integer("node.id") if "node.id" in config.static else None
         metadata_dir = same_directory(config.text("metadata.log.dir") or log_dirs[0], log_dirs)
-        member: Membership | None = None
-        cluster_id: str | None = None
+        member, cluster_id = None, None
         if config.names("controller.quorum.voters"):
             known = partial(known_identity, log_dirs, node_id=node_id, metadata_dir=metadata_dir)
             cluster_id, own_id = await in_thread(known)
             member = membership(config, node_id=own_id)
-        if member is not None:
-            await self._run_in_cluster(member, cluster_id, log_dirs, metadata_dir, advertised, resources, task_status)
-            return
-        sockets, listeners = self._open_listeners(resources)
-        identity = await in_thread(partial(open_data_dirs, log_dirs, node_id=node_id, metadata_dir=metadata_dir))
+        wanted = client_listeners(config) if member is None or member.is_broker else ()
+        sockets = {endpoint.name: resources.enter_context(open_listener(endpoint)) for endpoint in wanted}
+        listeners = {endpoint.name: _bound(endpoint, sockets[endpoint.name]) for endpoint in wanted}
+
+        controller: SingleNode | ClusterNode
+        if member is None:
+            controller, dirs = await self._form_cluster_of_one(node_id, log_dirs, metadata_dir, resources)
+        else:
+            controller, dirs = await self._join_cluster(member, cluster_id, log_dirs, metadata_dir, quorum, resources)
+            if not member.is_broker:
+                assert member.listener is not None
+                page = partial(controller.families, config)
+                http = self._open_http(lambda: (200, render(page())), quorum, resources)
+                await self._wait_for_stop(dirs, {member.listener.name: member.listener}, http, task_status)
+                return
+
+        tls = await in_thread(partial(load_certificates, config, listeners))
+        async with self._data_plane(controller, dirs, metadata_dir) as (plane, dirs):
+            broker = BrokerServer(
+                plane,
+                controller,
+                dirs,
+                await in_thread(partial(HeldPartitions.look, plane.log_dirs())),
+                config=config,
+                listeners=listeners,
+                advertised=advertised,
+                handlers=self.handlers,
+                connections=self.connections,
+                metrics=self._metrics,
+                verify_with=self.add_partitions,
+            )
+            # Shutdown unwinds this block: requests, services, connections, logs, and last the quorum.
+            try:
+                async with trio.open_nursery() as services:
+                    await broker.start(services)
+                    http = self._open_http(broker.metrics_page, services, resources)
+                    async with trio.open_nursery() as requests:
+                        broker.accept(sockets, tls, services=services, requests=requests)
+                        for endpoint in listeners.values():
+                            log.info("listener_opened", listener=endpoint.name, host=endpoint.host, port=endpoint.port)
+                        await self._wait_for_stop(dirs, listeners, http, task_status)
+                        log.info("stopping", connections=len(self.connections))
+                        await broker.drain()
+                        requests.cancel_scope.cancel()
+                    services.cancel_scope.cancel()
+            finally:
+                broker.disconnect_clients()
+
+    async def _form_cluster_of_one(
+        self, node_id: int | None, log_dirs: list[str], metadata_dir: str, resources: contextlib.ExitStack
+    ) -> tuple[SingleNode, DataDirs]:
+        """Open the log directories, which hold the cluster id or get a new one."""
+        dirs = await in_thread(partial(open_data_dirs, log_dirs, node_id=node_id, metadata_dir=metadata_dir))
         if metadata_dir not in log_dirs:
             resources.enter_context(await in_thread(partial(lock_directory, metadata_dir)))
-        await in_thread(partial(check_alone, config, identity.node_id, [metadata_dir, *log_dirs]))
-        await self._run_broker(identity, metadata_dir, sockets, listeners, advertised, resources, task_status, None)
+        await in_thread(partial(check_alone, self.config, dirs.node_id, [metadata_dir, *log_dirs]))
+        metadata_log = str(Path(metadata_dir) / METADATA_PARTITION)
+        return SingleNode(
+            self.config, metadata_log=metadata_log, node_id=dirs.node_id, cluster_id=dirs.cluster_id
+        ), dirs
 
-    async def _run_in_cluster(
+    async def _join_cluster(
         self,
         member: Membership,
         cluster_id: str | None,
         log_dirs: list[str],
         metadata_dir: str,
-        advertised: dict[str, Endpoint],
+        quorum: trio.Nursery,
         resources: contextlib.ExitStack,
-        task_status: trio.TaskStatus[Ready],
-    ) -> None:
-        """Take part in the quorum, and be a broker once the cluster has an id and a controller."""
-        from ottla.broker.controller.cluster_node import ClusterNode  # a lone broker does without
+    ) -> tuple[ClusterNode, DataDirs]:
+        """Join the quorum, and open the log directories once the cluster id is known."""
+        # Imported here to keep the startup of a single broker short.
+        from ottla.broker.controller.cluster_node import ClusterNode
         from ottla.broker.security.cluster_security import ClusterSecurity
 
-        sockets, listeners = self._open_listeners(resources) if member.is_broker else ([], {})
         lock = resources.enter_context(await in_thread(partial(lock_directory, metadata_dir)))
         listening = {e.name: resources.enter_context(open_listener(e)) for e in member.listeners(self.config)}
         node = ClusterNode(
@@ -211,377 +464,46 @@ class Server:
             directory_id=await in_thread(partial(metadata_directory_id, metadata_dir)),
             security=await in_thread(partial(ClusterSecurity, self.config, member, listening, self._metrics)),
         )
-        async with trio.open_nursery() as quorum:
-            await quorum.start(node.run)
-            open_dirs = partial(
-                open_data_dirs,
-                log_dirs if member.is_broker else [metadata_dir],
-                node_id=member.node_id,
-                metadata_dir=metadata_dir,
-                cluster_id=await node.wait_cluster_id(),
-            )
-            identity = await in_thread(open_dirs)
-            if member.is_broker:
-                if metadata_dir in log_dirs:
-                    lock.close()  # the data plane takes it in the next moment
-                await self._run_broker(
-                    identity, metadata_dir, sockets, listeners, advertised, resources, task_status, node
-                )
-            else:
-                assert member.listener is not None
-                of_controller = {member.listener.name: member.listener}
-                http = self._open_http(lambda: (200, render(node.families(self.config))), quorum, resources)
-                self._is_ready = True
-                task_status.started(
-                    Ready(node_id=member.node_id, cluster_id=identity.cluster_id, listeners=of_controller, http=http)
-                )
-                await self._stop.wait()
-            quorum.cancel_scope.cancel()
+        await quorum.start(node.run)
+        open_dirs = partial(
+            open_data_dirs,
+            log_dirs if member.is_broker else [metadata_dir],
+            node_id=member.node_id,
+            metadata_dir=metadata_dir,
+            cluster_id=await node.wait_cluster_id(),
+        )
+        dirs = await in_thread(open_dirs)
+        if member.is_broker and metadata_dir in log_dirs:
+            lock.close()  # the data plane takes it next
+        return node, dirs
 
-    async def _run_broker(
-        self,
-        identity: DataDirs,
-        metadata_dir: str,
-        sockets: list[tuple[str, socket.socket]],
-        listeners: dict[str, Endpoint],
-        advertised: dict[str, Endpoint],
-        resources: contextlib.ExitStack,
-        task_status: trio.TaskStatus[Ready],
-        cluster: ClusterNode | None,
-    ) -> None:
-        entrances = await in_thread(partial(Entrances, self.config, listeners))
-        plane, identity = await in_thread(partial(open_plane, identity, metadata_dir, self.config))
+    @contextlib.asynccontextmanager
+    async def _data_plane(
+        self, controller: SingleNode | ClusterNode, dirs: DataDirs, metadata_dir: str
+    ) -> AsyncIterator[tuple[DataPlane, DataDirs]]:
+        """Open the data plane, and yield it with the directories that are online. Flush and close it at the end."""
+        plane, dirs = await in_thread(partial(open_plane, dirs, metadata_dir, self.config))
         self.plane = plane
         try:
-            for log_dir, reason in identity.offline.items():
+            for log_dir, reason in dirs.offline.items():
                 log.error("log_dir_offline", log_dir=log_dir, reason=reason)
-            await self._serve(
-                plane,
-                identity,
-                metadata_dir,
-                sockets,
-                listeners,
-                entrances,
-                advertised,
-                resources,
-                task_status,
-                cluster,
-            )
+            yield plane, dirs
         finally:
             with trio.CancelScope(shield=True):
-                await close_plane(plane, tuple(identity.directory_ids))
-                if cluster is not None:
-                    cluster.last_registration.end()
+                await close_plane(plane, tuple(dirs.directory_ids))
+                controller.last_registration.end()
             log_warnings(plane)
-            self.plane = None  # the directories are locked as long as somebody has it
+            self.plane = None  # the directories stay locked while a reference to it exists
+            self.handlers = Handlers()  # they hold one
 
-    async def _serve(
-        self,
-        plane: DataPlane,
-        identity: DataDirs,
-        metadata_dir: str,
-        sockets: list[tuple[str, socket.socket]],
-        listeners: dict[str, Endpoint],
-        entrances: Entrances,
-        advertised: dict[str, Endpoint],
-        resources: contextlib.ExitStack,
-        task_status: trio.TaskStatus[Ready],
-        cluster: ClusterNode | None,
+    async def _wait_for_stop(
+        self, dirs: DataDirs, listeners: Mapping[str, Endpoint], http: Endpoint | None, status: trio.TaskStatus[Ready]
     ) -> None:
-        """Start everything over the directories, and serve until `stop`.
-
-        Args: cluster: The way to the other nodes; None: there are none.
-        """
-        config = self.config
-        found = plane.log_dirs()
-        held = await in_thread(partial(HeldPartitions.look, found))
-        incarnation_id, was_clean = uuid.uuid4(), all(log_dir["was_clean"] for log_dir in found)
-        protocols = protocol_map(config)
-        publisher = MetadataPublisher(
-            plane,
-            node_id=identity.node_id,
-            incarnation_id=incarnation_id,
-            config=config,
-            held=held,
-            offline=OfflineReplicas(identity.node_id, identity, held),
-            was_clean=was_clean,
-        )
-        controller: ControllerRuntime | ClusterNode
-        if cluster is None:
-            controller = self._controller(identity, publisher, metadata_dir)
-            follow_metadata = controller.run
-        else:
-            controller, follow_metadata = cluster, partial(cluster.follow, publisher)
-        lifecycle = BrokerLifecycle(
-            controller,
-            publisher,
-            node_id=identity.node_id,
-            incarnation_id=incarnation_id,
-            cluster_id=identity.cluster_id,
-            directory_ids=tuple(identity.directory_ids.values()),
-            endpoints=[
-                _registered(
-                    advertised.get(e.name, e), protocols[e.name], "localhost" if cluster is None else cluster.host
-                )
-                for e in listeners.values()
-            ],
-            rack=config.text("broker.rack"),
-            heartbeat_interval_ms=config.integer("broker.heartbeat.interval.ms"),
-        )
-        others = None
-        if cluster is not None:
-            others = cluster.neighbours(plane, publisher, lifecycle)
-            publisher.follow(others.on_published)
-            publisher.follow(partial(configure_replication, plane, identity.node_id))
-
-        def is_alone() -> bool:
-            return cluster is None or cluster.is_alone(publisher.image)
-
-        assignments = DirectoryAssignments(
-            plane,
-            lifecycle.assign_replicas_to_dirs,
-            node_id=identity.node_id,
-            directory_ids=identity.directory_ids,
-        )
-        log_dirs = tuple(identity.directory_ids)
-        log_moves = LogMoves(plane, log_dirs, config=lambda: publisher.broker_config, on_moved=assignments.on_moved)
-        await in_thread(log_moves.recover)
-        together = Together()
-        coordinator = GroupCoordinator(
-            plane,
-            node_id=identity.node_id,
-            image=lambda: publisher.image,
-            create_topics=controller.handle,
-            config=config,
-            is_alone=is_alone,
-            together=together,
-        )
-        markers = TransactionMarkers(plane, coordinator.runtime.end_transaction)
-        producer_ids = ProducerIds(lifecycle.allocate_producer_ids)
-        transactions = TransactionCoordinator(
-            plane,
-            markers if others is None else others.markers(markers),
-            producer_ids,
-            node_id=identity.node_id,
-            image=lambda: publisher.image,
-            create_topics=controller.handle,
-            config=config,
-            is_alone=is_alone,
-        )
-
-        share_coordinator = ShareCoordinator(
-            plane,
-            node_id=identity.node_id,
-            image=lambda: publisher.image,
-            create_topics=controller.handle,
-            config=config,
-            is_alone=is_alone,
-        )
-
-        share_settings = ShareSettingsTable(config, lambda: publisher.image)
-        share_states = share_coordinator if others is None else others.share_states(share_coordinator)
-        share_partitions = SharePartitions(plane, share_states, node_id=identity.node_id, image=lambda: publisher.image)
-        peers = None if others is None else others.peers
-        leaders = PartitionLeaders(plane, peers, node_id=identity.node_id, image=lambda: publisher.image)
-        share_groups = ShareGroups(
-            leaders,
-            coordinator,
-            share_states,
-            image=lambda: publisher.image,
-            on_moved=share_partitions.forget_moved,
-        )
-        metrics = self._metrics
-        disk_threads = [trio.CapacityLimiter(DISK_THREADS) for _ in identity.directory_ids]
-        share_fetches = ShareFetches(
-            share_partitions,
-            settings=share_settings,
-            disk_threads=disk_threads,
-            sessions_max=config.integer("group.share.max.share.sessions"),
-            fetch_bytes_max=lambda: publisher.broker_config.integer("fetch.max.bytes"),
-            counters=metrics.share,
-        )
-
-        dead_letters = DeadLetters(
-            leaders,
-            share_settings,
-            image=lambda: publisher.image,
-            config=lambda: publisher.broker_config,
-            create_topics=controller.handle,
-            counters=metrics.share,
-        )
-        share_partitions.write_letters = dead_letters.write
-
-        coordinators = (coordinator, transactions, share_coordinator)
-        runtimes = {each.topic.name: each.runtime for each in coordinators}
-
-        def on_high_watermark(topic: str, partition: int, high_watermark: int) -> None:
-            if topic in runtimes:
-                runtimes[topic].on_partition_moved(partition, high_watermark)
-            share_partitions.on_high_watermark(topic, partition)
-            leaders.on_high_watermark(topic, partition)
-            markers.on_high_watermark(topic, partition)
-
-        add_partitions = transactions.add_partitions if others is None else others.partitions_of(transactions)
-        verifier = TransactionVerifier(
-            plane,
-            self.add_partitions or add_partitions,
-            config=lambda: publisher.broker_config,
-        )
-        network = Network(
-            plane,
-            self.connections,
-            on_high_watermark=on_high_watermark,
-            verify=verifier.start,
-            on_closed=share_fetches.on_connection_closed,
-            together=together,
-            metrics=metrics,
-        )
-        # What a member was allowed may be answered by a standing heartbeat.
-        access = AccessControl(plane, config, on_changed=coordinator.standing.withdraw_all)
-        publisher.follow(access.on_published)
-        quotas = ClientQuotas(plane, config)
-        publisher.follow(quotas.on_published)
-        publisher.follow(partial(count_changes, metrics.replication, identity.node_id))
-        publisher.follow(assignments.on_published)
-        publisher.follow(coordinator.on_published)
-        publisher.follow(transactions.on_published)
-        publisher.follow(share_coordinator.on_published)
-        publisher.follow(share_settings.on_published)
-        publisher.follow(share_partitions.on_published)
-        publisher.follow(dead_letters.on_published)
-        publisher.follow(markers.on_published)
-        publisher.follow(lambda published: verifier.configure(published.config))
-        publisher.follow(lambda published: network.configure(published.config))
-        broker = Broker(
-            node_id=identity.node_id,
-            cluster_id=identity.cluster_id,
-            plane=plane,
-            log_dirs=log_dirs,
-            offline_log_dirs=tuple(identity.offline),
-            disk_threads=disk_threads,
-            space_threads=[trio.CapacityLimiter(1) for _ in identity.directory_ids],
-            metadata=publisher,
-            access=access,
-            quotas=quotas,
-            controller=controller,
-            controller_id=lambda: controller.leader_id,
-            liveness=None if others is None else others.liveness,
-            log_moves=log_moves,
-            coordinator=coordinator,
-            producer_ids=producer_ids,
-            transactions=transactions,
-            add_partitions=add_partitions,
-            transaction_markers=markers,
-            share_coordinator=share_coordinator,
-            share_groups=share_groups,
-            share_partitions=share_partitions,
-            share_fetches=share_fetches,
-            metrics=metrics,
-            listeners=listeners,
-            advertised=advertised,
-        )
-        try:
-            async with trio.open_nursery() as services:
-                services.start_soon(network.run)
-                services.start_soon(tell_of_recoveries, plane)
-                await services.start(coordinator.run)
-                await services.start(transactions.run)
-                await services.start(share_coordinator.run)
-                await services.start(share_groups.run)
-                await services.start(share_partitions.run)
-                await services.start(follow_metadata)
-                # All of the metadata log is known now, so what it does not name is not merely unread.
-                await in_thread(partial(set_strays_aside, plane, publisher.topic, held, identity.node_id))
-                services.start_soon(publisher.run)
-                await services.start(verifier.run)
-                run = incarnation_id, publisher.registration, found
-                previous = -1 if cluster is None else await in_thread(partial(cluster.last_registration.begin, *run))
-                await lifecycle.start(previous_broker_epoch=previous)
-                if cluster is not None and others is not None:
-                    from ottla.broker.metadata.isolation import watch_isolation
-
-                    cluster.last_registration.has_opened_logs = True
-                    await services.start(others.run)
-                    services.start_soon(watch_isolation, lifecycle, publisher, others.peers, network.close)
-                services.start_soon(lifecycle.run)
-                services.start_soon(assignments.run)
-                services.start_soon(log_moves.run)
-                # Clients that find their coordinator loading sleep before they ask again: most are loaded in no time.
-                with trio.move_on_after(LOADING_PATIENCE_S):
-                    await coordinator.wait_loaded()
-                    await transactions.wait_loaded()
-                    await share_coordinator.wait_loaded()
-                services.start_soon(
-                    maintain_logs,
-                    plane,
-                    lambda: MaintenanceSettings.of(publisher.broker_config),
-                    share_partitions.on_log_start,
-                    on_high_watermark,
-                    assignments,
-                )
-                page = metrics_page(broker, others, lambda: len(self.connections))
-                http = self._open_http(page, services, resources)
-                opened = await services.start(
-                    partial(
-                        entrances.run,
-                        plane,
-                        access=access,
-                        quotas=quotas,
-                        config=lambda: publisher.broker_config,
-                        image=lambda: publisher.image,
-                        controller=controller,
-                        connections=self.connections,
-                        metrics=metrics,
-                    )
-                )
-                async with trio.open_nursery() as handlers:
-                    network.serve(sockets, opened, Dispatcher(broker), partial(self._begin, handlers))
-                    self._is_ready = True
-                    for endpoint in listeners.values():
-                        log.info("listener_opened", listener=endpoint.name, host=endpoint.host, port=endpoint.port)
-                    task_status.started(
-                        Ready(node_id=identity.node_id, cluster_id=identity.cluster_id, listeners=listeners, http=http)
-                    )
-                    await self._stop.wait()
-                    self._is_ready = False
-                    log.info("stopping", connections=len(self.connections))
-                    if cluster is not None:
-                        with trio.move_on_after(LEAVING_S):
-                            await cluster.leave(lifecycle)
-                    await drain_plane(plane)
-                    handlers.cancel_scope.cancel()
-                services.cancel_scope.cancel()
-        finally:
-            network.close()
-
-    def _controller(self, identity: DataDirs, publisher: MetadataPublisher, directory: str) -> ControllerRuntime:
-        settings = QuorumSettings(
-            directory=str(Path(directory) / METADATA_PARTITION),
-            node_id=identity.node_id,
-            voters=[identity.node_id],
-            segment_bytes=self.config.integer("metadata.log.segment.bytes"),
-            snapshot_bytes=self.config.integer("metadata.log.max.record.bytes.between.snapshots"),
-            snapshot_interval_ms=self.config.integer("metadata.log.max.snapshot.interval.ms"),
-        )
-        return ControllerRuntime(
-            settings, publisher, config=self.config, cluster_id=identity.cluster_id, random=random.SystemRandom()
-        )
-
-    def _open_listeners(
-        self, resources: contextlib.ExitStack
-    ) -> tuple[list[tuple[str, socket.socket]], dict[str, Endpoint]]:
-        sockets, listeners = [], {}
-        for endpoint in client_listeners(self.config):
-            sock = resources.enter_context(open_listener(endpoint))
-            sockets.append((endpoint.name, sock))
-            port = sock.getsockname()[1]
-            listeners[endpoint.name] = Endpoint(name=endpoint.name, host=endpoint.host, port=port)
-        return sockets, listeners
-
-    def _begin(self, handlers: trio.Nursery, handle: Any, *arguments: object) -> None:
-        """Nothing is begun any more while those that are at work are cancelled: the nursery is about to close."""
-        if not handlers.cancel_scope.cancel_called:
-            handlers.start_soon(handle, *arguments)
+        """Report that the node is ready, and return when it must stop."""
+        self._is_ready = True
+        status.started(Ready(node_id=dirs.node_id, cluster_id=dirs.cluster_id, listeners=listeners, http=http))
+        await self._stop.wait()
+        self._is_ready = False
 
     def _open_http(self, metrics: Page, nursery: trio.Nursery, resources: contextlib.ExitStack) -> Endpoint | None:
         pages: dict[str, Page] = {
@@ -592,7 +514,7 @@ class Server:
         opened = []
         for endpoint in parse_endpoints(self.config.text("ottla.http.listeners") or ""):
             sock = resources.enter_context(open_listener(endpoint))
-            bound = Endpoint(name=endpoint.name, host=endpoint.host, port=sock.getsockname()[1])
+            bound = _bound(endpoint, sock)
             log.info("http_opened", host=bound.host, port=bound.port)
             nursery.start_soon(serve_pages, sock, pages)
             opened.append(bound)

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from types import TracebackType
 
-from ottla.testing.embedded import START_TIMEOUT_S, STOP_TIMEOUT_S, BrokerFailed, EmbeddedBroker
+from ottla.testing.embedded_broker import START_TIMEOUT_S, STOP_TIMEOUT_S, BrokerFailed, EmbeddedBroker
 
 __all__ = ["BrokerFailed", "BrokerProcess", "EmbeddedBroker"]
 

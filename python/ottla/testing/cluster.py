@@ -11,7 +11,7 @@ from pathlib import Path
 from types import TracebackType
 
 from ottla.testing.broker import BrokerProcess
-from ottla.testing.embedded import START_TIMEOUT_S, STOP_TIMEOUT_S
+from ottla.testing.embedded_broker import START_TIMEOUT_S, STOP_TIMEOUT_S
 
 
 def free_ports(count: int) -> list[int]:

@@ -13,7 +13,7 @@ from typing import Final, Self
 
 from ottla.client.sync import Admin
 from ottla.testing.cluster import free_ports
-from ottla.testing.embedded import START_TIMEOUT_S, BrokerFailed, Clock, EmbeddedBroker, in_thread
+from ottla.testing.embedded_broker import START_TIMEOUT_S, BrokerFailed, Clock, EmbeddedBroker, in_thread
 from ottla.testing.faults import Faults
 from ottla.testing.inspector import Inspector
 from ottla.testing.memory import new_directory

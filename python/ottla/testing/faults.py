@@ -24,7 +24,7 @@ from ottla._protocol.errors import MalformedMessage
 from ottla._protocol.header import RequestFrame, decode_request_frame, decode_response_frame, encode_response_frame
 from ottla._protocol.schema import StructShape, message_shape
 from ottla._protocol.versions import ApiKey
-from ottla.broker.network.connection import Refuse
+from ottla.broker.network.connection import CloseConnection
 from ottla.broker.network.dispatch import failure
 from ottla.errors import ErrorCode, NotFoundError
 
@@ -266,7 +266,7 @@ def _partitions(message: Any) -> Iterator[tuple[object, int | None]]:
 def _refusal(request: RequestFrame, code: ErrorCode) -> bytes:
     """The answer to a request that was not carried out."""
     answer = failure(request.api, request.version, code, "a fault of the test")
-    if isinstance(answer, Refuse):  # this response has errors only in its rows
+    if isinstance(answer, CloseConnection):  # this response has errors only in its rows
         message = decode_request(request.api, request.version, request.body)
         answer = _mirrored(message_shape(request.api, request.version, "response"), message, code)
     return encode_response_frame(request.api, request.version, answer, correlation_id=request.correlation_id)

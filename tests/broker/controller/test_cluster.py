@@ -22,7 +22,7 @@ from ottla._protocol.messages.incremental_alter_configs import (
 )
 from ottla._protocol.messages.unregister_broker import UnregisterBrokerRequest
 from ottla._protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest, UpdateFeaturesResponse
-from ottla.broker.controller.core.feature_control import supported_feature_ranges
+from ottla.broker.metadata.core.features import supported_feature_ranges
 from ottla.broker.metadata.core.records import NO_LEADER, FeatureLevelRecord, PartitionChangeRecord
 from ottla.errors import ErrorCode
 from tests.kit.controller import FEATURES, Cluster

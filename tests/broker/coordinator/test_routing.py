@@ -6,6 +6,7 @@ import uuid
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -28,8 +29,8 @@ from ottla.broker.metadata import last_registration
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.records import PartitionRecord, TopicRecord
 from ottla.broker.metadata.last_registration import LastRegistration
-from ottla.broker.share.routing import ShareStatesEverywhere
-from ottla.broker.transactions.routing import MarkersEverywhere, PartitionsOfTransactions
+from ottla.broker.share.routing import ShareStateRouter
+from ottla.broker.transactions.routing import AddPartitionsRouter, MarkerRouter
 from ottla.errors import ErrorCode, KafkaError
 
 TOPIC = uuid.UUID(int=5)
@@ -91,7 +92,7 @@ def test_markers_go_to_the_leaders_of_partitions(said: ErrorCode | None, means: 
         response = WriteTxnMarkersResponse(markers=(WritableTxnMarkerResult(producer_id=7, topics=(topic,)),))
     peers: Any = Peers(response)
     here: Any = Markers()
-    markers = MarkersEverywhere(here, peers, node_id=1, image=lambda: IMAGE)
+    markers = MarkerRouter(here, peers, node_id=1, image=lambda: IMAGE)
 
     async def write() -> Any:
         return await markers.write(
@@ -124,8 +125,8 @@ def test_a_coordinator_elsewhere_is_asked_about_partitions() -> None:
             results_by_transaction=(AddPartitionsToTxnResult(transactional_id="x", topic_results=(topic,)),)
         )
     )
-    here: Any = Transactions()
-    ask = PartitionsOfTransactions(here, peers, node_id=1)
+    state_topic: Any = Transactions()
+    ask = AddPartitionsRouter(Mock(side_effect=AssertionError), state_topic, peers, node_id=1)
 
     async def verify() -> Any:
         return await ask("x", 7, 0, [("t", 0)], verify_only=True)
@@ -154,7 +155,7 @@ def test_share_states_come_together_from_their_coordinators() -> None:
 
     peers: Any = Peers(response(1, 20))
     here: Any = States()
-    states = ShareStatesEverywhere(here, peers, node_id=1)
+    states = ShareStateRouter(here, peers, node_id=1)
     partitions = tuple(reading.PartitionData(partition=index) for index in (0, 1))
     request = reading.ReadShareGroupStateRequest(
         group_id="g", topics=(reading.ReadStateData(topic_id=TOPIC, partitions=partitions),)

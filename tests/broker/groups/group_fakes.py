@@ -10,13 +10,18 @@ from typing import Any
 from ottla._common.topics import CONSUMER_OFFSETS
 from ottla._protocol.codec import decode_request, decode_response, encode_request, encode_response
 from ottla._protocol.versions import ApiKey
-from ottla.broker.batching import Together
+from ottla.broker.batching import RequestBatch
 from ottla.broker.coordinator.core.partitioning import partition_of
 from ottla.broker.coordinator.runtime import CoordinatorRuntime
+from ottla.broker.coordinator.wiring import register_find_coordinator
 from ottla.broker.groups.core.config import GroupConfig
 from ottla.broker.groups.core.machine import GroupMachine
+from ottla.broker.groups.wiring import register_group_apis
 from ottla.broker.metadata.core.image import MetadataImage, PartitionRegistration, TopicImage, read_only
-from ottla.broker.network.handlers import handler_of, respond
+from ottla.broker.metadata.endpoints import BrokerEndpoints
+from ottla.broker.network.dispatch import failure
+from ottla.broker.network.handlers import Handlers, respond
+from ottla.broker.share.core.coordinator.state import is_share_partition_key
 from ottla.errors import KafkaError
 from tests.kit.fakes import FakeLog, instant
 
@@ -27,21 +32,23 @@ PARTITIONS = 5
 class FakeCoordinator:
     """As `GroupCoordinator`, over such logs."""
 
-    topic = SimpleNamespace(name=CONSUMER_OFFSETS)
-
     def __init__(
         self,
         config: GroupConfig | None = None,
         on_decided: Callable[[int, GroupMachine], None] | None = None,
-        together: Together | None = None,
+        request_batch: RequestBatch | None = None,
     ) -> None:
+        self.topic = SimpleNamespace(
+            name=CONSUMER_OFFSETS, partition_for=self.partition_for, leader_of=lambda _: NODE_ID
+        )
+        self.heartbeat_cache = SimpleNamespace(add=lambda *_: None)
         self.logs = [FakeLog() for _ in range(PARTITIONS)]
         self.runtime: CoordinatorRuntime[GroupMachine] = CoordinatorRuntime(
             CONSUMER_OFFSETS,
             lambda: GroupMachine(config or GroupConfig()),
             write_timeout_ms=5_000,
             on_decided=on_decided,
-            together=together,
+            request_batch=request_batch,
             clock=instant,
             to_trio_time=lambda deadline_ms: deadline_ms / 1000,
         )
@@ -57,9 +64,6 @@ class FakeCoordinator:
 
     def partition_for(self, group_id: str) -> int:
         return partition_of(group_id, PARTITIONS)
-
-    def leader_of(self, partition: int) -> int:
-        return NODE_ID
 
 
 def image_of(topics: Mapping[str, tuple[uuid.UUID, int]]) -> MetadataImage:
@@ -80,31 +84,36 @@ def image_of(topics: Mapping[str, tuple[uuid.UUID, int]]) -> MetadataImage:
     return MetadataImage(topics=read_only(images), topic_ids=read_only({t.name: i for i, t in images.items()}))
 
 
+async def call_handler(
+    coordinator: Any, image: MetadataImage, api: ApiKey, version: int, request: Any, client_id: str | None
+) -> Any:
+    """Serve a request of the group APIs or FindCoordinator as the dispatcher does."""
+    metadata: Any = SimpleNamespace(image=image, out_of_reach={}, node_id=NODE_ID)
+    share_groups: Any = None
+    handlers = Handlers()
+    register_group_apis(handlers, metadata, coordinator, share_groups)
+    register_find_coordinator(handlers, BrokerEndpoints(metadata, {}), [coordinator], is_share_partition_key)
+    context = SimpleNamespace(
+        version=version,
+        client_id=client_id,
+        now=instant(),
+        may_describe=lambda _topic: True,
+        connection=SimpleNamespace(peer=("127.0.0.1", 4242), local=("127.0.0.1", 9092), listener_name="PLAINTEXT"),
+    )
+    try:
+        return await respond(handlers[api], context, request)
+    except KafkaError as error:
+        return failure(api, version, error.code, None)
+
+
 class FakeBroker:
-    """Calls the handlers as dispatch does, through the wire's encoding of each version."""
+    """Calls the handlers through the wire's encoding of each version."""
 
     def __init__(self, image: MetadataImage, config: GroupConfig | None = None) -> None:
         self.coordinator = FakeCoordinator(config)
-        self.transactions = None
-        self.metadata = SimpleNamespace(image=image, out_of_reach={})
-        self.node_id = NODE_ID
+        self.image = image
 
     async def call(self, api: ApiKey, version: int, message: Any, *, client_id: str | None = "client") -> Any:
-        context = SimpleNamespace(
-            broker=self,
-            version=version,
-            client_id=client_id,
-            now=instant(),
-            may_describe=lambda _topic: True,
-            connection=SimpleNamespace(peer=("127.0.0.1", 4242)),
-            advertised_endpoint=lambda: ("127.0.0.1", 9092),
-            endpoint_of=lambda broker_id: ("127.0.0.1", 9092) if broker_id == NODE_ID else None,
-        )
         request = decode_request(api, version, encode_request(api, version, message))
-        try:
-            response = await respond(handler_of(api), context, request)
-        except KafkaError as error:
-            from ottla.broker.network.dispatch import failure
-
-            response = failure(api, error.code, error.message)
+        response = await call_handler(self.coordinator, self.image, api, version, request, client_id)
         return decode_response(api, version, encode_response(api, version, response))

@@ -27,7 +27,6 @@ from ottla._protocol.messages.offset_commit import (
 )
 from ottla._protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic
 from ottla._protocol.versions import ApiKey
-from ottla.broker.clock import instant
 from ottla.broker.config import BrokerConfig
 from ottla.broker.groups.core import records
 from ottla.broker.groups.core.records import OffsetCommitValue
@@ -35,10 +34,8 @@ from ottla.broker.groups.runtime import GroupCoordinator, group_config
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, read_only
 from ottla.broker.metadata.runtime import Published
-from ottla.broker.network.dispatch import failure
-from ottla.broker.network.handlers import handler_of, respond
 from ottla.errors import ErrorCode, KafkaError
-from tests.broker.groups.group_fakes import NODE_ID, image_of
+from tests.broker.groups.group_fakes import NODE_ID, call_handler, image_of
 from tests.kit.fakes import FakePartition
 
 TOPIC_ID = uuid.UUID(int=0xC0)
@@ -80,25 +77,7 @@ class World:
         self.coordinator.on_published(published)
 
     async def call(self, api: ApiKey, version: int, message: Any) -> Any:
-        context = SimpleNamespace(
-            broker=SimpleNamespace(
-                coordinator=self.coordinator,
-                transactions=None,
-                metadata=SimpleNamespace(image=self.image, out_of_reach={}),
-                node_id=NODE_ID,
-            ),
-            version=version,
-            may_describe=lambda _topic: True,
-            client_id=None,
-            now=instant(),
-            connection=SimpleNamespace(peer=("127.0.0.1", 4242)),
-            advertised_endpoint=lambda: ("127.0.0.1", 9092),
-            endpoint_of=lambda broker_id: ("127.0.0.1", 9092) if broker_id == NODE_ID else None,
-        )
-        try:
-            return await respond(handler_of(api), context, message)
-        except KafkaError as error:
-            return failure(api, version, error.code, None)  # as the dispatcher has it
+        return await call_handler(self.coordinator, self.image, api, version, message, None)
 
 
 def run(world: World, test: Callable[[], Awaitable[None]]) -> None:
@@ -203,7 +182,7 @@ def test_while_groups_are_loaded_each_api_says_so_in_its_own_way() -> None:
             partition.high_watermark = 1
         for i in range(3):
             world.coordinator.runtime.on_partition_moved(i, 1)
-        await world.coordinator.wait_loaded()
+        await world.coordinator.runtime.wait_loaded()
         (group,) = (await world.call(ApiKey.OFFSET_FETCH, 9, groups)).groups
         assert group.topics[0].partitions[0].committed_offset == 5
 
@@ -250,7 +229,7 @@ def test_what_the_broker_led_when_it_last_ended_is_not_loaded() -> None:
         assert world.coordinator.runtime.partitions() == []
         # Once it is unfenced, what it goes on to lead has other epochs.
         world.publish(replace(WITH_TOPIC, topics=read_only(dict(WITH_TOPIC.topics))))
-        await world.coordinator.wait_loaded()
+        await world.coordinator.runtime.wait_loaded()
         assert [world.coordinator.runtime.is_ready(i) for i in range(3)] == [True] * 3
 
     run(world, test)
@@ -264,7 +243,7 @@ def test_offsets_go_with_their_topic() -> None:
 
     async def test() -> None:
         world.publish(WITH_TOPIC)
-        await world.coordinator.wait_loaded()
+        await world.coordinator.runtime.wait_loaded()
         world.publish(image_of({CONSUMER_OFFSETS: (TOPIC_ID, 3)}))
         assert partition.appends == 1
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from ottla._protocol.versions import ApiKey
-from ottla.broker.groups.heartbeat_cache import Beating, HeartbeatCache
+from ottla.broker.groups.heartbeat_cache import GroupMember, HeartbeatCache
 from ottla.broker.network.connection import Connection
 from tests.kit.native_lab import NativeLab, now_ms
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 BODY = b"body"
 RESPONSE = struct.pack(">i", 1) + b"alive"
-MEMBER = Beating(3, "group", "member")
+MEMBER = GroupMember(3, "group", "member")
 
 
 class Listening:
@@ -41,7 +41,7 @@ class World:
     def __init__(self, lab: NativeLab) -> None:
         self.lab = lab
         self.runtime = Listening()
-        self.standing = HeartbeatCache(lab.plane, cast(Any, self.runtime))
+        self.cache = HeartbeatCache(lab.plane, cast(Any, self.runtime))
         self.connection = Connection(
             lab.plane,
             lab.session_id,
@@ -67,7 +67,7 @@ class World:
         """Answer one request in a way that stands."""
         self.send(1)
         (request,) = self.owed()
-        self.standing.let_stand(MEMBER, self.connection, request, RESPONSE)
+        self.cache.add(MEMBER, self.connection, request, RESPONSE)
         self.lab.reply(request[0], RESPONSE)
         assert self.received() == RESPONSE
 
@@ -105,24 +105,24 @@ def test_another_request_is_owed_and_ends_nothing(world: World) -> None:
 
 def test_the_machine_is_told_once_of_whom_was_heard_when_it_asks(world: World) -> None:
     world.let_stand()
-    world.standing.hear(MEMBER.partition)
+    world.cache.hear(MEMBER.partition)
     assert world.runtime.heard == []
     world.is_answered()
     world.is_answered()
-    world.standing.hear(MEMBER.partition + 1)
+    world.cache.hear(MEMBER.partition + 1)
     assert world.runtime.heard == []
-    world.standing.hear(MEMBER.partition)
-    world.standing.hear(MEMBER.partition)
+    world.cache.hear(MEMBER.partition)
+    world.cache.hear(MEMBER.partition)
     assert world.runtime.heard == [("group", "member")]
 
 
 @pytest.mark.parametrize(
     "withdraw",
     [
-        lambda world: world.standing.withdraw_groups(MEMBER.partition, ["other", "group"]),
-        lambda world: world.standing.withdraw_partition(MEMBER.partition),
-        lambda world: world.standing.withdraw_all(),
-        lambda world: world.connection.end_standing(),
+        lambda world: world.cache.withdraw_groups(MEMBER.partition, ["other", "group"]),
+        lambda world: world.cache.withdraw_partition(MEMBER.partition),
+        lambda world: world.cache.withdraw_all(),
+        lambda world: world.connection.evict_cached_response(),
     ],
     ids=["of groups", "of a partition", "all", "of a connection"],
 )
@@ -133,15 +133,15 @@ def test_what_is_withdrawn_is_not_answered_and_the_machine_is_told(
     assert world.is_answered()
     withdraw(world)
     assert world.runtime.heard == [("group", "member")]
-    assert len(world.standing) == 0
+    assert len(world.cache) == 0
     assert not world.is_answered()
 
 
 def test_what_is_withdrawn_elsewhere_goes_on_here(world: World) -> None:
     world.let_stand()
-    world.standing.withdraw_groups(MEMBER.partition, ["other"])
-    world.standing.withdraw_groups(MEMBER.partition + 1, ["group"])
-    world.standing.withdraw_partition(MEMBER.partition + 1)
+    world.cache.withdraw_groups(MEMBER.partition, ["other"])
+    world.cache.withdraw_groups(MEMBER.partition + 1, ["group"])
+    world.cache.withdraw_partition(MEMBER.partition + 1)
     assert world.is_answered()
 
 
@@ -150,7 +150,7 @@ def test_a_connection_that_ends_tells_of_its_member(world: World) -> None:
     assert world.is_answered()
     world.connection.on_over(None)
     assert world.runtime.heard == [("group", "member")]
-    assert len(world.standing) == 0
+    assert len(world.cache) == 0
 
 
 def test_one_answer_stands_for_each_connection(world: World) -> None:
@@ -158,8 +158,8 @@ def test_one_answer_stands_for_each_connection(world: World) -> None:
     world.is_answered()
     world.send(3, b"newer")
     (request,) = world.owed()
-    world.standing.let_stand(MEMBER._replace(member_id="other"), world.connection, request, RESPONSE)
-    assert len(world.standing) == 1
+    world.cache.add(MEMBER._replace(member_id="other"), world.connection, request, RESPONSE)
+    assert len(world.cache) == 1
     assert world.runtime.heard == [("group", "member")]
     world.lab.reply(request[0], RESPONSE)
     world.received()
@@ -170,4 +170,4 @@ def test_what_is_no_response_cannot_stand(world: World) -> None:
     world.send(1)
     (request,) = world.owed()
     with pytest.raises(ValueError, match="correlation id"):
-        world.standing.let_stand(MEMBER, world.connection, request, b"\0")
+        world.cache.add(MEMBER, world.connection, request, b"\0")

@@ -12,7 +12,7 @@ from trio.testing import MockClock
 
 from ottla._protocol.messages.describe_cluster import DescribeClusterBroker, DescribeClusterResponse
 from ottla.broker.metadata import isolation
-from ottla.broker.metadata.liveness import HOLD_S, LISTED_S, Liveness
+from ottla.broker.metadata.liveness import HOLD_S, LISTED_S, Liveness, needs_fenced_brokers
 from ottla.broker.rpc.connection import ConnectionLost
 
 TRIP_S = 0.001
@@ -141,3 +141,29 @@ def test_a_broker_without_a_controller_disconnects_clients_only_if_others_may_le
 
     trio.run(main, clock=MockClock(autojump_threshold=0))
     assert found == pytest.approx(disconnected_s, abs=0.01)
+
+
+@pytest.mark.parametrize(
+    ("name", "version", "is_affected"),
+    [
+        ("librdkafka", "1.9.2", False),
+        ("librdkafka", "2.8.0", False),
+        ("librdkafka", "2.10.0-RC1", True),
+        ("librdkafka", "3.0.0", True),
+        ("librdkafka", "3.1.0-librdkafka-2.3.0", False),
+        ("librdkafka", "v0.1.0", True),
+        ("confluent-kafka-python", "2.16.1-rdkafka-2.16.0", True),
+        ("confluent-kafka-python", "2.10.0-rdkafka-2.8.0", False),
+        ("confluent-kafka-go", "2.6.1", False),
+        ("confluent-kafka-javascript", "1.3.0-librdkafka-2.10.0", True),
+        ("rust-rdkafka", "0.36.2", True),
+        ("librdkafka", "9" * 5000 + ".1.0", True),
+        ("apache-kafka-java", "4.3.1", False),
+        ("unknown", "unknown", False),
+    ],
+    ids=lambda value: str(value)[:30],
+)
+def test_fenced_brokers_are_listed_only_for_librdkafka_that_removes_brokers(
+    name: str, version: str, is_affected: bool
+) -> None:
+    assert needs_fenced_brokers(name, version) is is_affected

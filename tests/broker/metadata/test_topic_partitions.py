@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import uuid
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 import trio
@@ -14,16 +13,15 @@ from ottla._protocol.messages.describe_topic_partitions import (
     DescribeTopicPartitionsRequestCursor,
     TopicRequest,
 )
-from ottla._protocol.versions import ApiKey
-from ottla.broker.coordinator.core.shard import Instant
+from ottla.broker.config import BrokerConfig
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.records import PartitionRecord, TopicRecord
-from ottla.broker.metadata.topic_partitions_api import handle_describe_topic_partitions
-from ottla.broker.network.context import RequestContext
+from ottla.broker.metadata.runtime import MetadataPublisher
+from ottla.broker.metadata.topic_partitions_api import TopicPartitionsApi
 from ottla.errors import ErrorCode
 
 
-def context(**topics: int) -> RequestContext:
+def context(**topics: int) -> TopicPartitionsApi:
     delta = MetadataDelta()
     for number, (name, partitions) in enumerate(topics.items(), 1):
         topic_id = uuid.UUID(int=number)
@@ -40,24 +38,23 @@ def context(**topics: int) -> RequestContext:
                     partition_epoch=0,
                 )
             )
-    metadata = SimpleNamespace(image=delta.image(offset=1, epoch=1), out_of_reach={})
-    broker: Any = SimpleNamespace(node_id=1, metadata=metadata, access=SimpleNamespace(authorizer=None))
-    connection: Any = None
-    return RequestContext(broker, connection, ApiKey.DESCRIBE_TOPIC_PARTITIONS, 0, None, Instant(0, 0))
+    metadata = MetadataPublisher(node_id=1, config=BrokerConfig(), incarnation_id=uuid.UUID(int=1))
+    metadata.publish(delta.image(offset=1, epoch=1), delta)
+    return TopicPartitionsApi(metadata)
 
 
 Shown = list[tuple[str, ErrorCode, list[int]]]
 
 
 def describe(
-    where: RequestContext, *names: str, limit: int = 2000, cursor: tuple[str, int] | None = None
+    where: TopicPartitionsApi, *names: str, limit: int = 2000, cursor: tuple[str, int] | None = None
 ) -> tuple[Shown, tuple[str, int] | None]:
     request = DescribeTopicPartitionsRequest(
         topics=tuple(TopicRequest(name=name) for name in names),
         response_partition_limit=limit,
         cursor=cursor and DescribeTopicPartitionsRequestCursor(topic_name=cursor[0], partition_index=cursor[1]),
     )
-    response = trio.run(handle_describe_topic_partitions, where, request)
+    response = trio.run(where.handle_describe_topic_partitions, SimpleNamespace(may_describe=lambda _: True), request)
     shown = [(t.name or "", t.error_code, [p.partition_index for p in t.partitions]) for t in response.topics]
     rest = response.next_cursor
     return shown, rest and (rest.topic_name, rest.partition_index)

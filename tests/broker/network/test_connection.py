@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from ottla._protocol.versions import ApiKey
-from ottla.broker.network.connection import NEEDS_TASK, Answer, Connection, NeedsTask, Refuse
+from ottla.broker.network.connection import NEEDS_TASK, CloseConnection, Connection, NeedsTask, Response
 from ottla.broker.network.pending_reply import PendingReply
 
 REQUEST = (1, ApiKey.METADATA, 9, 77, "client", b"")
@@ -32,27 +32,27 @@ class Dispatching:
 
     def __init__(
         self,
-        answer: Callable[[Connection, Any], Awaitable[Answer]],
-        at_once: Callable[[Any], Answer | PendingReply | NeedsTask] | None = None,
+        answer: Callable[[Connection, Any], Awaitable[Response]],
+        at_once: Callable[[Any], Response | PendingReply | NeedsTask] | None = None,
     ) -> None:
         self._answer = answer
         self._at_once = at_once
 
-    def begin(self, _connection: Connection, request: Any) -> Answer | PendingReply | NeedsTask:
+    def begin(self, _connection: Connection, request: Any) -> Response | PendingReply | NeedsTask:
         return NEEDS_TASK if self._at_once is None else self._at_once(request)
 
-    async def __call__(self, connection: Connection, request: Any) -> Answer:
+    async def __call__(self, connection: Connection, request: Any) -> Response:
         return await self._answer(connection, request)
 
 
-async def answer_ok(_connection: Connection, _request: Any) -> Answer:
+async def answer_ok(_connection: Connection, _request: Any) -> Response:
     return b"ok"
 
 
 def run(
     scenario: Callable[[Connection, trio.Nursery], Awaitable[None]],
-    dispatch: Callable[[Connection, Any], Awaitable[Answer]] = answer_ok,
-    at_once: Callable[[Any], Answer | PendingReply | NeedsTask] | None = None,
+    dispatch: Callable[[Connection, Any], Awaitable[Response]] = answer_ok,
+    at_once: Callable[[Any], Response | PendingReply | NeedsTask] | None = None,
 ) -> Notes:
     """Run `scenario` with a connection; returns what it has answered."""
     notes = Notes()
@@ -93,17 +93,17 @@ def test_what_can_be_answered_at_once_has_no_task() -> None:
 
 
 def test_a_refusal_or_a_bug_ends_the_connection_and_not_the_broker() -> None:
-    def bug(_request: Any) -> Answer:
+    def bug(_request: Any) -> Response:
         raise RuntimeError("a bug")
 
-    async def bug_in_task(_connection: Connection, _request: Any) -> Answer:
+    async def bug_in_task(_connection: Connection, _request: Any) -> Response:
         raise RuntimeError("a bug")
 
-    async def refuse(_connection: Connection, _request: Any) -> Answer:
-        return Refuse("no")
+    async def refuse(_connection: Connection, _request: Any) -> Response:
+        return CloseConnection("no")
 
     assert run(ask, refuse) == ["no"]
-    assert run(ask, at_once=lambda _request: Refuse("no")) == ["no"]
+    assert run(ask, at_once=lambda _request: CloseConnection("no")) == ["no"]
     assert run(ask, bug_in_task) == ["internal error"]
     assert run(ask, at_once=bug) == ["internal error"]
 
@@ -134,7 +134,7 @@ def test_a_client_that_leaves_does_not_want_its_answer_any_more() -> None:
 def test_a_bug_in_what_comes_later_ends_one_connection_and_not_who_brings_it() -> None:
     later = PendingReply(lambda: None)
 
-    def bug() -> Answer:
+    def bug() -> Response:
         raise RuntimeError("a bug")
 
     async def scenario(connection: Connection, _nursery: trio.Nursery) -> None:
@@ -145,7 +145,7 @@ def test_a_bug_in_what_comes_later_ends_one_connection_and_not_who_brings_it() -
 
 
 def test_a_client_that_leaves_ends_what_waits_for_others_on_its_behalf() -> None:
-    async def wait_for_ever(_connection: Connection, _request: Any) -> Answer:
+    async def wait_for_ever(_connection: Connection, _request: Any) -> Response:
         await trio.sleep_forever()
 
     async def scenario(connection: Connection, nursery: trio.Nursery) -> None:
@@ -161,7 +161,7 @@ def test_nothing_begins_to_wait_for_a_client_that_has_left() -> None:
     """Request and end may come in one batch of news, before the task runs."""
     begun = []
 
-    async def wait_for_others(_connection: Connection, _request: Any) -> Answer:
+    async def wait_for_others(_connection: Connection, _request: Any) -> Response:
         begun.append(True)
         return b"ok"
 
@@ -177,7 +177,7 @@ def test_a_client_that_leaves_does_not_end_work_that_was_begun_for_it() -> None:
     done: list[str] = []
     go_on = trio.Event()
 
-    async def work(_connection: Connection, _request: Any) -> Answer:
+    async def work(_connection: Connection, _request: Any) -> Response:
         await go_on.wait()
         done.append("work")
         return b"nobody reads this"

@@ -14,20 +14,25 @@ from ottla._protocol.messages.heartbeat import HeartbeatRequest, HeartbeatRespon
 from ottla._protocol.messages.metadata import MetadataRequest
 from ottla._protocol.versions import ApiKey
 from ottla.broker.network import dispatch as module
-from ottla.broker.network.connection import NEEDS_TASK, Answer, NeedsTask, Refuse
+from ottla.broker.network.connection import NEEDS_TASK, CloseConnection, NeedsTask, Response
 from ottla.broker.network.dispatch import Dispatcher, failure
+from ottla.broker.network.handlers import Handler, Handlers
 from ottla.broker.network.pending_reply import PendingReply
 from ottla.broker.observability.metrics import Metrics
 from ottla.errors import ErrorCode, KafkaError
 
 OPEN: Any = SimpleNamespace(authorizer=None, check=lambda *_: None, on_request=lambda *_, **__: 0)
 """Everybody may do everything, as much as he likes."""
-CLIENT: Any = SimpleNamespace(gate=None, principal="User:ANONYMOUS")
+CLIENT: Any = SimpleNamespace(authenticator=None, principal="User:ANONYMOUS")
 
 
-def answer(
-    monkeypatch: pytest.MonkeyPatch, outcome: Any, *, api: ApiKey = ApiKey.HEARTBEAT, version: int = 4
-) -> Answer:
+def dispatcher_of(api: ApiKey, handler: Handler, metrics: Metrics) -> Dispatcher:
+    handlers = Handlers()
+    handlers.register(api)(lambda: SimpleNamespace(**{f"handle_{api.name.lower()}": handler}))
+    return Dispatcher(handlers, OPEN, OPEN, metrics)
+
+
+def answer(outcome: Any, *, api: ApiKey = ApiKey.HEARTBEAT, version: int = 4) -> Response:
     """Have a handler of `api` end with `outcome`, raised if it is an exception."""
 
     async def handler(_context: Any, _request: Any) -> Any:
@@ -35,51 +40,47 @@ def answer(
             raise outcome
         return outcome
 
-    monkeypatch.setattr(module, "handler_of", lambda _api: handler)
-    broker: Any = SimpleNamespace(metrics=Metrics(), access=OPEN, quotas=OPEN)
     message = HeartbeatRequest() if api is ApiKey.HEARTBEAT else MetadataRequest()
     request = (1, int(api), version, 7, "client", encode_request(api, version, message))
-    return trio.run(Dispatcher(broker), CLIENT, request)
+    return trio.run(dispatcher_of(api, handler, Metrics()), CLIENT, request)
 
 
-def heartbeat_code(found: Answer | PendingReply | NeedsTask) -> ErrorCode:
+def heartbeat_code(found: Response | PendingReply | NeedsTask) -> ErrorCode:
     assert isinstance(found, bytes)
     response: HeartbeatResponse = decode_response_frame(ApiKey.HEARTBEAT, 4, found).message
     return response.error_code
 
 
-def test_a_kafka_error_becomes_the_responses_code(monkeypatch: pytest.MonkeyPatch) -> None:
-    found = answer(monkeypatch, KafkaError(ErrorCode.NOT_COORDINATOR))
+def test_a_kafka_error_becomes_the_responses_code() -> None:
+    found = answer(KafkaError(ErrorCode.NOT_COORDINATOR))
     assert heartbeat_code(found) is ErrorCode.NOT_COORDINATOR
 
 
-def test_a_bug_becomes_an_unknown_server_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert heartbeat_code(answer(monkeypatch, RuntimeError("a bug"))) is ErrorCode.UNKNOWN_SERVER_ERROR
+def test_a_bug_becomes_an_unknown_server_error() -> None:
+    assert heartbeat_code(answer(RuntimeError("a bug"))) is ErrorCode.UNKNOWN_SERVER_ERROR
 
 
-def test_a_bug_closes_where_the_response_has_no_place_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    found = answer(monkeypatch, RuntimeError("a bug"), api=ApiKey.DESCRIBE_LOG_DIRS, version=1)
-    assert isinstance(found, Refuse)
+def test_a_bug_closes_where_the_response_has_no_place_for_it() -> None:
+    found = answer(RuntimeError("a bug"), api=ApiKey.DESCRIBE_LOG_DIRS, version=1)
+    assert isinstance(found, CloseConnection)
 
 
-def test_a_response_that_cannot_be_encoded_closes(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert isinstance(answer(monkeypatch, HeartbeatResponse(throttle_time_ms=2**40)), Refuse)
+def test_a_response_that_cannot_be_encoded_closes() -> None:
+    assert isinstance(answer(HeartbeatResponse(throttle_time_ms=2**40)), CloseConnection)
 
 
 def test_a_failure_names_its_reason_where_the_response_can() -> None:
     assert failure(ApiKey.DESCRIBE_CLUSTER, 0, ErrorCode.INVALID_REQUEST, "why").error_message == "why"
-    assert isinstance(failure(ApiKey.CREATE_TOPICS, 7, ErrorCode.INVALID_REQUEST, "why"), Refuse)
+    assert isinstance(failure(ApiKey.CREATE_TOPICS, 7, ErrorCode.INVALID_REQUEST, "why"), CloseConnection)
 
 
 class Quick:
     """A dispatcher with one plain handler, that is known to be one."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, outcome: Any) -> None:
-        monkeypatch.setattr(module, "handler_of", lambda _api: self._handle)
+    def __init__(self, outcome: Any) -> None:
         self.outcome: Any = HeartbeatResponse()
-        broker: Any = SimpleNamespace(metrics=Metrics(), access=OPEN, quotas=OPEN)
-        self.metrics: Metrics = broker.metrics
-        self.dispatcher = Dispatcher(broker)
+        self.metrics = Metrics()
+        self.dispatcher = dispatcher_of(ApiKey.HEARTBEAT, self._handle, self.metrics)
         assert self.begin() is NEEDS_TASK  # its family is imported aside
         assert heartbeat_code(trio.run(self.dispatcher, CLIENT, self.request())) is ErrorCode.NONE
         self.outcome = outcome
@@ -95,27 +96,27 @@ class Quick:
             body = encode_request(ApiKey.HEARTBEAT, 4, HeartbeatRequest())
         return (1, int(ApiKey.HEARTBEAT), version, 7, "client", body)
 
-    def begin(self, body: bytes | None = None, version: int = 4) -> Answer | PendingReply | NeedsTask:
+    def begin(self, body: bytes | None = None, version: int = 4) -> Response | PendingReply | NeedsTask:
         return self.dispatcher.begin(CLIENT, self.request(body, version))
 
 
-def test_a_plain_handler_answers_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    quick = Quick(monkeypatch, HeartbeatResponse(error_code=ErrorCode.REBALANCE_IN_PROGRESS))
+def test_a_plain_handler_answers_at_once() -> None:
+    quick = Quick(HeartbeatResponse(error_code=ErrorCode.REBALANCE_IN_PROGRESS))
     found = quick.begin()
     assert not isinstance(found, PendingReply)
     assert heartbeat_code(found) is ErrorCode.REBALANCE_IN_PROGRESS
     assert quick.metrics.apis[ApiKey.HEARTBEAT].requests == 2
 
 
-def test_what_a_plain_handler_has_to_wait_for_comes_later(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_a_plain_handler_has_to_wait_for_comes_later() -> None:
     def fail() -> HeartbeatResponse:
         raise KafkaError(ErrorCode.NOT_COORDINATOR)
 
     later = PendingReply(lambda: None)
-    quick = Quick(monkeypatch, later)
+    quick = Quick(later)
     assert quick.begin() is later
     assert quick.metrics.apis[ApiKey.HEARTBEAT].requests == 1
-    answers: list[Answer] = []
+    answers: list[Response] = []
     later.then(lambda get: answers.append(get()))
     later.complete(fail)
     assert heartbeat_code(answers[0]) is ErrorCode.NOT_COORDINATOR
@@ -129,27 +130,25 @@ def test_what_a_plain_handler_has_to_wait_for_comes_later(monkeypatch: pytest.Mo
         (RuntimeError("a bug"), ErrorCode.UNKNOWN_SERVER_ERROR),
     ],
 )
-def test_a_plain_handler_that_fails_is_answered_at_once(
-    monkeypatch: pytest.MonkeyPatch, outcome: Exception, code: ErrorCode
-) -> None:
-    found = Quick(monkeypatch, outcome).begin()
+def test_a_plain_handler_that_fails_is_answered_at_once(outcome: Exception, code: ErrorCode) -> None:
+    found = Quick(outcome).begin()
     assert not isinstance(found, PendingReply)
     assert heartbeat_code(found) is code
 
 
-def test_what_cannot_be_read_is_refused_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    quick = Quick(monkeypatch, HeartbeatResponse())
-    assert isinstance(quick.begin(b"\xff"), Refuse)
+def test_what_cannot_be_read_is_refused_at_once() -> None:
+    quick = Quick(HeartbeatResponse())
+    assert isinstance(quick.begin(b"\xff"), CloseConnection)
     assert quick.metrics.malformed_requests == 1
 
 
-def test_a_version_that_nobody_serves_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    quick = Quick(monkeypatch, HeartbeatResponse())
+def test_a_version_that_nobody_serves_is_refused() -> None:
+    quick = Quick(HeartbeatResponse())
     assert quick.begin(version=99) is NEEDS_TASK
-    assert isinstance(trio.run(quick.dispatcher, CLIENT, quick.request(version=99)), Refuse)
+    assert isinstance(trio.run(quick.dispatcher, CLIENT, quick.request(version=99)), CloseConnection)
 
 
-def test_large_requests_are_left_to_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
-    quick = Quick(monkeypatch, HeartbeatResponse())
+def test_large_requests_are_left_to_a_thread() -> None:
+    quick = Quick(HeartbeatResponse())
     large = encode_request(ApiKey.HEARTBEAT, 4, HeartbeatRequest(group_id="g" * module.LARGE_BYTES_MIN))
     assert quick.begin(large) is NEEDS_TASK

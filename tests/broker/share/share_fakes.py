@@ -18,7 +18,8 @@ from ottla.broker.clock import now_ms
 from ottla.broker.metadata.core.image import MetadataImage, PartitionRegistration, TopicImage
 from ottla.broker.share.core.acknowledgement import Acknowledgement
 from ottla.broker.share.core.partition import FetchedBatch, ShareSettings
-from ottla.broker.share.runtime import LedSharePartition, ShareKey, SharePartitions, WriteOutcome
+from ottla.broker.share.core.sessions import ShareKey
+from ottla.broker.share.runtime import LedSharePartition, SharePartitions, WriteOutcome
 from ottla.broker.share.settings import ShareGroupSettings
 from ottla.errors import ErrorCode
 from tests.kit.fakes import FakePartition

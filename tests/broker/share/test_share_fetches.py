@@ -12,10 +12,10 @@ import trio
 import trio.testing
 
 from ottla.broker.clock import now_ms
-from ottla.broker.observability.metrics import ShareCounters
 from ottla.broker.share.core.acknowledgement import Acknowledgement, AcknowledgeType
 from ottla.broker.share.core.sessions import SessionKey, ShareSession
 from ottla.broker.share.fetches import Fetched, ShareFetches, Wanted
+from ottla.broker.share.metrics import ShareCounters
 from ottla.errors import ErrorCode
 from tests.broker.share.share_fakes import SETTINGS, TOPIC, World, run
 

@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from ottla.broker.observability import event_log
-from ottla.broker.storage.runtime import RECOVERY_TOLD_S, tell_of_recoveries
+from ottla.broker.storage.runtime import RECOVERY_TOLD_S, log_recovery_progress
 
 
 class Plane:
@@ -28,7 +28,7 @@ class Plane:
 def test_a_recovery_that_takes_long_says_how_far_it_is(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         with trio.move_on_after(20):
-            await tell_of_recoveries(cast(Any, Plane()))
+            await log_recovery_progress(cast(Any, Plane()))
 
     caplog.set_level(logging.INFO, "ottla.broker.logs")
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -14,7 +14,7 @@ import trio.testing
 
 from ottla.broker.config import BrokerConfig
 from ottla.broker.metadata.core.delta import MetadataDelta
-from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, TopicImage
+from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, Replica, TopicImage
 from ottla.broker.metadata.core.records import (
     DIRECTORY_FAILED,
     DIRECTORY_LOST,
@@ -27,12 +27,11 @@ from ottla.broker.metadata.core.records import (
     TopicRecord,
 )
 from ottla.broker.metadata.runtime import Published
-from ottla.broker.replication.core.roles import Replica
 from ottla.broker.storage.data_dirs import DataDirs
 from ottla.broker.storage.directories import ASSIGNMENTS_MAX, RETRY_S, DirectoryAssignments, OfflineReplicas
 from ottla.broker.storage.held_partitions import HeldPartitions
 from ottla.errors import ErrorCode, KafkaError
-from tests.broker.metadata.test_metadata_publisher import NODE, TOPIC, partition_record
+from tests.broker.replication.test_replica_manager import NODE, TOPIC, partition_record
 
 A, B, GONE = (uuid.UUID(int=100 + number) for number in range(3))
 Told = Mapping[Replica, uuid.UUID]

@@ -52,7 +52,7 @@ def test_markers_are_written_only_in_the_epoch_that_found_the_decision(
         async with trio.open_nursery() as nursery:
             await nursery.start(coordinator.run)
             coordinator.runtime.start(0, log)
-            await coordinator.wait_loaded()
+            await coordinator.runtime.wait_loaded()
             await trio.sleep(0.05)
             assert written == expected
             assert len(log.records) == 1

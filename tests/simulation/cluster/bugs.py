@@ -8,7 +8,7 @@ from typing import Any
 from ottla._native import ReplicatedPlane
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.controller.core.partition_control import PartitionControl
-from ottla.broker.metadata.runtime import MetadataPublisher
+from ottla.broker.replication.manager import ReplicaManager
 from ottla.broker.replication.runtime import IsrChanges, Proposal
 from tests.simulation.cluster.checks import PASSING_TOPIC, before
 from tests.simulation.cluster.node import Node, current
@@ -38,7 +38,7 @@ def early_watermark(_: World) -> None:
 
     _replace(ReplicatedPlane, "lead", lead)
     _replace(ReplicatedPlane, "take_isr_changes", take_isr_changes)
-    _replace(MetadataPublisher, "_log_config", lambda config, *a: config(*a) | {"min.insync.replicas": "1"})
+    _replace(ReplicaManager, "_log_config", lambda config, *a: config(*a) | {"min.insync.replicas": "1"})
 
 
 def skipped_sync(_: World) -> None:
@@ -72,4 +72,4 @@ def isr_without_the_controller(_: World) -> None:
     _replace(ReplicatedPlane, "lead", spread)
     _replace(ReplicatedPlane, "follow", spread)
     _replace(IsrChanges, "_propose", propose)
-    _replace(MetadataPublisher, "_log_config", lambda config, *a: config(*a) | {"min.insync.replicas": "1"})
+    _replace(ReplicaManager, "_log_config", lambda config, *a: config(*a) | {"min.insync.replicas": "1"})

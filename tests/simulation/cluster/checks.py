@@ -17,8 +17,8 @@ from ottla.broker.controller.cluster_node import ClusterNode
 from ottla.broker.controller.quorum import CommittedBatch
 from ottla.broker.controller.runtime import ControllerRuntime
 from ottla.broker.metadata.core.records import decode_record
-from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.replication.core.roles import Leader, Role
+from ottla.broker.replication.manager import ReplicaManager
 from ottla.errors import KafkaError
 from tests.simulation.cluster.node import ServerProcess, current
 
@@ -55,7 +55,7 @@ class Checks:
         """The open replicas of each process, with the offset below which they were compared."""
         before(ControllerRuntime, "on_claimed", lambda _, epoch: self._on_leader("metadata", 0, epoch))
         before(ClusterNode, "on_committed", lambda _, batches: self._on_metadata(batches))
-        before(MetadataPublisher, "_enter", lambda _, *arguments: self._on_role(*arguments))
+        before(ReplicaManager, "_enter", lambda _, *arguments: self._on_role(*arguments))
 
     def expect(self, holds: bool, broken: str) -> None:
         """As `assert`, but no handler in the server can swallow it."""

@@ -19,8 +19,8 @@ from ottla._protocol.messages.broker_registration import (
     Listener,
 )
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, BrokerRegistration
+from ottla.broker.metadata.core.image import Replica as At
 from ottla.broker.replication.core.roles import Follower, Leader, role_of
-from ottla.broker.replication.core.roles import Replica as At
 from ottla.errors import ErrorCode
 from tests.kit.controller import CLUSTER_ID, FEATURES
 from tests.simulation.controller.replica import Fetch, Fetched, Replica

@@ -31,9 +31,9 @@ from ottla.broker.controller.core.result import Refused
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE
 from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration
+from ottla.broker.metadata.core.image import Replica as At
 from ottla.broker.metadata.core.records import NO_LEADER, FeatureLevelRecord, MetadataRecord
 from ottla.broker.replication.core.roles import Follower, Leader
-from ottla.broker.replication.core.roles import Replica as At
 from tests.kit.controller import CLUSTER_ID
 from tests.simulation.controller.broker import Broker
 from tests.simulation.controller.replica import Fetch, Replica

@@ -6,7 +6,7 @@ the change may still happen, and says REQUEST_TIMED_OUT as Kafka does.
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 import trio
@@ -27,7 +27,10 @@ from ottla._protocol.messages.delete_topics import (
     DeleteTopicsResponse,
 )
 from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.channel import ControllerChannel
+from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
+from ottla.broker.security.client_quotas import ClientQuotas
 from ottla.errors import ErrorCode, KafkaError
 
 _DELETION_DISABLED_FROM_VERSION: Final = 3
@@ -39,71 +42,102 @@ _QUOTA_KNOWN_FROM: Final = {ApiKey.CREATE_TOPICS: 6, ApiKey.DELETE_TOPICS: 5, Ap
 """Versions whose clients know THROTTLING_QUOTA_EXCEEDED; older ones are served, and wait afterwards (KIP-599)."""
 
 
-def _count(context: RequestContext, partitions: int) -> None:
-    """Count partitions that are to be made or deleted for the client's quota.
+@dataclass(slots=True)
+class TopicApi:
+    metadata: MetadataPublisher
+    controller: ControllerChannel
+    quotas: ClientQuotas
 
-    Raises: KafkaError (THROTTLING_QUOTA_EXCEEDED): it has used that up.
-    """
+    def _count(self, context: RequestContext, partitions: int) -> None:
+        """Count partitions that are to be made or deleted for the client's quota.
 
-    def used(count: int) -> int:
-        connection = context.connection
-        return context.broker.quotas.on_mutations(connection.principal, context.client_id, count, context.now.now_ms)
+        Raises: KafkaError (THROTTLING_QUOTA_EXCEEDED): it has used that up.
+        """
 
-    wait_ms = used(0)
-    if wait_ms and context.version >= _QUOTA_KNOWN_FROM[context.api]:
-        context.throttle_ms = wait_ms
-        raise KafkaError(ErrorCode.THROTTLING_QUOTA_EXCEEDED, "The client changes topics faster than its quota allows.")
-    wait_ms = used(partitions)
-    if context.version < _QUOTA_KNOWN_FROM[context.api]:
-        context.throttle_ms = wait_ms
+        def used(count: int) -> int:
+            connection = context.connection
+            return self.quotas.on_mutations(connection.principal, context.client_id, count, context.now.now_ms)
 
+        wait_ms = used(0)
+        if wait_ms and context.version >= _QUOTA_KNOWN_FROM[context.api]:
+            context.throttle_ms = wait_ms
+            raise KafkaError(
+                ErrorCode.THROTTLING_QUOTA_EXCEEDED, "The client changes topics faster than its quota allows."
+            )
+        wait_ms = used(partitions)
+        if context.version < _QUOTA_KNOWN_FROM[context.api]:
+            context.throttle_ms = wait_ms
 
-async def handle_create_topics(context: RequestContext, request: CreateTopicsRequest) -> CreateTopicsResponse:
-    failed = TIMED_OUT
-    with trio.move_on_after(max(request.timeout_ms, 0) / 1000):
-        try:
-            if not request.validate_only:
-                _count(context, sum(max(topic.num_partitions, len(topic.assignments), 1) for topic in request.topics))
-            response: CreateTopicsResponse = await context.broker.controller.handle(request)
-            return response
-        except KafkaError as error:
-            failed = error
-    return CreateTopicsResponse(
-        topics=tuple(
-            CreatableTopicResult(name=name, error_code=failed.code, error_message=failed.message)
-            for name in dict.fromkeys(topic.name for topic in request.topics)
-        )
-    )
-
-
-async def handle_delete_topics(context: RequestContext, request: DeleteTopicsRequest) -> DeleteTopicsResponse:
-    failed = TIMED_OUT
-    with trio.move_on_after(max(request.timeout_ms, 0) / 1000):
-        try:
-            _count(context, _partitions_of(context, request))
-            response: DeleteTopicsResponse = await context.broker.controller.handle(request)
-            return _for_version(response, context.version)
-        except KafkaError as error:
-            failed = error
-    named = ((name, None) for name in request.topic_names)
-    asked = dict.fromkeys([*((topic.name, topic.topic_id) for topic in request.topics), *named])
-    return DeleteTopicsResponse(
-        responses=tuple(
-            DeletableTopicResult(name=name, topic_id=topic_id, error_code=code, error_message=message)
-            for name, topic_id, (code, message) in (
-                # Entries without sense are refused at once, however long the others take.
-                (name, topic_id, _NO_SENSE if (name is None) == (topic_id is None) else (failed.code, failed.message))
-                for name, topic_id in asked
+    async def handle_create_topics(self, context: RequestContext, request: CreateTopicsRequest) -> CreateTopicsResponse:
+        failed = TIMED_OUT
+        with trio.move_on_after(max(request.timeout_ms, 0) / 1000):
+            try:
+                if not request.validate_only:
+                    self._count(
+                        context, sum(max(topic.num_partitions, len(topic.assignments), 1) for topic in request.topics)
+                    )
+                response: CreateTopicsResponse = await self.controller.handle(request)
+                return response
+            except KafkaError as error:
+                failed = error
+        return CreateTopicsResponse(
+            topics=tuple(
+                CreatableTopicResult(name=name, error_code=failed.code, error_message=failed.message)
+                for name in dict.fromkeys(topic.name for topic in request.topics)
             )
         )
-    )
 
+    async def handle_delete_topics(self, context: RequestContext, request: DeleteTopicsRequest) -> DeleteTopicsResponse:
+        failed = TIMED_OUT
+        with trio.move_on_after(max(request.timeout_ms, 0) / 1000):
+            try:
+                self._count(context, self._partitions_of(request))
+                response: DeleteTopicsResponse = await self.controller.handle(request)
+                return _for_version(response, context.version)
+            except KafkaError as error:
+                failed = error
+        named = ((name, None) for name in request.topic_names)
+        asked = dict.fromkeys([*((topic.name, topic.topic_id) for topic in request.topics), *named])
+        return DeleteTopicsResponse(
+            responses=tuple(
+                DeletableTopicResult(name=name, topic_id=topic_id, error_code=code, error_message=message)
+                for name, topic_id, (code, message) in (
+                    # Entries without sense are refused at once, however long the others take.
+                    (
+                        name,
+                        topic_id,
+                        _NO_SENSE if (name is None) == (topic_id is None) else (failed.code, failed.message),
+                    )
+                    for name, topic_id in asked
+                )
+            )
+        )
 
-def _partitions_of(context: RequestContext, request: DeleteTopicsRequest) -> int:
-    image = context.broker.metadata.image
-    names = [image.topic(name) for name in (*request.topic_names, *(t.name for t in request.topics if t.name))]
-    topics = [*names, *(image.topics.get(t.topic_id) for t in request.topics if t.topic_id is not None)]
-    return sum(len(topic.partitions) for topic in topics if topic is not None)
+    def _partitions_of(self, request: DeleteTopicsRequest) -> int:
+        image = self.metadata.image
+        names = [image.topic(name) for name in (*request.topic_names, *(t.name for t in request.topics if t.name))]
+        topics = [*names, *(image.topics.get(t.topic_id) for t in request.topics if t.topic_id is not None)]
+        return sum(len(topic.partitions) for topic in topics if topic is not None)
+
+    async def handle_create_partitions(
+        self, context: RequestContext, request: CreatePartitionsRequest
+    ) -> CreatePartitionsResponse:
+        failed = TIMED_OUT
+        with trio.move_on_after(max(request.timeout_ms, 0) / 1000):
+            try:
+                if not request.validate_only:
+                    known = [(topic.count, self.metadata.image.topic(topic.name)) for topic in request.topics]
+                    self._count(context, sum(max(count - len(t.partitions), 0) for count, t in known if t is not None))
+                response: CreatePartitionsResponse = await self.controller.handle(request)
+                return response
+            except KafkaError as error:
+                failed = error
+        return CreatePartitionsResponse(
+            results=tuple(
+                CreatePartitionsTopicResult(name=name, error_code=failed.code, error_message=failed.message)
+                for name in dict.fromkeys(topic.name for topic in request.topics)
+            )
+        )
 
 
 def _for_version(response: DeleteTopicsResponse, version: int) -> DeleteTopicsResponse:
@@ -119,31 +153,3 @@ def _for_version(response: DeleteTopicsResponse, version: int) -> DeleteTopicsRe
             for result in response.responses
         ),
     )
-
-
-async def handle_create_partitions(
-    context: RequestContext, request: CreatePartitionsRequest
-) -> CreatePartitionsResponse:
-    failed = TIMED_OUT
-    with trio.move_on_after(max(request.timeout_ms, 0) / 1000):
-        try:
-            if not request.validate_only:
-                known = [(topic.count, context.broker.metadata.image.topic(topic.name)) for topic in request.topics]
-                _count(context, sum(max(count - len(t.partitions), 0) for count, t in known if t is not None))
-            response: CreatePartitionsResponse = await context.broker.controller.handle(request)
-            return response
-        except KafkaError as error:
-            failed = error
-    return CreatePartitionsResponse(
-        results=tuple(
-            CreatePartitionsTopicResult(name=name, error_code=failed.code, error_message=failed.message)
-            for name in dict.fromkeys(topic.name for topic in request.topics)
-        )
-    )
-
-
-HANDLERS: Final = {
-    ApiKey.CREATE_TOPICS: handle_create_topics,
-    ApiKey.DELETE_TOPICS: handle_delete_topics,
-    ApiKey.CREATE_PARTITIONS: handle_create_partitions,
-}

@@ -13,6 +13,7 @@ import socket
 import uuid
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -24,35 +25,34 @@ from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatRequest
 from ottla.broker.config import BrokerConfig
 from ottla.broker.config.roles import Membership
 from ottla.broker.controller import messages
-from ottla.broker.controller.core.feature_control import supported_feature_ranges
 from ottla.broker.controller.leader import KnownLeader
 from ottla.broker.controller.link import ControllerLink
 from ottla.broker.controller.listener_api import AdminApi
 from ottla.broker.controller.messages import Hello, Welcome
-from ottla.broker.controller.quorum import CommittedBatch, QuorumSettings, Voter
+from ottla.broker.controller.puller import MetadataPuller
+from ottla.broker.controller.quorum import CommittedBatch, Voter
 from ottla.broker.controller.runtime import ControllerRuntime, MetadataFollower
 from ottla.broker.controller.service import ControllerService
+from ottla.broker.controller.single_node import quorum_settings
 from ottla.broker.controller.tail import MetadataTail
+from ottla.broker.metadata.core.features import supported_feature_ranges
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.core.records import MetadataRecord, NoOpRecord
 from ottla.broker.metadata.last_registration import LastRegistration
-from ottla.broker.metadata.puller import MetadataPuller
+from ottla.broker.metadata.metrics import controller_families, replication_families
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Family
-from ottla.broker.observability.replication import controller_families, replication_families
 from ottla.broker.rpc.peer import Address, Connection, Peer
-from ottla.broker.rpc.peer_services import Neighbours
 from ottla.broker.rpc.values import decode_value, encode_value
 from ottla.broker.security.cluster_security import ClusterSecurity
 from ottla.broker.security.listener_security import inter_broker_security
+from ottla.broker.security.node_credentials import NodeCredentials
 from ottla.broker.storage.data_dirs import InvalidDataDirectory, kafka_uuid
 from ottla.broker.tasks import start_unless_stopped
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
-    from ottla._native import DataPlane
     from ottla.broker.metadata.lifecycle import BrokerLifecycle
-    from ottla.broker.metadata.runtime import MetadataPublisher
 
 log = EventLog("cluster")
 
@@ -160,11 +160,11 @@ class ClusterNode:
         """The voters as another controller last named them."""
         self._runtime: ControllerRuntime | None = None
         self._service: ControllerService | None = None
-        if security.entrance is not None:
+        if security.listeners is not None:
             self._runtime = self._make_runtime(config, metadata_log)
             self._tail = MetadataTail(self._runtime.snapshot_records, lambda: self._leader.node_id)
             self._service = ControllerService(
-                security.entrance,
+                security.listeners,
                 self._runtime,
                 self._tail,
                 node_id=membership.node_id,
@@ -172,23 +172,19 @@ class ClusterNode:
                 cluster_id=lambda: self.cluster_id,
                 leader_id=lambda: self._leader.node_id,
                 on_nodes_changed=self.on_voters,
-                serve_admin=AdminApi(self, self._runtime, security.entrance, config).answer,
+                serve_admin=AdminApi(self, lambda: self.cluster_id, self._runtime, security.listeners, config).answer,
             )
         self._link = ControllerLink(self._peers, self._leader, node_id=membership.node_id, runtime=self._runtime)
 
     def _make_runtime(self, config: BrokerConfig, metadata_log: str) -> ControllerRuntime:
-        settings = QuorumSettings(
-            directory=metadata_log,
-            node_id=self._membership.node_id,
+        settings = replace(
+            quorum_settings(config, metadata_log, self._membership.node_id),
             voters=sorted(self._membership.voters),
             directory_id=self._directory_id,
             endpoints=self._membership.endpoints,
             tick_ms=TICK_MS,
             election_ticks=ELECTION_TICKS,
             heartbeat_ticks=HEARTBEAT_TICKS,
-            segment_bytes=config.integer("metadata.log.segment.bytes"),
-            snapshot_bytes=config.integer("metadata.log.max.record.bytes.between.snapshots"),
-            snapshot_interval_ms=config.integer("metadata.log.max.snapshot.interval.ms"),
         )
         return ControllerRuntime(
             settings,
@@ -229,11 +225,11 @@ class ClusterNode:
 
     async def _load_acls(self, runtime: ControllerRuntime) -> None:
         """Let the controller's listeners use ACLs once this node has all that were committed before its start."""
-        entrance = self._security.entrance
-        while entrance is not None and not entrance.is_caught_up:
+        listeners = self._security.listeners
+        while listeners is not None and not listeners.is_caught_up:
             try:
                 await self._relay.wait_received(await self._link.committed_offset())
-                entrance.on_caught_up(runtime.committed_image)
+                listeners.on_caught_up(runtime.committed_image)
             except KafkaError:
                 await trio.sleep(ELECTION_PAUSE_S)
 
@@ -278,19 +274,10 @@ class ClusterNode:
         await self._relay.wait_received(offset)
         task_status.started()
 
-    def neighbours(self, plane: DataPlane, publisher: MetadataPublisher, lifecycle: BrokerLifecycle) -> Neighbours:
-        """The other brokers, for the one in this process."""
-        if (credentials := self._security.to_brokers) is not None:
-            credentials.config = lambda: publisher.broker_config
-        return Neighbours(
-            plane,
-            self,
-            node_id=self._membership.node_id,
-            broker_epoch=lambda: lifecycle.broker_epoch,
-            image=lambda: publisher.image,
-            config=publisher.config,
-            credentials=credentials,
-        )
+    @property
+    def broker_credentials(self) -> NodeCredentials | None:
+        """With which this node connects to other brokers; None if their listener is plaintext."""
+        return self._security.to_brokers
 
     async def leave(self, lifecycle: BrokerLifecycle) -> None:
         """Let others take over what this broker leads, unless all stop together and nobody decides any more."""

@@ -13,9 +13,9 @@ from ottla.broker.controller import messages
 from ottla.broker.controller.leader import KnownLeader
 from ottla.broker.controller.messages import Refusal, decode_outcome
 from ottla.broker.controller.runtime import ControllerRuntime
+from ottla.broker.network.forwarding import requester_of
 from ottla.broker.rpc.peer import Peer
 from ottla.broker.rpc.values import decode_value, encode_value
-from ottla.broker.security.forwarding import requester_of
 from ottla.errors import ErrorCode, KafkaError
 
 T = TypeVar("T")

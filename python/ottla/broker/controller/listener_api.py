@@ -22,20 +22,22 @@ from ottla.broker.config import BrokerConfig
 from ottla.broker.controller.core.describe_configs import ConfigDescriber
 from ottla.broker.controller.quorum_api import describe_quorum
 from ottla.broker.metadata.api import CLUSTER_OPERATIONS, ENDPOINT_CONTROLLERS, NO_OPERATIONS
-from ottla.broker.network.api import with_features
-from ottla.broker.network.connection import Refuse
+from ottla.broker.metadata.versions_api import with_features
+from ottla.broker.network.connection import CloseConnection
 from ottla.broker.network.dispatch import failure, unsupported
+from ottla.broker.network.forwarding import SERVED, Requester, Served
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.log_levels import log_levels
 from ottla.broker.rpc.frames import RequestFrame
 from ottla.broker.rpc.server import Caller
-from ottla.broker.security.controller_listener import ControllerEntrance
-from ottla.broker.security.forwarding import SERVED, Requester, Served
+from ottla.broker.security.controller_listener import ControllerListeners
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
-    from ottla.broker.controller.cluster_node import ClusterNode
+    from collections.abc import Callable
+
     from ottla.broker.controller.runtime import ControllerRuntime
+    from ottla.broker.metadata.channel import ControllerChannel
 
 log = EventLog("controller_service")
 
@@ -63,11 +65,17 @@ class AdminApi:
     """Answers the requests of Kafka's protocol that reach one controller."""
 
     def __init__(
-        self, node: ClusterNode, runtime: ControllerRuntime, entrance: ControllerEntrance, config: BrokerConfig
+        self,
+        node: ControllerChannel,
+        cluster_id: Callable[[], str | None],
+        runtime: ControllerRuntime,
+        listeners: ControllerListeners,
+        config: BrokerConfig,
     ) -> None:
         self._node = node
+        self._cluster_id = cluster_id
         self._runtime = runtime
-        self._entrance = entrance
+        self._listeners = listeners
         self._config = config
 
     async def answer(self, caller: Caller, frame: RequestFrame) -> bytes:
@@ -84,14 +92,14 @@ class AdminApi:
         request = decode_request(api, version, body)
         try:
             requester = Requester(principal=caller.principal, host=caller.address[0], api=api, version=version)
-            if self._entrance.acls.authorizer is not None:
+            if self._listeners.acls.authorizer is not None:
                 SERVED.set(Served(requester, type(request)))  # each request has a task of its own
             # Every client may describe the brokers. For the controllers Kafka asks for ALTER on the cluster.
-            if api is ApiKey.DESCRIBE_CLUSTER and not self._entrance.acls.allows(
+            if api is ApiKey.DESCRIBE_CLUSTER and not self._listeners.acls.allows(
                 requester.principal, requester.host, Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME
             ):
                 raise KafkaError(ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
-            verdict = self._entrance.acls.check_for(requester, request)
+            verdict = self._listeners.acls.check_for(requester, request)
             allowed = request if verdict is None else verdict.request
             response = None if allowed is None else await self._respond(api, version, allowed)
             if verdict is not None:
@@ -102,7 +110,7 @@ class AdminApi:
         except Exception as error:
             log.error("request_failed", request=api.name, error=error)
             response = failure(api, version, ErrorCode.UNKNOWN_SERVER_ERROR, None)
-        if isinstance(response, Refuse):
+        if isinstance(response, CloseConnection):
             raise MalformedMessage(response.reason)
         return encode_response_frame(api, version, response, correlation_id=frame.correlation_id)
 
@@ -127,7 +135,7 @@ class AdminApi:
         running = self._runtime.voters.controllers()
         return DescribeClusterResponse(
             endpoint_type=ENDPOINT_CONTROLLERS,
-            cluster_id=self._node.cluster_id or "",
+            cluster_id=self._cluster_id() or "",
             controller_id=self._node.leader_id if self._node.leader_id in running else -1,
             brokers=tuple(
                 DescribeClusterBroker(broker_id=node_id, host=node.endpoints[0].host, port=node.endpoints[0].port)

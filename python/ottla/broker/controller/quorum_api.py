@@ -1,8 +1,9 @@
-"""The metadata quorum and its voters (KIP-595, KIP-836, KIP-853). The active controller answers."""
+"""The metadata quorum (KIP-595, KIP-836, KIP-853), feature levels and registrations, from the active controller."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from dataclasses import dataclass
+from typing import Any
 
 from ottla._common.topics import METADATA_TOPIC
 from ottla._protocol.messages.describe_quorum import (
@@ -13,20 +14,40 @@ from ottla._protocol.messages.describe_quorum import (
     DescribeQuorumResponseTopicData,
 )
 from ottla._protocol.messages.unregister_controller import UnregisterControllerRequest, UnregisterControllerResponse
-from ottla._protocol.versions import ApiKey
-from ottla.broker.network.context import Controller, RequestContext
+from ottla.broker.metadata.channel import ControllerChannel
+from ottla.broker.network.context import RequestContext
 from ottla.errors import ErrorCode
 
 
-async def handle_voter_change(context: RequestContext, request: Any) -> Any:
-    return await context.broker.controller.handle(request)
+@dataclass(slots=True)
+class QuorumApi:
+    controller: ControllerChannel
+
+    async def handle_add_raft_voter(self, context: RequestContext, request: Any) -> Any:
+        """Forward the request. Kafka's controller ignores the timeout of UpdateFeatures too."""
+        return await self.controller.handle(request)
+
+    handle_remove_raft_voter = handle_update_features = handle_unregister_broker = handle_add_raft_voter
+
+    async def handle_describe_quorum(
+        self, context: RequestContext, request: DescribeQuorumRequest
+    ) -> DescribeQuorumResponse:
+        return await describe_quorum(self.controller, request)
+
+    async def handle_unregister_controller(
+        self, context: RequestContext, request: UnregisterControllerRequest
+    ) -> UnregisterControllerResponse:
+        """Controllers are known by their connections and do not register, so there is none to unregister."""
+        if request.controller_id == self.controller.leader_id:
+            error, why = ErrorCode.INVALID_REQUEST, "is the active one and cannot be unregistered"
+        else:
+            error, why = ErrorCode.CONTROLLER_ID_NOT_REGISTERED, "is not registered"
+        return UnregisterControllerResponse(
+            error_code=error, error_message=f"Controller {request.controller_id} {why}."
+        )
 
 
-async def handle_describe_quorum(context: RequestContext, request: DescribeQuorumRequest) -> DescribeQuorumResponse:
-    return await describe_quorum(context.broker.controller, request)
-
-
-async def describe_quorum(controller: Controller, request: DescribeQuorumRequest) -> DescribeQuorumResponse:
+async def describe_quorum(controller: ControllerChannel, request: DescribeQuorumRequest) -> DescribeQuorumResponse:
     """Describe `__cluster_metadata-0`. As in Kafka a request for anything beside it finds nothing at all."""
     wanted = [
         (topic.topic_name, partition.partition_index) for topic in request.topics for partition in topic.partitions
@@ -50,22 +71,3 @@ def _unknown(topic: DescribeQuorumRequestTopicData) -> DescribeQuorumResponseTop
             for partition in topic.partitions
         ),
     )
-
-
-async def handle_unregister_controller(
-    context: RequestContext, request: UnregisterControllerRequest
-) -> UnregisterControllerResponse:
-    """Controllers are known by their connections and do not register, so there is none to unregister."""
-    if request.controller_id == context.broker.controller_id():
-        error, why = ErrorCode.INVALID_REQUEST, "is the active one and cannot be unregistered"
-    else:
-        error, why = ErrorCode.CONTROLLER_ID_NOT_REGISTERED, "is not registered"
-    return UnregisterControllerResponse(error_code=error, error_message=f"Controller {request.controller_id} {why}.")
-
-
-HANDLERS: Final = {
-    ApiKey.ADD_RAFT_VOTER: handle_voter_change,
-    ApiKey.REMOVE_RAFT_VOTER: handle_voter_change,
-    ApiKey.DESCRIBE_QUORUM: handle_describe_quorum,
-    ApiKey.UNREGISTER_CONTROLLER: handle_unregister_controller,
-}

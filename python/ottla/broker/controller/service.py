@@ -26,12 +26,13 @@ from ottla.broker.controller.runtime import ControllerRuntime
 from ottla.broker.controller.tail import MetadataTail
 from ottla.broker.controller.voters import VOTER_REQUESTS
 from ottla.broker.metadata.core.image import BrokerRegistration
+from ottla.broker.network.forwarding import Requester
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.rpc.broker_peers import refuses
 from ottla.broker.rpc.frames import RequestFrame, response_frame
 from ottla.broker.rpc.server import Caller
 from ottla.broker.rpc.values import decode_value, encode_value
-from ottla.broker.security.controller_listener import ControllerEntrance
-from ottla.broker.security.forwarding import Requester
+from ottla.broker.security.controller_listener import ControllerListeners
 from ottla.broker.tasks import start_unless_stopped
 from ottla.errors import ErrorCode, KafkaError
 
@@ -40,7 +41,7 @@ log = EventLog("controller_service")
 _REQUESTS: Final = {**REQUESTS, **{cls.__name__: cls for cls in VOTER_REQUESTS}}
 PROBES_S: Final = (0.0, 0.02, 0.04, 0.08, 0.16, 0.32, 0.64)
 """Pauses before a broker's port is tried: a process that dies closes its listener last, after all its logs."""
-PROBE_TIMEOUT_S: Final = 1.0
+
 WAIT_MAX_MS: Final = 5_000
 """How long a broker may have its question for metadata wait."""
 
@@ -50,7 +51,7 @@ class ControllerService:
 
     def __init__(
         self,
-        entrance: ControllerEntrance,
+        listeners: ControllerListeners,
         runtime: ControllerRuntime,
         tail: MetadataTail,
         *,
@@ -63,7 +64,7 @@ class ControllerService:
     ) -> None:
         """Args: broker_listener_name: The brokers' listener whose address is meant for other nodes."""
         self._broker_listener_name = broker_listener_name
-        self._entrance = entrance
+        self._listeners = listeners
         self._runtime = runtime
         self._tail = tail
         self._node_id = node_id
@@ -80,7 +81,7 @@ class ControllerService:
         async with trio.open_nursery() as self._nursery:
             self.on_active()  # a sole voter is active before it listens
             task_status.started()
-            await self._entrance.run(self._serve, self._on_closed)
+            await self._listeners.run(self._serve, self._on_closed)
 
     def _serve(self, caller: Caller, request: RequestFrame) -> Coroutine[Any, Any, bytes | None] | None:
         if request.key == messages.RAFT and caller.node_id >= 0:
@@ -145,12 +146,12 @@ class ControllerService:
             raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"{name!r} is nothing that this controller serves.")
         request: Any = decode_value(cls, value)
         requester = decode_value(Requester, client) if client else None
-        if requester is not None and not (self._runtime.is_active and self._entrance.is_caught_up):
+        if requester is not None and not (self._runtime.is_active and self._listeners.is_caught_up):
             raise KafkaError(ErrorCode.NOT_CONTROLLER)
         try:
             verdict = None
             if requester is not None:
-                verdict = self._entrance.acls.check_for(requester, request, forwarded_by=caller.principal)
+                verdict = self._listeners.acls.check_for(requester, request, forwarded_by=caller.principal)
             allowed = request if verdict is None else verdict.request
             response, offset = (None, -1) if allowed is None else await self._runtime.decide(allowed)
             if verdict is not None:
@@ -233,17 +234,3 @@ class ControllerService:
 
     def _is_connected(self, node_id: int) -> bool:
         return node_id in self._callers and bool(self._callers[node_id][1])
-
-
-async def refuses(broker: BrokerRegistration, listener_name: str) -> bool:
-    """Whether the broker's machine answers that no process listens on its port."""
-    if (endpoint := broker.endpoint(listener_name)) is None:
-        return False
-    try:
-        with trio.move_on_after(PROBE_TIMEOUT_S):
-            stream = await trio.open_tcp_stream(endpoint.host, endpoint.port)
-            await trio.aclose_forcefully(stream)
-    except OSError as error:
-        causes = error.__cause__.exceptions if isinstance(error.__cause__, BaseExceptionGroup) else (error,)
-        return all(isinstance(cause, ConnectionRefusedError) for cause in causes)
-    return False

@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import uuid
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import trio
 
@@ -77,6 +77,16 @@ class NativePartitionLog:
     def take_lost_tail(self) -> LostTail | None:
         cut = self._partition.take_lost_tail()
         return None if cut is None else LostTail(*cut)
+
+
+class TopicCoordinator(Protocol):
+    """The group, transaction or share coordinator, as far as FindCoordinator needs it."""
+
+    @property
+    def topic(self) -> CoordinatedTopic: ...
+
+    async def ensure_topic(self) -> None:
+        """Create the topic unless it exists. Raises: KafkaError (COORDINATOR_NOT_AVAILABLE)."""
 
 
 class CoordinatedTopic:

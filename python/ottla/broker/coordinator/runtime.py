@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, Typ
 import trio
 
 from ottla._common.backoff import backoff
-from ottla.broker.batching import Together
+from ottla.broker.batching import RequestBatch
 from ottla.broker.clock import instant, trio_time
 from ottla.broker.coordinator.core.replaying import to_replay
 from ottla.broker.coordinator.core.shard import (
@@ -159,7 +159,7 @@ class CoordinatorRuntime(Generic[M]):
         on_decided: Callable[[int, M], None] | None = None,
         on_stopped: Callable[[int], None] = lambda _: None,
         before_tick: Callable[[int], None] = lambda _: None,
-        together: Together | None = None,
+        request_batch: RequestBatch | None = None,
         clock: Callable[[], Instant] = instant,
         to_trio_time: Callable[[int], float] = trio_time,
     ) -> None:
@@ -172,7 +172,7 @@ class CoordinatorRuntime(Generic[M]):
             on_decided: Told, by partition, whenever a machine has decided something: it may have work to hand out.
             on_stopped: Told of a partition that is not coordinated any more, or anew.
             before_tick: Called with the partition before its machine looks at its deadlines: to `notify` it.
-            together: In which requests come to this broker: what they lead to is appended once. None: each comes alone.
+            request_batch: Writes of requests that arrive together are appended once. None: each is appended alone.
             clock: Both clocks now.
             to_trio_time: The moment of a monotonic deadline on Trio's clock.
         """
@@ -183,7 +183,7 @@ class CoordinatorRuntime(Generic[M]):
         self._on_decided = on_decided
         self._on_stopped = on_stopped
         self._before_tick = before_tick
-        self._together = together or Together()
+        self._request_batch = request_batch or RequestBatch()
         self._clock = clock
         self._to_trio_time = to_trio_time
         self._served: dict[int, _Served[M]] = {}
@@ -420,7 +420,7 @@ class CoordinatorRuntime(Generic[M]):
         except Exception as error:
             self._give_up(served, error)
         if shard.has_decided and not is_seen_to:
-            self._together.before_end(partial(self._finish, served))
+            self._request_batch.before_end(partial(self._finish, served))
         if replies:
             self._deliver(replies)
 
@@ -497,7 +497,7 @@ class CoordinatorRuntime(Generic[M]):
                 if served.deadline_ms() > now.now_ms or self._served.get(served.partition) is not served:
                     continue
                 served.ticked_ms = now.now_ms
-                with self._together:
+                with self._request_batch:
                     self._before_tick(served.partition)
                     self._carry_out(served, partial(served.shard.on_tick, now))
                 if self._clock().now_ms - now.now_ms > TICKS_MS:

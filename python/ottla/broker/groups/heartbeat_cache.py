@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from ottla.broker.network.connection import Connection
 
 
-class Beating(NamedTuple):
+class GroupMember(NamedTuple):
     """Whose heartbeat it is."""
 
     partition: int
@@ -36,21 +36,21 @@ class HeartbeatCache:
     def __init__(self, plane: DataPlane, runtime: CoordinatorRuntime[GroupMachine]) -> None:
         self._plane = plane
         self._runtime = runtime
-        self._beating: dict[CachedAnswer, Beating] = {}
+        self._members: dict[CachedAnswer, GroupMember] = {}
         self._of_partitions: dict[int, dict[str, set[CachedAnswer]]] = {}
         """By partition and group."""
 
     def __len__(self) -> int:
-        return len(self._beating)
+        return len(self._members)
 
-    def let_stand(self, beating: Beating, connection: Connection, request: Request, response: bytes) -> None:
+    def add(self, member: GroupMember, connection: Connection, request: Request, response: bytes) -> None:
         """Have the data plane answer so whatever is the same as this request."""
-        connection.end_standing()
+        connection.evict_cached_response()
         answer = self._plane.let_stand(connection.session_id, request, response)
-        self._beating[answer] = beating
-        groups = self._of_partitions.setdefault(beating.partition, {})
-        groups.setdefault(beating.group_id, set()).add(answer)
-        connection.standing = partial(self._withdraw, (answer,))
+        self._members[answer] = member
+        groups = self._of_partitions.setdefault(member.partition, {})
+        groups.setdefault(member.group_id, set()).add(answer)
+        connection.on_evict = partial(self._withdraw, (answer,))
 
     def withdraw_groups(self, partition: int, group_ids: Iterable[str]) -> None:
         """Something happens to these groups."""
@@ -64,7 +64,7 @@ class HeartbeatCache:
 
     def withdraw_all(self) -> None:
         """Something happens that may concern any group."""
-        self._withdraw(list(self._beating))
+        self._withdraw(list(self._members))
 
     def hear(self, partition: int) -> None:
         """Tell the partition's machine which members were heard of."""
@@ -72,24 +72,24 @@ class HeartbeatCache:
             for answer in list(of_group):
                 heard_ms = answer.take_given()
                 if heard_ms is not None:
-                    self._tell(self._beating[answer], heard_ms)
+                    self._tell(self._members[answer], heard_ms)
 
     def _withdraw(self, answers: Iterable[CachedAnswer]) -> None:
         for answer in answers:
-            beating = self._beating.pop(answer, None)
-            if beating is None:
+            member = self._members.pop(answer, None)
+            if member is None:
                 continue
             heard_ms = answer.withdraw()
-            groups = self._of_partitions[beating.partition]
-            groups[beating.group_id].discard(answer)
-            if not groups[beating.group_id]:
-                del groups[beating.group_id]
+            groups = self._of_partitions[member.partition]
+            groups[member.group_id].discard(answer)
+            if not groups[member.group_id]:
+                del groups[member.group_id]
                 if not groups:
-                    del self._of_partitions[beating.partition]
+                    del self._of_partitions[member.partition]
             if heard_ms is not None:
-                self._tell(beating, heard_ms)
+                self._tell(member, heard_ms)
 
-    def _tell(self, beating: Beating, heard_ms: int) -> None:
+    def _tell(self, member: GroupMember, heard_ms: int) -> None:
         self._runtime.notify(
-            beating.partition, lambda machine: machine.on_heard(beating.group_id, beating.member_id, heard_ms)
+            member.partition, lambda machine: machine.on_heard(member.group_id, member.member_id, heard_ms)
         )

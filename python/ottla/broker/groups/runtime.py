@@ -18,6 +18,7 @@ from ottla._protocol.messages.create_topics import (
 )
 from ottla.broker.clock import now_ms
 from ottla.broker.config import BrokerConfig
+from ottla.broker.config.group_overrides import GROUP_RESOURCE, group_settings
 from ottla.broker.config.keys.modern_group import CONSUMER_ASSIGNORS
 from ottla.broker.coordinator.coordinated_topic import CoordinatedTopic
 from ottla.broker.coordinator.runtime import CoordinatorRuntime
@@ -36,15 +37,13 @@ from ottla.broker.tasks import start_unless_stopped
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
-    from ottla.broker.batching import Together
+    from ottla.broker.batching import RequestBatch
     from ottla.broker.groups.core.events import StatesInitializing
     from ottla.broker.groups.core.machine import GroupMachine
     from ottla.broker.groups.core.topic_metadata import Topics
     from ottla.broker.groups.streams.core.records import Topic
 
 log = EventLog("group_coordinator")
-GROUP_RESOURCE: Final = 32
-"""The type of a group's configuration."""
 NEWCOMERS_WAIT_MS: Final = 10
 """Clients come back within a round trip; who has gone meanwhile holds up the others for so long, once."""
 TARGETS_QUIET_MS: Final = 2
@@ -65,7 +64,7 @@ class GroupCoordinator:
         create_topics: Callable[[CreateTopicsRequest], Awaitable[CreateTopicsResponse]],
         config: BrokerConfig,
         is_alone: Callable[[], bool],
-        together: Together | None = None,
+        request_batch: RequestBatch | None = None,
     ) -> None:
         """
         Args:
@@ -73,7 +72,7 @@ class GroupCoordinator:
             create_topics: Has topics made; returns when they are served.
             config: This broker's; later changes come with `configure`.
             is_alone: Whether there is one broker and none can join, so that one replica is all there can be.
-            together: In which requests come.
+            request_batch: In which requests come.
         """
         self._plane = plane
         self._config = config
@@ -97,9 +96,9 @@ class GroupCoordinator:
             on_decided=self._hand_out,
             on_stopped=self._on_stopped,
             before_tick=self._before_tick,
-            together=together,
+            request_batch=request_batch,
         )
-        self.standing = HeartbeatCache(plane, self.runtime)
+        self.heartbeat_cache = HeartbeatCache(plane, self.runtime)
         self.topic = CoordinatedTopic(
             CONSUMER_OFFSETS,
             self.runtime,
@@ -121,7 +120,7 @@ class GroupCoordinator:
     def _hand_out(self, partition: int, machine: GroupMachine) -> None:
         changed = machine.table.take_changed()
         if changed:
-            self.standing.withdraw_groups(partition, changed)
+            self.heartbeat_cache.withdraw_groups(partition, changed)
         for initializing in machine.share_heartbeats.take_initializations():
             if self.initialize_states is not None:
                 self.initialize_states(partition, initializing)
@@ -151,19 +150,15 @@ class GroupCoordinator:
                     log.warning("internal_topic_refused", topic=result.name, error=result.error_code.name)
 
     def _on_stopped(self, partition: int) -> None:
-        self.standing.withdraw_partition(partition)
+        self.heartbeat_cache.withdraw_partition(partition)
 
     def _before_tick(self, partition: int) -> None:
-        self.standing.hear(partition)
+        self.heartbeat_cache.hear(partition)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             await self.runtime.run(task_status=task_status)
-
-    async def wait_loaded(self) -> None:
-        """Return when no group is being loaded."""
-        await self.runtime.wait_loaded()
 
     def on_published(self, published: Published) -> None:
         """Follow the metadata, once its partitions are served: lead, resign, forget what is deleted, take settings."""
@@ -172,7 +167,7 @@ class GroupCoordinator:
         self._configure(published.config, after, has_group_configs=has_group_configs)
         self._follow_topics(after)
         if before.features != after.features:
-            self.standing.withdraw_all()
+            self.heartbeat_cache.withdraw_all()
         if before.topics is after.topics and not published.is_retry:
             return
         codec = CODECS[self._config.integer("offsets.topic.compression.codec")]
@@ -186,14 +181,14 @@ class GroupCoordinator:
         if config is self._config and not has_group_configs:
             return
         self._config = config
-        self.standing.withdraw_all()
+        self.heartbeat_cache.withdraw_all()
         self.serves_consumer_groups = _serves_consumer_groups(config)
         self.serves_streams_groups = _serves_streams_groups(config)
         changed = group_config(config, image)
         if changed != self._group_config:
             self._group_config = changed
             self.runtime.for_each_machine(lambda machine: machine.configure(changed))
-            self.standing.withdraw_all()
+            self.heartbeat_cache.withdraw_all()
 
     def _follow_topics(self, image: MetadataImage) -> None:
         """Let the groups know of topics that came, went or changed."""
@@ -202,17 +197,13 @@ class GroupCoordinator:
             return
         topics = self._topics = type(before)(image, before)
         self.runtime.for_each_machine(lambda machine: machine.follow(topics))
-        self.standing.withdraw_all()
+        self.heartbeat_cache.withdraw_all()
 
     # Finding the way
 
     def partition_for(self, group_id: str) -> int:
         """Where a group lives. Raises: KafkaError (NOT_COORDINATOR: there is no topic yet, so nobody is)."""
         return self.topic.partition_for(group_id)
-
-    def leader_of(self, partition: int) -> int:
-        """The broker that coordinates a partition of groups; -1: none."""
-        return self.topic.leader_of(partition)
 
     def begin_verification(
         self, partition: int, producer_id: int, producer_epoch: int, *, supports_epoch_bump: bool
@@ -341,17 +332,3 @@ def streams_group_config(config: BrokerConfig, texts: Mapping[str, str]) -> Stre
         **group_settings(config, _STREAMS_KEYS, texts),
         standby_replicas=min(replicas, config.integer("group.streams.max.standby.replicas")),
     )
-
-
-def group_settings(
-    config: BrokerConfig, keys: Mapping[str, tuple[str, str, str]], texts: Mapping[str, str]
-) -> dict[str, int]:
-    """A group's settings by field. The bounds may have been moved since they were set: they count."""
-    fields = {}
-    for field, (key, low, high) in keys.items():
-        text = texts.get(key.removeprefix("group."))
-        value = config.integer(key)
-        if text is not None:
-            value = min(max(int(text), config.integer(low)), config.integer(high))
-        fields[field] = value
-    return fields

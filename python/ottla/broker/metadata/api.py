@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass
 from typing import Final
 
 from ottla._common.topics import is_internal, is_valid_name
@@ -21,8 +21,11 @@ from ottla._protocol.messages.metadata import (
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
-from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.core.image import PartitionRegistration, TopicImage
+from ottla.broker.metadata.endpoints import BrokerEndpoints
+from ottla.broker.metadata.liveness import Liveness, needs_fenced_brokers
+from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.observability.event_log import EventLog
 from ottla.errors import ErrorCode, KafkaError
@@ -38,72 +41,170 @@ CLUSTER_OPERATIONS: Final = sum(1 << bit for bit in (5, 7, 8, 9, 10, 11, 12))
 ENDPOINT_BROKERS: Final = 1
 ENDPOINT_CONTROLLERS: Final = 2
 _IDS_FROM_VERSION: Final = 12
-_LIBRDKAFKA: Final = re.compile("rdkafka|^confluent-kafka")
-"""The software names of librdkafka and its bindings. It drops a partition's new leader if the same response no longer
-lists the old one. Other clients must not see a fenced broker: they take each listed one for live."""
 
 
-def _brokers(context: RequestContext, fenced: Collection[int] = ()) -> Iterator[tuple[int, str, int, str | None]]:
-    """Id, host, port and rack of the brokers that this client reaches, this one first, and of these fenced ones."""
-    own_id, known = context.broker.node_id, context.broker.metadata.image.brokers
-    for broker_id in (own_id, *sorted(known.keys() - {own_id})):
-        address = context.endpoint_of(broker_id, may_be_fenced=broker_id in fenced)
-        if address is not None:
-            yield broker_id, *address, known[broker_id].rack if broker_id in known else None
+@dataclass(slots=True)
+class MetadataApi:
+    metadata: MetadataPublisher
+    controller: ControllerChannel
+    liveness: Liveness
+    endpoints: BrokerEndpoints
+    cluster_id: str
 
+    def _brokers(
+        self, context: RequestContext, fenced: Collection[int] = ()
+    ) -> Iterator[tuple[int, str, int, str | None]]:
+        """Id, host, port and rack of the brokers that this client reaches, this one first, and of these fenced ones."""
+        own_id, known = self.metadata.node_id, self.metadata.image.brokers
+        for broker_id in (own_id, *sorted(known.keys() - {own_id})):
+            address = self.endpoints.of(broker_id, context.connection, may_be_fenced=broker_id in fenced)
+            if address is not None:
+                yield broker_id, *address, known[broker_id].rack if broker_id in known else None
 
-def _fenced(context: RequestContext) -> Iterator[DescribeClusterBroker]:
-    own_id, name = context.broker.node_id, context.connection.listener_name
-    for broker_id, broker in sorted(context.broker.metadata.image.brokers.items()):
-        endpoint = next((e for e in broker.end_points if e.name == name), None)
-        if broker.fenced and broker_id != own_id and endpoint is not None:
-            yield DescribeClusterBroker(
-                broker_id=broker_id, host=endpoint.host, port=endpoint.port, rack=broker.rack, is_fenced=True
+    def _fenced(self, context: RequestContext) -> Iterator[DescribeClusterBroker]:
+        own_id, name = self.metadata.node_id, context.connection.listener_name
+        for broker_id, broker in sorted(self.metadata.image.brokers.items()):
+            endpoint = next((e for e in broker.end_points if e.name == name), None)
+            if broker.fenced and broker_id != own_id and endpoint is not None:
+                yield DescribeClusterBroker(
+                    broker_id=broker_id, host=endpoint.host, port=endpoint.port, rack=broker.rack, is_fenced=True
+                )
+
+    async def handle_metadata(self, context: RequestContext, request: MetadataRequest) -> MetadataResponse:
+        operations = TOPIC_OPERATIONS if request.include_topic_authorized_operations else NO_OPERATIONS
+        fenced: Collection[int] = ()
+        if request.topics is None or (context.version == 0 and not request.topics):
+            await self._confirm_leaders(self.metadata.image.topics.values())
+            topics = tuple(self._topic(topic, operations) for topic in self.metadata.image.topics.values())
+        else:
+            complaint = _complaint(context, request.topics)
+            if complaint is not None:
+                return _refused(request.topics, complaint)
+            if request.allow_auto_topic_creation and self.metadata.config.boolean("auto.create.topics.enable"):
+                await self._create_missing(context, request.topics)
+            await self._confirm_leaders(filter(None, (self._find(wanted) for wanted in request.topics)))
+            topics = tuple(self._asked(request.topics, operations))
+            if topics and needs_fenced_brokers(*context.connection.software):
+                fenced = self.liveness.just_fenced()
+        return MetadataResponse(
+            brokers=tuple(
+                MetadataResponseBroker(node_id=broker_id, host=host, port=port, rack=rack)
+                for broker_id, host, port, rack in self._brokers(context, fenced)
+            ),
+            cluster_id=self.cluster_id,
+            controller_id=self.metadata.node_id,
+            topics=topics,
+            cluster_authorized_operations=CLUSTER_OPERATIONS
+            if request.include_cluster_authorized_operations
+            else NO_OPERATIONS,
+        )
+
+    async def _confirm_leaders(self, topics: Iterable[TopicImage]) -> None:
+        """If a leader of these topics has just died, wait a moment for the next one."""
+        if len(self.metadata.image.brokers) > 1:
+            distinct = {topic.topic_id: topic for topic in topics}.values()
+            leaders = {partition.leader for topic in distinct for partition in topic.partitions.values()}
+            await self.liveness.confirm(leaders - {self.metadata.node_id})
+
+    def _find(self, wanted: MetadataRequestTopic) -> TopicImage | None:
+        image = self.metadata.image
+        return image.topic(wanted.name or "") if wanted.topic_id is None else image.topics.get(wanted.topic_id)
+
+    async def _create_missing(self, context: RequestContext, asked: Iterable[MetadataRequestTopic]) -> None:
+        """Create topics that are asked for by name and do not exist, and wait until they are served.
+
+        Kafka first returns UNKNOWN_TOPIC_OR_PARTITION so that the client retries. Here the first response has it.
+        """
+        image = self.metadata.image
+        names = {
+            wanted.name: None
+            for wanted in asked
+            if wanted.topic_id is None
+            and wanted.name
+            and is_valid_name(wanted.name)
+            and image.topic(wanted.name) is None
+        }
+        topics = tuple(
+            CreatableTopic(name=name, num_partitions=-1, replication_factor=-1)
+            for name in names
+            if not is_internal(name)
+        )
+        if not topics:
+            return
+        try:
+            created: CreateTopicsResponse = await self.controller.handle(CreateTopicsRequest(topics=topics))
+        except KafkaError as error:
+            log.warning("topics_not_created", reason=str(error), client_id=context.client_id)
+            return
+        for topic in created.topics:
+            if topic.error_code is ErrorCode.NONE:
+                log.info("topic_created", topic=topic.name, client_id=context.client_id)
+            elif topic.error_code is not ErrorCode.TOPIC_ALREADY_EXISTS:
+                log.warning("topic_not_created", topic=topic.name, reason=topic.error_message or topic.error_code.name)
+
+    def _asked(self, asked: Iterable[MetadataRequestTopic], operations: int) -> Iterable[MetadataResponseTopic]:
+        for wanted in dict.fromkeys(asked):
+            topic = self._find(wanted)
+            if wanted.topic_id is not None:
+                missing = MetadataResponseTopic(
+                    error_code=ErrorCode.UNKNOWN_TOPIC_ID, name=None, topic_id=wanted.topic_id
+                )
+            else:
+                name = wanted.name or ""
+                code = (
+                    ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if is_valid_name(name) else ErrorCode.INVALID_TOPIC_EXCEPTION
+                )
+                missing = MetadataResponseTopic(error_code=code, name=name, is_internal=is_internal(name))
+            yield missing if topic is None else self._topic(topic, operations)
+
+    def _topic(self, topic: TopicImage, operations: int) -> MetadataResponseTopic:
+        away = self.metadata.out_of_reach
+        return MetadataResponseTopic(
+            name=topic.name,
+            topic_id=topic.topic_id,
+            is_internal=is_internal(topic.name),
+            partitions=tuple(
+                self._partition(index, partition, is_away=(topic.name, index) in away)
+                for index, partition in topic.partitions.items()
+            ),
+            topic_authorized_operations=operations,
+        )
+
+    def _partition(self, index: int, partition: PartitionRegistration, *, is_away: bool) -> MetadataResponsePartition:
+        offline = self.metadata.offline_replicas(partition, is_away=is_away)
+        is_led = partition.leader >= 0 and partition.leader not in offline
+        return MetadataResponsePartition(
+            error_code=ErrorCode.NONE if is_led else ErrorCode.LEADER_NOT_AVAILABLE,
+            partition_index=index,
+            leader_id=partition.leader if is_led else -1,
+            leader_epoch=partition.leader_epoch,
+            replica_nodes=partition.replicas,
+            isr_nodes=partition.isr,
+            offline_replicas=offline,
+        )
+
+    async def handle_describe_cluster(
+        self, context: RequestContext, request: DescribeClusterRequest
+    ) -> DescribeClusterResponse:
+        if request.endpoint_type != ENDPOINT_BROKERS:
+            if request.endpoint_type == ENDPOINT_CONTROLLERS:
+                return DescribeClusterResponse(
+                    error_code=ErrorCode.MISMATCHED_ENDPOINT_TYPE, error_message="this is a broker's listener"
+                )
+            return DescribeClusterResponse(
+                error_code=ErrorCode.UNSUPPORTED_ENDPOINT_TYPE,
+                error_message=f"endpoint type {request.endpoint_type} is unknown",
             )
-
-
-async def handle_metadata(context: RequestContext, request: MetadataRequest) -> MetadataResponse:
-    broker = context.broker
-    operations = TOPIC_OPERATIONS if request.include_topic_authorized_operations else NO_OPERATIONS
-    fenced: Collection[int] = ()
-    if request.topics is None or (context.version == 0 and not request.topics):
-        await _confirm_leaders(context, broker.metadata.image.topics.values())
-        topics = tuple(_topic(context, topic, operations) for topic in broker.metadata.image.topics.values())
-    else:
-        complaint = _complaint(context, request.topics)
-        if complaint is not None:
-            return _refused(request.topics, complaint)
-        if request.allow_auto_topic_creation and broker.metadata.config.boolean("auto.create.topics.enable"):
-            await _create_missing(context, request.topics)
-        await _confirm_leaders(context, filter(None, (_find(context, wanted) for wanted in request.topics)))
-        topics = tuple(_asked(context, request.topics, operations))
-        if topics and broker.liveness is not None and _LIBRDKAFKA.search(context.connection.software[0]):
-            fenced = broker.liveness.just_fenced()
-    return MetadataResponse(
-        brokers=tuple(
-            MetadataResponseBroker(node_id=broker_id, host=host, port=port, rack=rack)
-            for broker_id, host, port, rack in _brokers(context, fenced)
-        ),
-        cluster_id=broker.cluster_id,
-        controller_id=broker.node_id,
-        topics=topics,
-        cluster_authorized_operations=CLUSTER_OPERATIONS
-        if request.include_cluster_authorized_operations
-        else NO_OPERATIONS,
-    )
-
-
-async def _confirm_leaders(context: RequestContext, topics: Iterable[TopicImage]) -> None:
-    """If a leader of these topics has just died, wait a moment for the next one."""
-    if (liveness := context.broker.liveness) is not None:
-        distinct = {topic.topic_id: topic for topic in topics}.values()
-        leaders = {partition.leader for topic in distinct for partition in topic.partitions.values()}
-        await liveness.confirm(leaders - {context.broker.node_id})
-
-
-def _find(context: RequestContext, wanted: MetadataRequestTopic) -> TopicImage | None:
-    image = context.broker.metadata.image
-    return image.topic(wanted.name or "") if wanted.topic_id is None else image.topics.get(wanted.topic_id)
+        live = [DescribeClusterBroker(broker_id=b, host=h, port=p, rack=r) for b, h, p, r in self._brokers(context)]
+        return DescribeClusterResponse(
+            endpoint_type=ENDPOINT_BROKERS,
+            cluster_id=self.cluster_id,
+            controller_id=self.metadata.node_id,
+            brokers=(*live, *(self._fenced(context) if request.include_fenced_brokers else ())),
+            cluster_authorized_operations=CLUSTER_OPERATIONS
+            if request.include_cluster_authorized_operations
+            else NO_OPERATIONS,
+        )
 
 
 def _complaint(context: RequestContext, asked: Iterable[MetadataRequestTopic]) -> ErrorCode | None:
@@ -119,101 +220,3 @@ def _complaint(context: RequestContext, asked: Iterable[MetadataRequestTopic]) -
 def _refused(asked: Iterable[MetadataRequestTopic], code: ErrorCode) -> MetadataResponse:
     topics = tuple(MetadataResponseTopic(error_code=code, name=t.name or "", topic_id=t.topic_id) for t in asked)
     return MetadataResponse(topics=topics, error_code=code)
-
-
-async def _create_missing(context: RequestContext, asked: Iterable[MetadataRequestTopic]) -> None:
-    """Create topics that are asked for by name and do not exist, and wait until they are served.
-
-    Kafka answers UNKNOWN_TOPIC_OR_PARTITION at first and has the client ask again; here the first answer has the topic.
-    """
-    image = context.broker.metadata.image
-    names = {
-        wanted.name: None
-        for wanted in asked
-        if wanted.topic_id is None and wanted.name and is_valid_name(wanted.name) and image.topic(wanted.name) is None
-    }
-    topics = tuple(
-        CreatableTopic(name=name, num_partitions=-1, replication_factor=-1) for name in names if not is_internal(name)
-    )
-    if not topics:
-        return
-    try:
-        created: CreateTopicsResponse = await context.broker.controller.handle(CreateTopicsRequest(topics=topics))
-    except KafkaError as error:
-        log.warning("topics_not_created", reason=str(error), client_id=context.client_id)
-        return
-    for topic in created.topics:
-        if topic.error_code is ErrorCode.NONE:
-            log.info("topic_created", topic=topic.name, client_id=context.client_id)
-        elif topic.error_code is not ErrorCode.TOPIC_ALREADY_EXISTS:
-            log.warning("topic_not_created", topic=topic.name, reason=topic.error_message or topic.error_code.name)
-
-
-def _asked(
-    context: RequestContext, asked: Iterable[MetadataRequestTopic], operations: int
-) -> Iterable[MetadataResponseTopic]:
-    for wanted in dict.fromkeys(asked):
-        topic = _find(context, wanted)
-        if wanted.topic_id is not None:
-            missing = MetadataResponseTopic(error_code=ErrorCode.UNKNOWN_TOPIC_ID, name=None, topic_id=wanted.topic_id)
-        else:
-            name = wanted.name or ""
-            code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION if is_valid_name(name) else ErrorCode.INVALID_TOPIC_EXCEPTION
-            missing = MetadataResponseTopic(error_code=code, name=name, is_internal=is_internal(name))
-        yield missing if topic is None else _topic(context, topic, operations)
-
-
-def _topic(context: RequestContext, topic: TopicImage, operations: int) -> MetadataResponseTopic:
-    away = context.broker.metadata.out_of_reach
-    return MetadataResponseTopic(
-        name=topic.name,
-        topic_id=topic.topic_id,
-        is_internal=is_internal(topic.name),
-        partitions=tuple(
-            _partition(context, index, partition, is_away=(topic.name, index) in away)
-            for index, partition in topic.partitions.items()
-        ),
-        topic_authorized_operations=operations,
-    )
-
-
-def _partition(
-    context: RequestContext, index: int, partition: PartitionRegistration, *, is_away: bool
-) -> MetadataResponsePartition:
-    offline = context.offline_replicas(partition, is_away=is_away)
-    is_led = partition.leader >= 0 and partition.leader not in offline
-    return MetadataResponsePartition(
-        error_code=ErrorCode.NONE if is_led else ErrorCode.LEADER_NOT_AVAILABLE,
-        partition_index=index,
-        leader_id=partition.leader if is_led else -1,
-        leader_epoch=partition.leader_epoch,
-        replica_nodes=partition.replicas,
-        isr_nodes=partition.isr,
-        offline_replicas=offline,
-    )
-
-
-async def handle_describe_cluster(context: RequestContext, request: DescribeClusterRequest) -> DescribeClusterResponse:
-    broker = context.broker
-    if request.endpoint_type != ENDPOINT_BROKERS:
-        if request.endpoint_type == ENDPOINT_CONTROLLERS:
-            return DescribeClusterResponse(
-                error_code=ErrorCode.MISMATCHED_ENDPOINT_TYPE, error_message="this is a broker's listener"
-            )
-        return DescribeClusterResponse(
-            error_code=ErrorCode.UNSUPPORTED_ENDPOINT_TYPE,
-            error_message=f"endpoint type {request.endpoint_type} is unknown",
-        )
-    live = [DescribeClusterBroker(broker_id=b, host=h, port=p, rack=r) for b, h, p, r in _brokers(context)]
-    return DescribeClusterResponse(
-        endpoint_type=ENDPOINT_BROKERS,
-        cluster_id=broker.cluster_id,
-        controller_id=broker.node_id,
-        brokers=(*live, *(_fenced(context) if request.include_fenced_brokers else ())),
-        cluster_authorized_operations=CLUSTER_OPERATIONS
-        if request.include_cluster_authorized_operations
-        else NO_OPERATIONS,
-    )
-
-
-HANDLERS: Final = {ApiKey.METADATA: handle_metadata, ApiKey.DESCRIBE_CLUSTER: handle_describe_cluster}

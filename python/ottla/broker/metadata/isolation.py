@@ -14,8 +14,8 @@ import trio
 
 from ottla._protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
 from ottla._protocol.versions import ApiKey
-from ottla.broker.controller.service import refuses
 from ottla.broker.observability.event_log import EventLog
+from ottla.broker.rpc.broker_peers import refuses
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:

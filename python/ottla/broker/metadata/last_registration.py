@@ -30,11 +30,12 @@ _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 class LastRegistration:
     """The runs of which nothing is lost, in a file beside the metadata. Methods touch the disk."""
 
-    def __init__(self, directory: str) -> None:
+    def __init__(self, directory: str | None) -> None:
+        """Args: directory: None for a single broker, which has no other replica to yield to and keeps no file."""
         self.has_opened_logs = False
         """A stop syncs only logs that are open, and a killed run may have left others unsynced."""
         self._incarnation_ids: list[str] = []
-        self._path = Path(directory) / FILE
+        self._path = None if directory is None else Path(directory) / FILE
 
     def begin(
         self, incarnation_id: uuid.UUID, registered: BrokerRegistration | None, log_dirs: Sequence[LogDirInfo]
@@ -58,7 +59,7 @@ class LastRegistration:
             self._write(is_clean=True)
 
     def _has_all_of(self, registered: BrokerRegistration, log_dirs: Sequence[LogDirInfo]) -> bool:
-        if any(log_dir["had_failed_logs"] for log_dir in log_dirs):
+        if self._path is None or any(log_dir["had_failed_logs"] for log_dir in log_dirs):
             return False
         were_logs_closed = all(log_dir["was_clean"] for log_dir in log_dirs)
         try:
@@ -72,6 +73,8 @@ class LastRegistration:
             return False
 
     def _write(self, *, is_clean: bool) -> None:
+        if self._path is None:
+            return
         text = json.dumps({"incarnation_ids": self._incarnation_ids, "is_clean": is_clean, "boot_id": _boot_id()})
         beside = self._path.with_suffix(".tmp")
         with contextlib.suppress(OSError):  # without it the broker has to fetch more when it comes back

@@ -24,12 +24,12 @@ from ottla._protocol.messages.broker_registration import (
     Feature,
     Listener,
 )
-from ottla.broker.controller.core.feature_control import supported_feature_ranges
+from ottla.broker.metadata.channel import ControllerChannel
+from ottla.broker.metadata.core.features import supported_feature_ranges
+from ottla.broker.metadata.core.image import Replica
 from ottla.broker.metadata.core.records import Endpoint
 from ottla.broker.metadata.runtime import MetadataPublisher
-from ottla.broker.network.context import Controller
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.replication.core.roles import Replica
 from ottla.errors import ErrorCode, KafkaError
 
 log = EventLog("lifecycle")
@@ -54,7 +54,7 @@ class BrokerLifecycle:
 
     def __init__(
         self,
-        controller: Controller,
+        controller: ControllerChannel,
         metadata: MetadataPublisher,
         *,
         node_id: int,

@@ -9,6 +9,7 @@ See docs/decisions/failover.md.
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Final
 
@@ -30,6 +31,29 @@ LISTED_S: Final = 3.0
 """How long a fenced broker counts as `just_fenced`."""
 _PING: Final = FetchRequest(max_wait_ms=0)
 """The I/O thread answers it, however busy the other broker's Python is."""
+_LIBRDKAFKA: Final = re.compile("rdkafka|^confluent-kafka")
+"""The software names of librdkafka and its bindings."""
+_LIBRARY_VERSION: Final = re.compile(r"rdkafka-v?(\d{1,4})\.(\d{1,4})\.")
+_REPORT_LIBRARY_VERSION: Final = frozenset({"librdkafka", "confluent-kafka-go", "confluent-kafka-dotnet"})
+_DROPS_BROKERS_FROM: Final = (2, 10)
+"""The first librdkafka that removes brokers missing from a Metadata response. 2.16 still loses the new leader then."""
+
+
+def needs_fenced_brokers(software_name: str, software_version: str) -> bool:
+    """Whether a client drops a partition's new leader if the same Metadata response no longer lists the old one.
+
+    True for librdkafka from 2.10 on, and for a binding that does not report its librdkafka's version. Other clients
+    must not see a fenced broker, because they treat each listed broker as live.
+
+    Args:
+        software_name, software_version: From the client's ApiVersions request (KIP-511).
+    """
+    if not _LIBRDKAFKA.search(software_name):
+        return False
+    # A binding's own version comes first, as in "2.3.0-rdkafka-2.3.0".
+    prefix = "rdkafka-" if software_name in _REPORT_LIBRARY_VERSION and software_version[:1].isdigit() else ""
+    found = _LIBRARY_VERSION.findall(prefix + software_version)
+    return not found or tuple(map(int, found[-1])) >= _DROPS_BROKERS_FROM
 
 
 class Liveness:

@@ -1,32 +1,19 @@
-"""The one place where committed metadata becomes the state of this broker's partitions.
+"""Publishes committed metadata: the image that requests are served from, and its changes to subscribers.
 
-Committed records come in by plain calls in the order of the log and are replayed into a delta. A task takes the delta
-that has gathered, makes the next image of it and applies what changed: partitions are opened, led, configured and
-deleted in the data plane. Requests see the new image only when its partitions are being served, and see deleted
-topics gone before their files are. Opening and deleting touch the disk, so they run in worker threads. Where a disk
-stalls, the metadata goes on without its partitions: until they are served, requests for them are told to try again, and
-whoever made or deleted them waits. What became of them is taken in between two publications, as all else.
-
-Nothing else changes leadership in the data plane.
+Committed records arrive in log order and are replayed into a delta. `replication.manager` takes the accumulated change,
+applies it to the data plane, and publishes the new image once its partitions are served.
 """
 
 from __future__ import annotations
 
-import contextlib
 import heapq
-import math
 import uuid
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
-from functools import partial
-from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import trio
 
 from ottla._common.frozen import frozen
-from ottla.broker.clock import now_ms, wall_ms
-from ottla.broker.config import BrokerConfig, LogConfig, ResourceType
+from ottla.broker.config import BrokerConfig, ResourceType
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import (
     EMPTY_IMAGE,
@@ -36,32 +23,7 @@ from ottla.broker.metadata.core.image import (
     TopicImage,
 )
 from ottla.broker.metadata.core.records import MetadataRecord
-from ottla.broker.observability.event_log import EventLog
-from ottla.broker.replication.core.roles import Leader, Role, role_of
-from ottla.broker.security.listener_security import inter_broker_security
-from ottla.broker.storage.directories import OfflineReplicas
-from ottla.broker.storage.held_partitions import HeldPartitions
-from ottla.broker.storage.strays import make_way
-from ottla.broker.threads import in_thread
-from ottla.errors import ErrorCode, KafkaError
-
-if TYPE_CHECKING:
-    from ottla._native import DataPlane
-
-log = EventLog("metadata")
-
-PRODUCER_KEYS: Final = ("producer.id.expiration.ms", "producer.id.expiration.check.interval.ms")
-"""Of the broker, and used by each log."""
-PATIENCE_S: Final = 2.0
-"""For disks that stall."""
-RETRY_S: Final = 10.0
-"""Between attempts to open partitions that could not be opened."""
-WORKERS: Final = 4
-"""Threads that open the partitions of one publication: after a crash each reads what it must recover."""
-THREADS_MAX: Final = 32
-"""Threads for all publications: those that wait for a stalled disk take none from other users."""
-PARTITIONS_PER_CALL: Final = 64
-"""Partitions that one thread opens before it looks for more work: a thread's start costs as much as a few of them."""
+from ottla.errors import ErrorCode
 
 
 @frozen
@@ -79,93 +41,32 @@ class Published:
     unfenced, all that it goes on to lead has a new epoch (`on_broker_returned`)."""
 
 
-@frozen
-class _Opening:
-    topic: str
-    partition: int
-    topic_id: bytes
-    role: Role
-    config: dict[str, str]
-
-    @property
-    def leader_epoch(self) -> int:
-        return self.role.leader_epoch
-
-
-@dataclass(slots=True, eq=False, kw_only=True)
-class _Work:
-    """What one publication has to do on disks: delete partitions, then open others."""
-
-    doomed: list[tuple[str, int]] = field(default_factory=list)
-    """The worker takes them from the end. Until then a partition that is wanted again can be taken out."""
-    openings: Sequence[_Opening] = ()
-    topics: set[tuple[str, bytes]] = field(default_factory=set)
-    """Names and ids of the topics that it may still have in the data plane, once it is late."""
-    steps: int = 0
-    """Partitions dealt with so far: a disk on which this grows is slow, and does not stall."""
-    failed: list[_Opening] = field(default_factory=list)
-    done: trio.Event = field(default_factory=trio.Event)
-    settled: trio.Event = field(default_factory=trio.Event)
-    """What became of it is taken in."""
-    settles: list[_Work] = field(default_factory=list)
-    """Late work of which this is the rest."""
-
-
 class MetadataPublisher:
-    """Holds the image that requests are answered from, and brings the data plane in line with it."""
+    """This broker's view of the cluster metadata."""
 
-    def __init__(
-        self,
-        plane: DataPlane,
-        *,
-        node_id: int,
-        config: BrokerConfig,
-        incarnation_id: uuid.UUID,
-        held: HeldPartitions | None = None,
-        offline: OfflineReplicas | None = None,
-        was_clean: bool = False,
-        patience_s: float = PATIENCE_S,
-    ) -> None:
+    def __init__(self, *, node_id: int, config: BrokerConfig, incarnation_id: uuid.UUID) -> None:
         """
         Args:
-            config: What the broker was started with; dynamic settings come with the metadata.
-            incarnation_id: With which the broker registers.
-            held: What the log directories held at the start; None: nothing.
-            offline: Knows what is in log directories that are not online.
-            was_clean: The last stop was, so that they held all that was ever made.
-            patience_s: How long the metadata waits for a disk that opens or deletes no partition at all meanwhile.
+            config: The static configuration. Dynamic settings come with the metadata.
+            incarnation_id: The id with which this run of the broker registers.
         """
+        self.node_id = node_id
+        self.incarnation_id = incarnation_id
         self.image: MetadataImage = EMPTY_IMAGE
         self.config = config
+        """With the dynamic settings of the newest image, which may not be published yet."""
+        self.unavailable: Mapping[tuple[str, int], bytes] = {}
+        """Topic ids of this broker's partitions that are not open although they should be."""
         self.out_of_reach: Mapping[tuple[str, int], bytes] = {}
-        """Topic ids of the partitions that are in log directories which are not online: nobody leads them meanwhile."""
-        self._plane = plane
-        self._node_id = node_id
-        self._incarnation_id = incarnation_id
-        self._held = held or HeldPartitions({})
-        self._offline = offline
-        self._was_clean = was_clean
-        self._patience_s = patience_s
+        """Those of them that are in an offline log directory."""
         self._delta = MetadataDelta(EMPTY_IMAGE)
         self._offset = -1
         self._epoch = -1
         self._has_gathered = False
         self._woken = trio.Event()
-        self._is_started = False
-        self._is_alone = True
-        """There was never another broker."""
-        self._nursery: trio.Nursery | None = None
-        self._threads = trio.CapacityLimiter(THREADS_MAX)
-        self._busy: dict[tuple[str, int], _Work] = {}
-        """By partition: nobody else may touch its directory meanwhile."""
-        self._late: list[_Work] = []
-        """The metadata went on without them."""
-        self._held_up: list[tuple[int, int, Sequence[_Work]]] = []
-        """First and last offset of publications, and what of them is late."""
+        self._held_up: list[tuple[int, int, Sequence[trio.Event]]] = []
+        """First and last offset of publications, and their disk work that is late."""
         self._published_offset = -1
-        self._unopened: list[_Opening] = []
-        self._unavailable: dict[tuple[str, int], bytes] = {}
-        """Topic ids of what is unopened, as the data plane knows it."""
         self._waiters: list[tuple[int, int, trio.Event]] = []
         self._waiter_count = 0
         self._followers: list[Callable[[Published], None]] = []
@@ -188,7 +89,7 @@ class MetadataPublisher:
     @property
     def registration(self) -> BrokerRegistration | None:
         """This broker's, as far as the metadata is known, published or not. It may be that of an earlier run."""
-        return self._delta.brokers.get(self._node_id)
+        return self._delta.brokers.get(self.node_id)
 
     async def wait_published(self, offset: int) -> None:
         """Return when everything up to and including `offset` is applied here, and what the change at that offset asked
@@ -201,194 +102,8 @@ class MetadataPublisher:
             await event.wait()
         for first, last, late in list(self._held_up):
             if first <= offset <= last:
-                for work in late:
-                    await work.settled.wait()
-
-    async def run(self) -> None:
-        """Publish what is committed, until cancelled."""
-        async with trio.open_nursery() as self._nursery:
-            while True:
-                with trio.move_on_after(RETRY_S if self._unopened else math.inf):
-                    await self._woken.wait()
-                is_woken = self._woken.is_set()
-                self._woken = trio.Event()
-                settled = await self._take_in_late()
-                if settled or not is_woken:
-                    await self._retry()
-                for work in settled:
-                    work.settled.set()
-                if self._has_gathered and not self._delta.is_in_transaction:
-                    self._has_gathered = False
-                    delta = self._delta
-                    image = delta.image(offset=self._offset, epoch=self._epoch)
-                    self._delta = MetadataDelta(image)
-                    await self._publish(image, delta)
-
-    async def _retry(self) -> None:
-        """Try once more to open what could not be opened: the disk may have been full, or the partition under way."""
-        unopened, self._unopened = self._unopened, []
-        wanted = [o for o in unopened if self._is_wanted(o)]
-        self._unopened = [o for o in wanted if self._is_in_the_way(o)]
-        await self._carry_out(_Work(openings=[o for o in wanted if not self._is_in_the_way(o)]))
-        self._tell_unavailable()
-        self._tell_of_late([o for o in wanted if self._is_served(o)])
-
-    def _tell_of_late(self, opened: Sequence[_Opening]) -> None:
-        if opened:
-            log.info("partitions_opened_late", count=len(opened))
-            self._tell(MetadataDelta(self.image), is_retry=True)
-
-    def _tell(self, delta: MetadataDelta, *, is_retry: bool = False) -> None:
-        published = Published(
-            image=self.image,
-            delta=delta,
-            config=self.config,
-            is_retry=is_retry,
-            is_registered=self._is_registered(self.image),
-        )
-        for follower in self._followers:
-            follower(published)
-
-    async def _carry_out(self, work: _Work) -> bool:
-        """Have it done; False if a disk stalls, so that it will be taken in later."""
-        # What the log directories hold at the start may take its time: nobody is served before it is recovered.
-        patience_s = self._patience_s if self._is_started else math.inf
-        left_to_others = {at for late in self._late for at in tuple(late.doomed)}
-        work.doomed = [at for at in work.doomed if at not in left_to_others]
-        if not work.doomed and not work.openings:
-            return True
-        assert self._nursery is not None
-        for partition in (*work.doomed, *((o.topic, o.partition) for o in work.openings)):
-            self._busy[partition] = work
-        self._nursery.start_soon(self._do, work)
-        steps = -1
-        while not work.done.is_set() and steps < work.steps:
-            steps = work.steps
-            with trio.move_on_after(patience_s):
-                await work.done.wait()
-        if work.done.is_set():
-            self._leave(work)
-            return True
-        partitions = [f"{topic}-{index}" for topic, index in self._busy if self._busy[topic, index] is work]
-        log.error("disk_stalls", waiting_for=partitions[:10], count=len(partitions))
-        served = filter(None, (self._plane.partition(*at) for at in tuple(work.doomed)))
-        work.topics = {(p.topic, p.topic_id) for p in served} | {(o.topic, o.topic_id) for o in work.openings}
-        self._late.append(work)
-        return False
-
-    async def _do(self, work: _Work) -> None:
-        if work.doomed:
-            await in_thread(partial(self._delete_all, work), limiter=self._threads)
-        await self._open(work)
-        work.done.set()
-        if work in self._late:
-            self._woken.set()
-
-    def _leave(self, work: _Work) -> None:
-        self._busy = {partition: other for partition, other in self._busy.items() if other is not work}
-        self._unopened += work.failed
-
-    async def _take_in_late(self) -> list[_Work]:
-        """Bring what a stalled disk has finished in line with the metadata, which went on. Returns what is over now."""
-        settled: list[_Work] = []
-        for work in [work for work in self._late if work.done.is_set()]:
-            self._late.remove(work)
-            self._leave(work)
-            opened = [o for o in work.openings if self._is_served(o)]
-            wanted = [o for o in opened if self._has_replica(o)]
-            unwanted = [(o.topic, o.partition) for o in opened if o not in wanted]
-            unwanted = [at for at in unwanted if at not in self._busy]  # or other work deletes it
-            for opening in wanted:
-                self._catch_up(opening)
-            self._tell_unavailable()
-            self._tell_of_late(wanted)
-            if await self._carry_out(_Work(doomed=unwanted, settles=[work, *work.settles])):
-                settled += [work, *work.settles]
-        self._held_up = [held for held in self._held_up if not all(work.settled.is_set() for work in held[2])]
-        return settled
-
-    def _role(self, opening: _Opening) -> Role | None:
-        """What this broker is to the partition now; None: the partition is gone, or has no replica here any more."""
-        topic = self.image.topic(opening.topic)
-        registration = None if topic is None else topic.partitions.get(opening.partition)
-        if topic is None or topic.topic_id.bytes != opening.topic_id or registration is None:
-            return None
-        return self._role_of(registration, self.image)
-
-    def _role_of(self, partition: PartitionRegistration, image: MetadataImage) -> Role | None:
-        return role_of(partition, self._node_id, has_registered=self._is_registered(image))
-
-    def _is_registered(self, image: MetadataImage) -> bool:
-        """Whether the metadata has this start of the broker."""
-        registration = image.brokers.get(self._node_id)
-        return registration is not None and registration.incarnation_id == self._incarnation_id
-
-    def _has_replica(self, opening: _Opening) -> bool:
-        return self._role(opening) is not None
-
-    def _catch_up(self, opening: _Opening) -> None:
-        """Its role and settings may have changed while it was being opened."""
-        role = self._role(opening)
-        if role is not None and role != opening.role:
-            self._enter(opening.topic, opening.partition, role)
-        config = self._log_config(self.image, opening.topic)
-        if config != opening.config:
-            self._plane.update_config(opening.topic, opening.partition, config)
-
-    def _is_wanted(self, opening: _Opening) -> bool:
-        return self._role(opening) == opening.role and not self._is_served(opening)
-
-    def _is_served(self, opening: _Opening) -> bool:
-        partition = self._plane.partition(opening.topic, opening.partition)
-        return partition is not None and partition.topic_id == opening.topic_id
-
-    def _is_in_the_way(self, opening: _Opening) -> bool:
-        """Whether the partition, or one of the same name before it, is still to be taken in or removed."""
-        return bool(self._awaited_by(opening)) or self._plane.partition(opening.topic, opening.partition) is not None
-
-    def _awaited_by(self, opening: _Opening) -> list[_Work]:
-        """Late work on this partition, or on an earlier topic of its name: the data plane holds one topic a name."""
-        return [
-            work
-            for work in self._late
-            if work is self._busy.get((opening.topic, opening.partition))
-            or any(name == opening.topic and topic_id != opening.topic_id for name, topic_id in work.topics)
-        ]
-
-    async def _publish(self, image: MetadataImage, delta: MetadataDelta) -> None:
-        config = self._config_of(image)
-        reconfigured = self._reconfigured(image, delta, changed=config != self.config)
-        self.config = config
-        if self._offline is not None and not self._is_started:
-            self._offline.on_start(image)
-        removed = list(delta.removed_topics.values())
-        # A name that is taken again cannot be served before the old topic is out of its way.
-        doomed = self._doomed(topic for topic in removed if topic.name in image.topic_ids)
-        doomed += self._moved_away(image, delta)
-        self._tell_peers(image, delta)
-        openings = list(self._to_open(image, delta))
-        under_way = [o for o in openings if self._awaited_by(o)]
-        self._unopened += under_way
-        work = _Work(doomed=doomed, openings=[o for o in openings if o not in under_way])
-        is_late = not await self._carry_out(work)
-        self._is_started = True
-        for topic in reconfigured:
-            self._configure(image, topic)
-        self.image = image
-        self._tell_partition_counts(delta)
-        self._tell_unavailable()
-        self._tell(delta)
-        deleting = _Work(doomed=self._doomed(topic for topic in removed if topic.name not in image.topic_ids))
-        is_late_too = not await self._carry_out(deleting)
-        self._tell_unavailable()
-        late = [work] * is_late + [deleting] * is_late_too
-        late += dict.fromkeys(awaited for o in under_way for awaited in self._awaited_by(o))
-        if late:
-            self._held_up.append((self._published_offset + 1, image.offset, late))
-        # Whoever waited may now rely on what it asked for: new partitions serve, deleted ones do not.
-        self._published_offset = image.offset
-        while self._waiters and self._waiters[0][0] <= image.offset:
-            heapq.heappop(self._waiters)[2].set()
+                for settled in late:
+                    await settled.wait()
 
     @property
     def broker_config(self) -> BrokerConfig:
@@ -397,205 +112,63 @@ class MetadataPublisher:
 
     def _config_of(self, image: MetadataImage) -> BrokerConfig:
         return self.config.with_dynamic(
-            default=image.config(ResourceType.BROKER, ""), broker=image.config(ResourceType.BROKER, str(self._node_id))
+            default=image.config(ResourceType.BROKER, ""), broker=image.config(ResourceType.BROKER, str(self.node_id))
         )
-
-    def _reconfigured(self, image: MetadataImage, delta: MetadataDelta, *, changed: bool) -> list[TopicImage]:
-        """Topics whose logs have other settings than before: all of them, if the broker's own changed."""
-        if changed:
-            return list(image.topics.values())
-        names = (resource.name for resource in delta.changed_configs if resource.type == ResourceType.TOPIC)
-        return [topic for name in names if (topic := image.topic(name)) is not None]
-
-    def _log_config(self, image: MetadataImage, topic: str) -> dict[str, str]:
-        of_topic = LogConfig.resolve(image.config(ResourceType.TOPIC, topic), self.config).texts()
-        return of_topic | {key: str(self.config.integer(key)) for key in PRODUCER_KEYS}
-
-    def _to_open(self, image: MetadataImage, delta: MetadataDelta) -> Iterator[_Opening]:
-        """Put the open partitions that changed into their roles; yield the ones that must be opened first."""
-        for topic_id, indexes in delta.changed_partitions.items():
-            topic = image.topics[topic_id]
-            config: dict[str, str] | None = None
-            for index in sorted(indexes):
-                role = self._role_of(topic.partitions[index], image)
-                if role is None:
-                    continue
-                partition = self._plane.partition(topic.name, index)
-                if partition is not None and partition.topic_id == topic_id.bytes:
-                    with contextlib.suppress(KeyError, ValueError):  # it may have been on its way out
-                        self._busy[topic.name, index].doomed.remove((topic.name, index))
-                    self._enter(topic.name, index, role)
-                    continue
-                if self._offline is not None and self._offline.is_offline(topic, index):
-                    continue
-                config = self._log_config(image, topic.name) if config is None else config
-                yield _Opening(
-                    topic=topic.name,
-                    partition=index,
-                    topic_id=topic_id.bytes,
-                    role=role,
-                    config=config,
-                )
-        if self._offline is not None and (out_of_reach := self._offline.take_news()):
-            reason = "they are in a log directory that is not online"
-            log.error("partitions_offline", partitions=out_of_reach[:10], count=len(out_of_reach), reason=reason)
-
-    def _enter(self, topic: str, index: int, role: Role) -> None:
-        """Have an open partition led, or copied from its leader. What the data plane knows already changes nothing."""
-        now, wall = now_ms(), wall_ms()
-        if self._is_alone:
-            partition = self._plane.partition(topic, index)
-            if partition is not None and partition.offsets().leader_epoch != role.leader_epoch:
-                self._plane.set_leadership(topic, index, role.leader_epoch, now, wall)
-            return
-        epochs = {"leader_epoch": role.leader_epoch, "partition_epoch": role.partition_epoch}
-        if isinstance(role, Leader):
-            self._plane.lead(topic, index, **epochs, replicas=role.replicas, isr=role.isr, now_ms=now, wall_ms=wall)
-        else:
-            self._plane.follow(topic, index, **epochs, leader_id=role.leader_id, now_ms=now, wall_ms=wall)
-
-    def _tell_peers(self, image: MetadataImage, delta: MetadataDelta) -> None:
-        """Tell the data plane where leaders are reached. A lone broker needs none."""
-        self._is_alone = self._is_alone and set(image.brokers) <= {self._node_id}
-        if not delta.changed_brokers or self._is_alone:
-            return
-        name = inter_broker_security(self.config).name
-        peers = {}
-        for broker_id, broker in image.brokers.items():
-            if (endpoint := broker.endpoint(name)) is not None:
-                epoch = broker.broker_epoch if broker.is_live else -1
-                peers[broker_id] = (endpoint.host, endpoint.port, epoch)
-        self._plane.set_peers(peers)
-
-    def _tell_partition_counts(self, delta: MetadataDelta) -> None:
-        """Let the data plane tell a partition of other brokers from one that does not exist."""
-        if self._is_alone:
-            return
-        for topic in delta.removed_topics.values():
-            self._plane.set_partition_count(topic.name, topic.topic_id.bytes, 0)
-        for topic_id in delta.changed_partitions:
-            topic = self.image.topics[topic_id]
-            self._plane.set_partition_count(topic.name, topic_id.bytes, len(topic.partitions))
-
-    def _moved_away(self, image: MetadataImage, delta: MetadataDelta) -> list[tuple[str, int]]:
-        """The partitions that are served here and have no replica here any more."""
-        return [
-            (topic.name, index)
-            for topic_id, indexes in delta.changed_partitions.items()
-            for topic in (image.topics[topic_id],)
-            for index in indexes
-            if self._node_id not in topic.partitions[index].replicas
-            and (partition := self._plane.partition(topic.name, index)) is not None
-            and partition.topic_id == topic_id.bytes
-        ]
 
     def missing_error(self, topic: str, partition: int) -> ErrorCode:
         """What to answer for a partition that the data plane does not serve."""
-        if (topic, partition) in self._unavailable:
+        if (topic, partition) in self.unavailable:
             return ErrorCode.KAFKA_STORAGE_ERROR
         if self.image.partition(topic, partition) is not None:
             return ErrorCode.NOT_LEADER_OR_FOLLOWER
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
-    def _tell_unavailable(self) -> None:
-        """Have requests for what could not be opened answered as such, until it is opened or not wanted any more."""
-        self._unopened = [o for o in self._unopened if self._is_wanted(o)]
-        late = [o for work in self._late for o in work.openings if self._is_wanted(o)]
-        unavailable = {(o.topic, o.partition): o.topic_id for o in (*late, *self._unopened)}
-        if self._offline is not None:
-            self.out_of_reach = dict(self._offline.left(self.image))
-            unavailable |= self.out_of_reach
-        if unavailable != self._unavailable:
-            self._unavailable = unavailable
-            self._plane.set_unavailable([(*at, topic_id) for at, topic_id in unavailable.items()])
+    def offline_replicas(self, partition: PartitionRegistration, *, is_away: bool) -> tuple[int, ...]:
+        """The replicas that are offline. Args: is_away: This broker's replica is in an offline log directory."""
+        own, image = self.node_id, self.image
+        return tuple(r for r in partition.replicas if (is_away if r == own else not image.is_online(partition, r)))
 
-    async def _open(self, work: _Work) -> None:
-        rest = iter(work.openings)
+    def is_registered(self, image: MetadataImage) -> bool:
+        """Whether an image has the registration of this run of the broker."""
+        registration = image.brokers.get(self.node_id)
+        return registration is not None and registration.incarnation_id == self.incarnation_id
 
-        async def worker() -> None:
-            followed: list[_Opening] = []
-            while chunk := list(islice(rest, PARTITIONS_PER_CALL)):
-                await in_thread(partial(self._open_chunk, work, chunk), limiter=self._threads)
-                followed += [opening for opening in chunk if not isinstance(opening.role, Leader)]
-            # Together: each addition to a fetcher costs its leader a look at all partitions of the fetch.
-            for opening in filter(self._is_served, followed):
-                self._enter(opening.topic, opening.partition, opening.role)
+    # For the task that applies changes
 
-        async with trio.open_nursery() as nursery:
-            for _ in range(min(WORKERS, len(work.openings) // PARTITIONS_PER_CALL + 1)):
-                nursery.start_soon(worker)
+    def wake(self) -> None:
+        self._woken.set()
 
-    def _open_chunk(self, work: _Work, openings: Iterable[_Opening]) -> None:
-        """Open partitions. In a worker thread. One that cannot be opened stays away; the others are served."""
-        for opening in openings:
-            work.steps += 1
-            try:
-                self._open_one(opening)
-                self._tell_of_loss(opening)
-            except (KafkaError, OSError) as error:
-                work.failed.append(opening)
-                log.error("partition_not_opened", topic=opening.topic, partition=opening.partition, reason=str(error))
+    async def wait_woken(self, timeout_s: float) -> bool:
+        """Wait for committed records or a call of `wake`. Returns False after the timeout."""
+        with trio.move_on_after(timeout_s):
+            await self._woken.wait()
+        is_woken, self._woken = self._woken.is_set(), trio.Event()
+        return is_woken
 
-    def _tell_of_loss(self, opening: _Opening) -> None:
-        """A partition was opened that may have been made anew."""
-        if self._held.holds(opening.topic, opening.partition, opening.topic_id):
-            return
-        if not isinstance(opening.role, Leader):
-            return  # a new replica, which its leader fills
-        at: dict[str, Any] = {"topic": opening.topic, "partition": opening.partition}
-        # Every start raises the epoch: above 0 it was led before, and whatever it held was in a directory.
-        if opening.leader_epoch > 0 or (self._was_clean and not self._is_started):
-            reason = "no log directory held it: if it had records, they are gone"
-            log.error("partition_made_anew", **at, reason=reason)
-        elif not self._is_started:
-            reason = "no log directory held it: it was about to be made when the broker ended, or is gone"
-            log.warning("partition_not_found", **at, reason=reason)
+    def take_change(self) -> tuple[MetadataImage, MetadataDelta, bool] | None:
+        """Return the next image, its delta, and whether it changes `config`; None if there is no complete change."""
+        if not self._has_gathered or self._delta.is_in_transaction:
+            return None
+        self._has_gathered = False
+        delta, before = self._delta, self.config
+        image = delta.image(offset=self._offset, epoch=self._epoch)
+        self._delta, self.config = MetadataDelta(image), self._config_of(image)
+        return image, delta, self.config != before
 
-    def _open_one(self, opening: _Opening) -> None:
-        role = opening.role
-        is_alone = isinstance(role, Leader) and role.replicas == (self._node_id,)
-        create = partial(
-            self._plane.create_partition,
-            opening.topic,
-            opening.partition,
-            topic_id=opening.topic_id,
-            config=opening.config,
-            leader_epoch=opening.leader_epoch if is_alone else None,
-            wall_ms=wall_ms(),
+    def publish(self, image: MetadataImage, delta: MetadataDelta, *, is_retry: bool = False) -> None:
+        """Serve requests from `image`, and call the subscribers in the order in which they subscribed."""
+        self.image = image
+        published = Published(
+            image=image, delta=delta, config=self.config, is_retry=is_retry, is_registered=self.is_registered(image)
         )
-        try:
-            create()
-        except KafkaError as error:
-            if error.code is not ErrorCode.INCONSISTENT_TOPIC_ID:
-                raise
-            make_way(self._plane, opening.topic, opening.partition)
-            create()
-        if isinstance(role, Leader) and not is_alone:
-            self._enter(opening.topic, opening.partition, role)
+        for follower in self._followers:
+            follower(published)
 
-    def _configure(self, image: MetadataImage, topic: TopicImage) -> None:
-        config = self._log_config(image, topic.name)
-        for index in topic.partitions:
-            if self._plane.partition(topic.name, index) is not None:
-                self._plane.update_config(topic.name, index, config)
-
-    def _doomed(self, topics: Iterable[TopicImage]) -> list[tuple[str, int]]:
-        """The partitions of removed topics that are served."""
-        return [
-            (topic.name, index)
-            for topic in topics
-            for index in topic.partitions
-            if (partition := self._plane.partition(topic.name, index)) is not None
-            and partition.topic_id == topic.topic_id.bytes
-        ]
-
-    def _delete_all(self, work: _Work) -> None:
-        """Delete partitions. In a worker thread."""
-        while work.doomed:
-            topic, index = work.doomed.pop()
-            work.steps += 1
-            try:
-                with contextlib.suppress(KeyError):  # late work had just taken it off its list
-                    self._plane.delete_partition(topic, index, now_ms(), wall_ms())
-            except (KafkaError, OSError) as error:
-                log.error("partition_not_deleted", topic=topic, partition=index, reason=str(error))
+    def on_applied(self, late: Sequence[trio.Event]) -> None:
+        """Release the callers of `wait_published` up to the published image, each after the `late` disk work."""
+        self._held_up = [held for held in self._held_up if not all(settled.is_set() for settled in held[2])]
+        if late:
+            self._held_up.append((self._published_offset + 1, self.image.offset, late))
+        self._published_offset = self.image.offset
+        while self._waiters and self._waiters[0][0] <= self.image.offset:
+            heapq.heappop(self._waiters)[2].set()

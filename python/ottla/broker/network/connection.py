@@ -7,34 +7,40 @@ So an idle connection has no task, and costs the event loop nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import trio
 
-from ottla._auth.principals import InvalidRules
+from ottla._auth.principals import ANONYMOUS, InvalidRules
 from ottla._protocol.versions import ApiKey
 from ottla.broker.clock import now_ms
 from ottla.broker.network.pending_reply import PendingReply
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.security.runtime import ANONYMOUS, COUNT, NOTHING, QUESTION, UNIDENTIFIED, read_question
 
 if TYPE_CHECKING:
-    from ottla._native import DataPlane, Request
-    from ottla.broker.security.authentication import Gate, Identity
-    from ottla.broker.security.listeners import Entrance
+    from ottla._native import DataPlane, Request, TlsSettings
 
 log = EventLog("connection")
+
+EVERYTHING: Final = 0
+NOTHING: Final = -1
+TOKENS: Final = -2
+UNIDENTIFIED: Final = -3
+"""How far a connection is let in (`DataPlane.admit`); other numbers are those of principals."""
+
+QUESTION: Final = -2
+"""In the place of an API key: the data plane asks for permissions (`DataPlane.permit`)."""
 
 
 class Dispatch(Protocol):
     """Where requests are answered (`dispatch`)."""
 
-    def begin(self, connection: Connection, request: Request) -> Answer | PendingReply | NeedsTask:
+    def begin(self, connection: Connection, request: Request) -> Response | PendingReply | NeedsTask:
         """Answer a request as far as that goes without a task."""
 
-    async def __call__(self, connection: Connection, request: Request) -> Answer:
+    async def __call__(self, connection: Connection, request: Request) -> Response:
         """Answer a request, whatever it takes."""
 
 
@@ -42,7 +48,7 @@ Start = Callable[..., Any]
 """`Nursery.start_soon` of the nursery in which requests are answered."""
 
 
-class Refuse:
+class CloseConnection:
     """An answer that ends the connection: no response can be encoded, or none may be given."""
 
     __slots__ = ("reason",)
@@ -51,7 +57,7 @@ class Refuse:
         self.reason = reason
 
 
-class Last:
+class FinalResponse:
     """An answer after which the connection ends."""
 
     __slots__ = ("answer", "reason")
@@ -67,7 +73,7 @@ class NeedsTask:
 
 NEEDS_TASK: Final = NeedsTask()
 
-Answer = bytes | Refuse | Last | None
+Response = bytes | CloseConnection | FinalResponse | None
 """Response header and body; None: the request has no response."""
 
 PARKING: Final = frozenset({ApiKey.JOIN_GROUP, ApiKey.SYNC_GROUP, ApiKey.SHARE_FETCH})
@@ -78,29 +84,89 @@ The core's `WAITING_FOR_OTHERS` are the same: only of these does it say at once 
 UNKNOWN_SOFTWARE: Final = ("unknown", "unknown")
 
 
+class Identity:
+    """Who a client has proved to be."""
+
+    __slots__ = ("by_token", "expires_wall_ms", "new_authenticator", "principal")
+
+    def __init__(self, principal: str, *, by_token: bool = False, expires_wall_ms: int | None = None) -> None:
+        self.principal = principal
+        self.new_authenticator: Callable[[], Authenticator]
+        """Makes the authenticator at which it is to prove that again."""
+        self.by_token = by_token
+        """By a delegation token, with which no other can be had."""
+        self.expires_wall_ms = expires_wall_ms
+        """When what it proved it with is over."""
+
+
+class AuthenticatingConnection(Protocol):
+    """A connection whose client logs in."""
+
+    peer: tuple[str, int]
+
+    def admit(self, admission: int) -> None:
+        """Expect tokens without headers next. Raises: AuthenticationFailed."""
+
+    def on_authenticated(self, identity: Identity, expires_ms: int | None) -> None:
+        """Serve the client until its session ends (monotonic ms; None: never)."""
+
+
+class Authenticator(Protocol):
+    """Serves a connection until its client is authenticated. `security.authentication` implements it."""
+
+    @property
+    def is_late(self) -> bool: ...
+
+    async def answer(
+        self, connection: AuthenticatingConnection, request: Request, answer_versions: Callable[[], Awaitable[Response]]
+    ) -> Response: ...
+
+
+class Listener(Protocol):
+    """The security of one listener. `security.listeners.SecuredListener` implements and documents it."""
+
+    @property
+    def tls(self) -> TlsSettings | None: ...
+
+    @property
+    def admission(self) -> int: ...
+
+    def accepts(self, host: str) -> bool: ...
+
+    def new_authenticator(self) -> Authenticator | None: ...
+
+    def principal_of(self, session_id: int) -> str: ...
+
+    def attach(self, principal: str, host: str) -> int: ...
+
+    def detach(self, principal: str, host: str) -> None: ...
+
+    def permissions(self, client: Connection, query: bytes) -> list[tuple[int, str, bool]]: ...
+
+
 class Connection:
     """A client's connection, from the moment it is accepted until its end."""
 
     __slots__ = (
         "_dispatch",
-        "_entrance",
-        "_is_let_in",
+        "_is_attached",
         "_is_over",
         "_is_unidentified",
+        "_listener",
         "_parked",
         "_plane",
         "_start",
         "_work",
+        "authenticator",
         "expires_ms",
-        "gate",
         "identity",
         "listener_name",
         "local",
+        "on_evict",
         "peer",
         "principal",
         "session_id",
         "software",
-        "standing",
     )
 
     def __init__(
@@ -113,12 +179,12 @@ class Connection:
         listener_name: str,
         dispatch: Dispatch,
         start: Start,
-        entrance: Entrance | None = None,
+        listener: Listener | None = None,
     ) -> None:
         """
         Args:
             local: The address that the client connected to.
-            entrance: How it gets in; None: it may do everything.
+            listener: Authenticates and authorizes the client. None: it may do everything.
         """
         self._plane = plane
         self._dispatch = dispatch
@@ -134,19 +200,19 @@ class Connection:
         self.session_id = session_id
         self.software: tuple[str, str] = UNKNOWN_SOFTWARE
         """Name and version of the client's software (KIP-511)."""
-        self.standing: Callable[[], None] | None = None
-        """Withdraws the answer that the data plane gives to this client without asking."""
-        self._entrance = entrance
+        self.on_evict: Callable[[], None] | None = None
+        """Evicts the response that the data plane has cached for this client."""
+        self._listener = listener
         self.principal = ANONYMOUS
         """Whom the connection belongs to, as `type:name`."""
-        self.gate: Gate | None = None if entrance is None else entrance.new_gate()
+        self.authenticator: Authenticator | None = None if listener is None else listener.new_authenticator()
         """Keeps the client out until it is authenticated."""
         self.identity: Identity | None = None
         """Who the client has proved to be."""
         self.expires_ms: int | None = None
         """When it must prove that again."""
-        self._is_unidentified = entrance is not None and entrance.admission == UNIDENTIFIED
-        self._is_let_in = False
+        self._is_unidentified = listener is not None and listener.admission == UNIDENTIFIED
+        self._is_attached = False
 
     def on_request(self, request: Request) -> None:
         """Answer a request now, or see to it that it will be. A bug of ours ends this connection only."""
@@ -179,8 +245,8 @@ class Connection:
             self._work.cancel()
         if self._parked is not None:
             self._parked.cancel()
-        self.end_standing()
-        self._let_go()
+        self.evict_cached_response()
+        self._detach()
         if reason is not None:
             log.info("connection_closed", peer=f"{self.peer[0]}:{self.peer[1]}", reason=reason)
 
@@ -194,61 +260,55 @@ class Connection:
 
     def on_authenticated(self, identity: Identity, expires_ms: int | None) -> None:
         """The client has proved who it is."""
-        self.identity, self.expires_ms, self.gate = identity, expires_ms, None
-        self._let_in(identity.principal)
+        self.identity, self.expires_ms, self.authenticator = identity, expires_ms, None
+        self._attach(identity.principal)
 
     def authenticate_again(self) -> None:
         """Have the client prove once more who it is, before it is served anything else."""
-        if self.identity is not None and self.gate is None:
-            self.end_standing()
+        if self.identity is not None and self.authenticator is None:
+            self.evict_cached_response()
             self.expires_ms = None
-            self.gate = self.identity.new_gate()
+            self.authenticator = self.identity.new_authenticator()
             self.admit(NOTHING)
 
     def check_session(self, now: int) -> None:
         """End what has taken too long: an authentication, or a session."""
-        if self.gate is not None:
-            if self.gate.is_late:
+        if self.authenticator is not None:
+            if self.authenticator.is_late:
                 self._plane.refuse(self.session_id, "it took too long to authenticate")
         elif self.expires_ms is not None and now >= self.expires_ms:
             self.authenticate_again()
 
     def _identify(self) -> None:
         """Find out whose the connection is. Certificates come with the handshake, before the first request."""
-        assert self._entrance is not None
+        assert self._listener is not None
         self._is_unidentified = False
-        self._let_in(self._entrance.principal_of(self.session_id))
+        self._attach(self._listener.principal_of(self.session_id))
 
-    def _let_in(self, principal: str) -> None:
-        self._let_go()
+    def _attach(self, principal: str) -> None:
+        self._detach()
         self.principal = principal
-        if self._entrance is not None and not self._is_over:
-            self._is_let_in = True
-            self.admit(self._entrance.access.let_in(principal, self.peer[0]))
+        if self._listener is not None and not self._is_over:
+            self._is_attached = True
+            self.admit(self._listener.attach(principal, self.peer[0]))
 
-    def _let_go(self) -> None:
-        if self._is_let_in and self._entrance is not None:
-            self._entrance.access.let_go(self.principal, self.peer[0])
-        self._is_let_in = False
+    def _detach(self) -> None:
+        if self._is_attached and self._listener is not None:
+            self._listener.detach(self.principal, self.peer[0])
+        self._is_attached = False
 
     def _permit(self, question: Request) -> None:
         """Tell the data plane what this principal may do."""
-        decided = []
-        if self._entrance is not None:
-            access, quotas = self._entrance.access, self._entrance.quotas
-            for action, name in read_question(question[5]):
-                if action == COUNT:
-                    quotas.charge(self.session_id, self.principal, name)
-                decided.append((action, name, access.may(self.principal, self.peer[0], action, name)))
+        decided = [] if self._listener is None else self._listener.permissions(self, question[5])
         self._plane.permit(self.session_id, decided)
 
-    def end_standing(self) -> None:
-        """No answer stands any more."""
-        withdraw, self.standing = self.standing, None
+    def evict_cached_response(self) -> None:
+        """Stop the data plane from repeating a cached response."""
+        withdraw, self.on_evict = self.on_evict, None
         if withdraw is not None:
             withdraw()
 
-    def _answer_parked(self, request: Request, get: Callable[[], Answer]) -> None:
+    def _answer_parked(self, request: Request, get: Callable[[], Response]) -> None:
         self._parked = None
         try:
             self._send(request, get())
@@ -257,7 +317,7 @@ class Connection:
 
     async def _answer(self, request: Request) -> None:
         try:
-            answer: Answer = None
+            answer: Response = None
             if request[1] in PARKING:
                 if self._is_over:
                     return  # its client left before this task began, and would wait and take records for nobody
@@ -274,12 +334,12 @@ class Connection:
         log.error("connection_failed", peer=f"{self.peer[0]}:{self.peer[1]}", error=error)
         self._plane.refuse(self.session_id, "internal error")
 
-    def _send(self, request: Request, answer: Answer) -> None:
+    def _send(self, request: Request, answer: Response) -> None:
         if self._is_over:
             return
-        if isinstance(answer, Last):
+        if isinstance(answer, FinalResponse):
             self._plane.reply(self.session_id, request[0], answer.answer)
-        if isinstance(answer, (Refuse, Last)):
+        if isinstance(answer, (CloseConnection, FinalResponse)):
             self._plane.refuse(self.session_id, answer.reason)
         else:
             self._plane.reply(self.session_id, request[0], answer)

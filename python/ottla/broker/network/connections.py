@@ -14,17 +14,16 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from ottla.broker.clock import now_ms, tell
+from ottla.broker.clock import tell
 from ottla.broker.config import BrokerConfig, InvalidConfig
 from ottla.broker.config.endpoints import Endpoint
-from ottla.broker.network.connection import Connection, Dispatch, Start
+from ottla.broker.network.connection import Connection, Dispatch, Listener, Start
 from ottla.broker.observability.event_log import EventLog
 
 if TYPE_CHECKING:
     from ottla._native import DataPlane, Unverified
-    from ottla.broker.batching import Together
+    from ottla.broker.batching import RequestBatch
     from ottla.broker.observability.metrics import Metrics
-    from ottla.broker.security.listeners import Entrance
 
 log = EventLog("network")
 
@@ -47,7 +46,7 @@ class Network:
         on_high_watermark: HighWatermarkMoved,
         verify: Callable[[list[Unverified]], None],
         on_closed: Callable[[int], None],
-        together: Together,
+        request_batch: RequestBatch,
         metrics: Metrics,
     ) -> None:
         """
@@ -56,17 +55,17 @@ class Network:
             on_high_watermark: Told of watched partitions whose high watermark moved, or whose appends failed.
             verify: Has the transaction coordinator asked, and calls `DataPlane.verified`.
             on_closed: Told the ids of sessions that are over.
-            together: Around all requests that came at once.
+            request_batch: Around all requests that came at once.
         """
         self._plane = plane
         self._on_high_watermark = on_high_watermark
         self._verify = verify
         self._on_closed = on_closed
-        self._together = together
+        self._request_batch = request_batch
         self._metrics = metrics
         self._dispatch: Dispatch
         self._start: Start
-        self._entrances: Mapping[str, Entrance]
+        self._listeners: Mapping[str, Listener]
         self._connections = connections
 
     async def run(self) -> None:
@@ -83,16 +82,16 @@ class Network:
     def serve(
         self,
         listening: Iterable[tuple[str, socket.socket]],
-        entrances: Mapping[str, Entrance],
+        listeners: Mapping[str, Listener],
         dispatch: Dispatch,
         start: Start,
     ) -> None:
         """Accept who connects to these sockets, each with its listener's name. The I/O thread closes them."""
         self._dispatch = dispatch
         self._start = start
-        self._entrances = entrances
+        self._listeners = listeners
         for name, sock in listening:
-            self._plane.listen(sock.detach(), name, admission=entrances[name].admission, tls=entrances[name].tls)
+            self._plane.listen(sock.detach(), name, admission=listeners[name].admission, tls=listeners[name].tls)
 
     def configure(self, config: BrokerConfig) -> None:
         """Take limits that have changed. Connections that are open stay. Raises: InvalidConfig."""
@@ -112,13 +111,13 @@ class Network:
 
     def _hand_on(self) -> None:
         moved, opened, requests, unverified, closed, refused = self._plane.take(REQUESTS_A_TURN)
-        with self._together:
+        with self._request_batch:
             # In this order: what a request sees must be neither older than what its client was told, nor lost.
             for topic, partition, high_watermark in moved:
                 self._on_high_watermark(topic, partition, high_watermark)
             for session_id, listener_name, peer, local in opened:
                 self._metrics.connections_accepted += 1
-                entrance = self._entrances[listener_name]
+                listener = self._listeners[listener_name]
                 self._connections[session_id] = Connection(
                     self._plane,
                     session_id,
@@ -127,9 +126,9 @@ class Network:
                     listener_name=listener_name,
                     dispatch=self._dispatch,
                     start=self._start,
-                    entrance=entrance,
+                    listener=listener,
                 )
-                if not entrance.quotas.admits(peer[0], now_ms()):
+                if not listener.accepts(peer[0]):
                     self._plane.refuse(session_id, "connection_creation_rate")
             for session_id, request in requests:
                 connection = self._connections.get(session_id)

@@ -1,16 +1,13 @@
-"""From an owed request to its answer: decode, call the handler of its API, encode.
-
-`ADVERTISED` is what ApiVersions names: the APIs with a handler here and the two that the native session serves.
-"""
+"""From a request to its response: decode, authorize, call the handler of its API, encode."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Generator
 from dataclasses import replace
 from functools import partial
 from inspect import iscoroutinefunction
 from time import monotonic_ns
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 import trio
 
@@ -21,14 +18,13 @@ from ottla._protocol.messages.api_versions import ApiVersion, ApiVersionsRespons
 from ottla._protocol.schema import message_shape
 from ottla._protocol.versions import API_VERSIONS, ApiKey
 from ottla.broker.clock import instant
-from ottla.broker.network.connection import NEEDS_TASK, Answer, Connection, NeedsTask, Refuse
-from ottla.broker.network.context import Broker, RequestContext
-from ottla.broker.network.handlers import FAMILY_OF, Handler, handler_of, respond
+from ottla.broker.network.connection import NEEDS_TASK, CloseConnection, Connection, NeedsTask, Response
+from ottla.broker.network.context import Access, RequestContext, Verdict
+from ottla.broker.network.forwarding import SERVED, Served
+from ottla.broker.network.handlers import NATIVE, Handler, Handlers, respond
 from ottla.broker.network.pending_reply import Get, PendingReply
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.security.client_quotas import Timed
-from ottla.broker.security.core.authorization import Verdict
-from ottla.broker.security.forwarding import SERVED, Served
+from ottla.broker.observability.metrics import Metrics
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
@@ -36,14 +32,16 @@ if TYPE_CHECKING:
 
 log = EventLog("dispatch")
 
-NATIVE: Final = (ApiKey.PRODUCE, ApiKey.FETCH)
+T = TypeVar("T")
 LARGE_BYTES_MIN: Final = 64 * 1024
 """Requests of this size may take long to decode, and their responses to encode: a thread does both."""
 LARGE_REQUESTS_MAX: Final = 2
 """So many of them at a time."""
-ADVERTISED: Final[Mapping[ApiKey, tuple[int, int]]] = {
-    api: versions for api, versions in API_VERSIONS.items() if api in FAMILY_OF or api in NATIVE
-}
+
+
+class RequestQuotas(Protocol):
+    def on_request(self, principal: str, client_id: str | None, *, duration_us: int, now_ms: int) -> int:
+        """Record the time that a request took. Returns the client's throttle time in ms."""
 
 
 class _Quick(NamedTuple):
@@ -57,28 +55,31 @@ class _Quick(NamedTuple):
 class Dispatcher:
     """Answers the requests that sessions hand to Python."""
 
-    def __init__(self, broker: Broker) -> None:
-        self._broker = broker
-        self._routes: dict[int, tuple[ApiKey, int, int]] = {int(api): (api, *ADVERTISED[api]) for api in FAMILY_OF}
+    def __init__(self, handlers: Handlers, access: Access, quotas: RequestQuotas, metrics: Metrics) -> None:
+        self._handlers = handlers
+        self._access = access
+        self._quotas = quotas
+        self._metrics = metrics
+        self._routes = {int(api): (api, *span) for api, span in handlers.versions().items() if api not in NATIVE}
         self._quick: dict[tuple[int, int], _Quick] = {}
         """By key and version, those that were asked before."""
         self._threads = trio.CapacityLimiter(LARGE_REQUESTS_MAX)
 
-    def begin(self, connection: Connection, request: Request) -> Answer | PendingReply | NeedsTask:
+    def begin(self, connection: Connection, request: Request) -> Response | PendingReply | NeedsTask:
         """Answer a request if its handler need not wait, or can be called back.
 
         A task costs more than all of a heartbeat, so what can do without has none.
         """
         _, key, version, correlation_id, client_id, body = request
         quick = self._quick.get((key, version))
-        if quick is None or len(body) >= LARGE_BYTES_MIN or connection.gate is not None:
+        if quick is None or len(body) >= LARGE_BYTES_MIN or connection.authenticator is not None:
             return NEEDS_TASK
         api, decode, handler = quick
         try:
             message = decode(body)
         except MalformedMessage as error:
             return self._malformed(error)
-        context = RequestContext(self._broker, connection, api, version, client_id, instant())
+        context = RequestContext(self._access, connection, api, version, client_id, instant())
         started_ns = monotonic_ns()
         try:
             response = self._handle(handler, context, message)
@@ -90,20 +91,20 @@ class Dispatcher:
         self._count(context, started_ns)
         return self._answer(context, request, response)
 
-    async def __call__(self, connection: Connection, request: Request) -> Answer:
+    async def __call__(self, connection: Connection, request: Request) -> Response:
         """Answer a request, whatever it takes."""
         if request[1] == ApiKey.SASL_HANDSHAKE:
             connection.authenticate_again()
-        if connection.gate is not None:
-            return await connection.gate.answer(connection, request, partial(self._serve, connection, request))
+        if connection.authenticator is not None:
+            return await connection.authenticator.answer(connection, request, partial(self._serve, connection, request))
         return await self._serve(connection, request)
 
-    async def _serve(self, connection: Connection, request: Request) -> Answer:
+    async def _serve(self, connection: Connection, request: Request) -> Response:
         """Answer a request of a client that is let in, or that anybody may ask."""
         _, key, version, correlation_id, client_id, body = request
         route = self._routes.get(key)
         if route is None:
-            return Refuse(f"API key {key} is unknown")
+            return CloseConnection(f"API key {key} is unknown")
         api, low, high = route
         if not low <= version <= high:
             return unsupported(api, version, correlation_id)
@@ -111,10 +112,10 @@ class Dispatcher:
             message = await self._aside(body, partial(decode_request, api, version, body))
         except MalformedMessage as error:
             return self._malformed(error)
-        handler = handler_of(api)
+        handler = self._handlers[api]
         if not iscoroutinefunction(handler) and api is not ApiKey.SASL_HANDSHAKE:  # `__call__` must see each
             self._quick[key, version] = _Quick(api, request_decoder(api, version), handler)
-        context = RequestContext(self._broker, connection, api, version, client_id, instant())
+        context = RequestContext(self._access, connection, api, version, client_id, instant())
         started_ns = monotonic_ns()
         try:
             work = Timed(self._respond(handler, context, message))
@@ -123,12 +124,12 @@ class Dispatcher:
             self._count(context, started_ns)
         except Exception as error:
             response = self._failed(context, error, started_ns)
-        answer: Answer = await self._aside(body, partial(self._encode, context, correlation_id, response))
+        answer: Response = await self._aside(body, partial(self._encode, context, correlation_id, response))
         return answer
 
     def _handle(self, handler: Handler, context: RequestContext, message: Any) -> Any:
         """The response of a handler that is a plain function, or PendingReply, to as much as the client may ask for."""
-        verdict = self._broker.access.check(context, message)
+        verdict = self._access.check(context, message)
         if verdict is None:
             return handler(context, message)
         if verdict.request is None:
@@ -140,23 +141,23 @@ class Dispatcher:
 
     async def _respond(self, handler: Handler, context: RequestContext, message: Any) -> Any:
         """The same of any handler, once it is there."""
-        if self._broker.access.authorizer is not None:
+        if self._access.authorizer is not None:
             SERVED.set(Served(context.requester(), type(message)))  # each request has a task of its own
-        verdict = self._broker.access.check(context, message)
+        verdict = self._access.check(context, message)
         if verdict is None:
             return await respond(handler, context, message)
         if verdict.request is None:
             return verdict.finish(None)
         return _finished(verdict, await respond(handler, context, verdict.request))
 
-    def _answer(self, context: RequestContext, request: Request, response: Any) -> Answer:
-        """The answer; it may be the last of its kind that is made here."""
+    def _answer(self, context: RequestContext, request: Request, response: Any) -> Response:
+        """Encode the response, and pass it to the handler's callback."""
         answer = self._encode(context, request[3], response)
-        if context.stands is not None and isinstance(answer, bytes):
-            self._broker.coordinator.standing.let_stand(context.stands, context.connection, request, answer)
+        if context.on_response is not None and isinstance(answer, bytes):
+            context.on_response(context.connection, request, answer)
         return answer
 
-    def _finish(self, context: RequestContext, request: Request, started_ns: int, get: Get) -> Answer:
+    def _finish(self, context: RequestContext, request: Request, started_ns: int, get: Get) -> Response:
         """The answer out of what a handler could not have at once."""
         try:
             response = get()
@@ -167,14 +168,14 @@ class Dispatcher:
 
     def _throttle(self, context: RequestContext, worked_ns: int) -> None:
         """Count the time that a request took for its client's quota."""
-        wait_ms = self._broker.quotas.on_request(
+        wait_ms = self._quotas.on_request(
             context.connection.principal, context.client_id, duration_us=worked_ns // 1000, now_ms=context.now.now_ms
         )
         context.throttle_ms = max(context.throttle_ms, wait_ms)
 
-    def _malformed(self, error: MalformedMessage) -> Refuse:
-        self._broker.metrics.malformed_requests += 1
-        return Refuse(str(error))
+    def _malformed(self, error: MalformedMessage) -> CloseConnection:
+        self._metrics.malformed_requests += 1
+        return CloseConnection(str(error))
 
     def _failed(self, context: RequestContext, error: Exception, started_ns: int) -> Any:
         """The response that tells of an error, which is counted."""
@@ -187,11 +188,11 @@ class Dispatcher:
 
     def _count(self, context: RequestContext, started_ns: int, *, failed: bool = False) -> None:
         duration_us = (monotonic_ns() - started_ns) // 1000
-        self._broker.metrics.on_request(context.api, duration_us=duration_us, failed=failed)
+        self._metrics.on_request(context.api, duration_us=duration_us, failed=failed)
 
     @staticmethod
-    def _encode(context: RequestContext, correlation_id: int, response: Any) -> Answer:
-        if isinstance(response, Refuse):
+    def _encode(context: RequestContext, correlation_id: int, response: Any) -> Response:
+        if isinstance(response, CloseConnection):
             return response
         if context.throttle_ms:
             # The client is told, and kept waiting if it does not listen (KIP-219).
@@ -203,7 +204,7 @@ class Dispatcher:
             return response_frame_encoder(api, version)(correlation_id, response)
         except Exception as error:
             log.error("response_not_encoded", api=api.name, version=version, client_id=context.client_id, error=error)
-            return Refuse(f"the response to {api.name} cannot be encoded")
+            return CloseConnection(f"the response to {api.name} cannot be encoded")
 
     async def _aside(self, body: bytes, work: Callable[[], Any]) -> Any:
         """Do work whose length follows from a request's size where it holds nobody else up."""
@@ -213,13 +214,13 @@ class Dispatcher:
 
 
 def _finished(verdict: Verdict, response: Any) -> Any:
-    return response if isinstance(response, Refuse) else verdict.finish(response)
+    return response if isinstance(response, CloseConnection) else verdict.finish(response)
 
 
-def unsupported(api: ApiKey, version: int, correlation_id: int) -> Answer:
+def unsupported(api: ApiKey, version: int, correlation_id: int) -> Response:
     """ApiVersions is answered in version 0, with the range of itself: all that any client can read (KIP-511)."""
     if api is not ApiKey.API_VERSIONS:
-        return Refuse(f"{api.name} version {version} is not supported")
+        return CloseConnection(f"{api.name} version {version} is not supported")
     low, high = API_VERSIONS[ApiKey.API_VERSIONS]
     response = ApiVersionsResponse(
         error_code=ErrorCode.UNSUPPORTED_VERSION,
@@ -229,10 +230,36 @@ def unsupported(api: ApiKey, version: int, correlation_id: int) -> Answer:
 
 
 def failure(api: ApiKey, version: int, code: ErrorCode, message: str | None) -> Any:
-    """A response that says only that the whole request failed; Refuse where this version has no place for that."""
+    """A response with only a top-level error; `CloseConnection` if this version has no field for it."""
     fields = {shape.name for shape in message_shape(api, version, "response").fields}
     if "error_code" not in fields:
-        return Refuse(f"{api.name} failed with {code.name}")
+        return CloseConnection(f"{api.name} failed with {code.name}")
     return response_class(api)(
         error_code=code, **({"error_message": message} if message and "error_message" in fields else {})
     )
+
+
+class Timed(Generic[T]):
+    """An awaitable that knows for how long it has worked, without what it has waited."""
+
+    def __init__(self, work: Awaitable[T]) -> None:
+        self._work = work
+        self.worked_ns = 0
+
+    def __await__(self) -> Generator[Any, Any, T]:
+        steps = self._work.__await__()
+        send, value = steps.send, None
+        while True:
+            began_ns = monotonic_ns()
+            try:
+                waits_for = send(value)
+            except StopIteration as done:
+                result: T = done.value
+                return result
+            finally:
+                self.worked_ns += monotonic_ns() - began_ns
+            try:
+                value = yield waits_for
+                send = steps.send
+            except BaseException as error:
+                send, value = steps.throw, error

@@ -1,114 +1,47 @@
-"""One module a family of APIs, each with `HANDLERS`: API key to `async (context, request) -> response`.
+"""The request handlers of one broker. Each feature registers its own in its `wiring` module.
 
-A handler that waits for nothing, or only for a coordinator, is a plain function: it returns the response, or
-`PendingReply`.
+A handler is a method `handle_<api>(context, request)` of a class in an `api` module. One that waits for nothing, or
+only for a coordinator, is a plain function that returns the response or a `PendingReply`. The others are async.
 
-The families stand here by name, as a family is imported on its first request: all the messages at once would cost a
-third of the time that a broker takes to start.
+An `api` module is imported on its first request: importing all messages would add a third to the startup time.
 """
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Mapping
-from importlib import import_module
+from collections.abc import Callable
 from inspect import iscoroutine
 from typing import Any, Final
 
-from ottla._protocol.versions import ApiKey
+from ottla._protocol.versions import API_VERSIONS, ApiKey
 from ottla.broker.network.pending_reply import PendingReply
 
 Handler = Callable[[Any, Any], Any]
 
-FAMILIES: Final[Mapping[str, tuple[ApiKey, ...]]] = {
-    "security.api": (ApiKey.DESCRIBE_ACLS, ApiKey.CREATE_ACLS, ApiKey.DELETE_ACLS),
-    "network.api": (ApiKey.API_VERSIONS,),
-    "controller.configs_api": (
-        ApiKey.DESCRIBE_CONFIGS,
-        ApiKey.ALTER_CONFIGS,
-        ApiKey.INCREMENTAL_ALTER_CONFIGS,
-        ApiKey.LIST_CONFIG_RESOURCES,
-    ),
-    "controller.api": (ApiKey.CREATE_TOPICS, ApiKey.DELETE_TOPICS, ApiKey.CREATE_PARTITIONS),
-    "metadata.api": (ApiKey.METADATA, ApiKey.DESCRIBE_CLUSTER),
-    "groups.consumer.api": (ApiKey.CONSUMER_GROUP_HEARTBEAT, ApiKey.CONSUMER_GROUP_DESCRIBE),
-    "controller.elections_api": (
-        ApiKey.ELECT_LEADERS,
-        ApiKey.ALTER_PARTITION_REASSIGNMENTS,
-        ApiKey.LIST_PARTITION_REASSIGNMENTS,
-    ),
-    "controller.features_api": (ApiKey.UPDATE_FEATURES, ApiKey.UNREGISTER_BROKER),
-    "coordinator.api": (ApiKey.FIND_COORDINATOR,),
-    "groups.api": (
-        ApiKey.JOIN_GROUP,
-        ApiKey.SYNC_GROUP,
-        ApiKey.HEARTBEAT,
-        ApiKey.LEAVE_GROUP,
-        ApiKey.OFFSET_COMMIT,
-        ApiKey.OFFSET_FETCH,
-        ApiKey.OFFSET_DELETE,
-        ApiKey.DESCRIBE_GROUPS,
-        ApiKey.LIST_GROUPS,
-        ApiKey.DELETE_GROUPS,
-    ),
-    "storage.api": (ApiKey.DELETE_RECORDS, ApiKey.DESCRIBE_LOG_DIRS, ApiKey.ALTER_REPLICA_LOG_DIRS),
-    "replication.api": (ApiKey.LIST_OFFSETS, ApiKey.OFFSET_FOR_LEADER_EPOCH),
-    "transactions.producer_ids_api": (ApiKey.INIT_PRODUCER_ID,),
-    "controller.quorum_api": (
-        ApiKey.DESCRIBE_QUORUM,
-        ApiKey.ADD_RAFT_VOTER,
-        ApiKey.REMOVE_RAFT_VOTER,
-        ApiKey.UNREGISTER_CONTROLLER,
-    ),
-    "share.api": (ApiKey.SHARE_FETCH, ApiKey.SHARE_ACKNOWLEDGE),
-    "groups.share.api": (
-        ApiKey.SHARE_GROUP_HEARTBEAT,
-        ApiKey.SHARE_GROUP_DESCRIBE,
-        ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS,
-        ApiKey.ALTER_SHARE_GROUP_OFFSETS,
-        ApiKey.DELETE_SHARE_GROUP_OFFSETS,
-    ),
-    "share.state_api": (
-        ApiKey.INITIALIZE_SHARE_GROUP_STATE,
-        ApiKey.READ_SHARE_GROUP_STATE,
-        ApiKey.WRITE_SHARE_GROUP_STATE,
-        ApiKey.DELETE_SHARE_GROUP_STATE,
-        ApiKey.READ_SHARE_GROUP_STATE_SUMMARY,
-    ),
-    "groups.streams.api": (ApiKey.STREAMS_GROUP_HEARTBEAT, ApiKey.STREAMS_GROUP_DESCRIBE),
-    "transactions.api": (
-        ApiKey.ADD_PARTITIONS_TO_TXN,
-        ApiKey.ADD_OFFSETS_TO_TXN,
-        ApiKey.END_TXN,
-        ApiKey.DESCRIBE_TRANSACTIONS,
-        ApiKey.LIST_TRANSACTIONS,
-    ),
-    "groups.txn_offset_commit_api": (ApiKey.TXN_OFFSET_COMMIT,),
-    "transactions.markers_api": (ApiKey.WRITE_TXN_MARKERS, ApiKey.DESCRIBE_PRODUCERS),
-    "metadata.topic_partitions_api": (ApiKey.DESCRIBE_TOPIC_PARTITIONS,),
-    "security.quotas_api": (ApiKey.DESCRIBE_CLIENT_QUOTAS, ApiKey.ALTER_CLIENT_QUOTAS),
-    "security.tokens_api": (
-        ApiKey.CREATE_DELEGATION_TOKEN,
-        ApiKey.RENEW_DELEGATION_TOKEN,
-        ApiKey.EXPIRE_DELEGATION_TOKEN,
-        ApiKey.DESCRIBE_DELEGATION_TOKEN,
-    ),
-    "security.users_api": (
-        ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS,
-        ApiKey.ALTER_USER_SCRAM_CREDENTIALS,
-        ApiKey.SASL_HANDSHAKE,
-        ApiKey.SASL_AUTHENTICATE,
-    ),
-}
-
-FAMILY_OF: Final[Mapping[ApiKey, str]] = {api: family for family, apis in FAMILIES.items() for api in apis}
+NATIVE: Final = (ApiKey.PRODUCE, ApiKey.FETCH)
+"""Served by the data plane."""
 
 
-@functools.cache
-def handler_of(api: ApiKey) -> Handler:
-    """Import the family of `api` and return its handler."""
-    handlers: Mapping[ApiKey, Handler] = import_module(f"ottla.broker.{FAMILY_OF[api]}").HANDLERS
-    return handlers[api]
+class Handlers:
+    """The handlers, by API key."""
+
+    def __init__(self) -> None:
+        self._loaders: dict[ApiKey, Callable[[], object]] = {}
+        self._loaded: dict[ApiKey, Handler] = {}
+
+    def register(self, *apis: ApiKey) -> Callable[[Callable[[], object]], None]:
+        """Decorate a function that imports and creates the object with the handlers of `apis`. It is called once."""
+        assert self._loaders.keys().isdisjoint(apis), "an API has one handler"
+        return lambda load: self._loaders.update(dict.fromkeys(apis, functools.cache(load)))
+
+    def versions(self) -> dict[ApiKey, tuple[int, int]]:
+        """The lowest and highest version of each API that the broker serves, as ApiVersions reports them."""
+        return {api: versions for api, versions in API_VERSIONS.items() if api in self._loaders or api in NATIVE}
+
+    def __getitem__(self, api: ApiKey) -> Handler:
+        if api not in self._loaded:
+            self._loaded[api] = getattr(self._loaders[api](), f"handle_{api.name.lower()}")
+        return self._loaded[api]
 
 
 async def respond(handler: Handler, context: Any, request: Any) -> Any:

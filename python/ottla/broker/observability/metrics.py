@@ -1,18 +1,16 @@
 """What the Python side of a broker counts, and Prometheus' text form of any metric.
 
-No library: a broker has a few dozen families, all known here and in `exposition`. Names follow Prometheus' rules (base
-units, `_total` on counters); the format is its text exposition 0.0.4.
+No library: a broker has a few dozen families, each in its feature's `metrics` module. Names follow Prometheus' rules
+(base units, `_total` on counters); the format is its text exposition 0.0.4.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from ottla._protocol.versions import ApiKey
-from ottla.broker.share.core.acknowledgement import AcknowledgeType
 
 LATENCY_BUCKETS_US: Final = (100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
                              1_000_000, 5_000_000, 30_000_000)  # fmt: skip
@@ -33,35 +31,10 @@ class ApiCounters:
         self.latency_sum_us = 0
 
 
-class ShareCounters:
-    """What members of share groups did."""
-
-    __slots__ = (
-        "acknowledged_records",
-        "acknowledgements",
-        "acquired_records",
-        "dead_letter_failures",
-        "dead_letters",
-    )
-
-    def __init__(self) -> None:
-        self.acquired_records = 0
-        self.acknowledgements = 0
-        """Requests with acknowledgements."""
-        self.acknowledged_records: Counter[AcknowledgeType] = Counter()
-        self.dead_letters = 0
-        """Records written to dead-letter topics."""
-        self.dead_letter_failures = 0
-        """Attempts that were in vain."""
-
-
 class Metrics:
     """Counters since the start."""
 
     def __init__(self) -> None:
-        self.share = ShareCounters()
-        self.replication: Counter[str] = Counter()
-        """See `replication.count_changes`."""
         self.apis: dict[ApiKey, ApiCounters] = {}
         self.connections_accepted = 0
         self.malformed_requests = 0

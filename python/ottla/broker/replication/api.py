@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 
+from ottla._native import DataPlane
 from ottla._protocol.messages.list_offsets import (
     ListOffsetsPartition,
     ListOffsetsPartitionResponse,
@@ -22,7 +25,7 @@ from ottla._protocol.messages.offset_for_leader_epoch import (
     OffsetForLeaderPartition,
     OffsetForLeaderTopicResult,
 )
-from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError, code_of
@@ -50,45 +53,76 @@ _OFFSET_NOT_AVAILABLE_FROM_VERSION: Final = 5
 _ISOLATION_LEVELS: Final = (0, 1)
 
 
-async def handle_list_offsets(context: RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse:
-    counts = Counter((topic.name, p.partition_index) for topic in request.topics for p in topic.partitions)
-    topics: dict[str, list[ListOffsetsPartitionResponse]] = {}
-    for topic in request.topics:
-        answers = topics.setdefault(topic.name, [])
-        for wanted in topic.partitions:
-            if counts[topic.name, wanted.partition_index] > 1:
-                if not any(answer.partition_index == wanted.partition_index for answer in answers):
-                    answers.append(_failed(wanted, ErrorCode.INVALID_REQUEST))
-                continue
-            answers.append(await _list_offset(context, topic.name, wanted, request.isolation_level))
-    return ListOffsetsResponse(
-        topics=tuple(
-            ListOffsetsTopicResponse(name=name, partitions=tuple(found)) for name, found in topics.items() if found
+@dataclass(slots=True)
+class OffsetApi:
+    metadata: MetadataPublisher
+    plane: DataPlane
+    disk_threads: Sequence[trio.CapacityLimiter]
+
+    async def handle_list_offsets(self, context: RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse:
+        counts = Counter((topic.name, p.partition_index) for topic in request.topics for p in topic.partitions)
+        topics: dict[str, list[ListOffsetsPartitionResponse]] = {}
+        for topic in request.topics:
+            answers = topics.setdefault(topic.name, [])
+            for wanted in topic.partitions:
+                if counts[topic.name, wanted.partition_index] > 1:
+                    if not any(answer.partition_index == wanted.partition_index for answer in answers):
+                        answers.append(_failed(wanted, ErrorCode.INVALID_REQUEST))
+                    continue
+                answers.append(await self._list_offset(context, topic.name, wanted, request.isolation_level))
+        return ListOffsetsResponse(
+            topics=tuple(
+                ListOffsetsTopicResponse(name=name, partitions=tuple(found)) for name, found in topics.items() if found
+            )
         )
-    )
 
+    async def _list_offset(
+        self, context: RequestContext, topic: str, wanted: ListOffsetsPartition, isolation_level: int
+    ) -> ListOffsetsPartitionResponse:
+        if isolation_level not in _ISOLATION_LEVELS:
+            return _failed(wanted, ErrorCode.UNKNOWN_SERVER_ERROR)
+        if wanted.timestamp < 0 and context.version < _FROM_VERSION.get(wanted.timestamp, context.version + 1):
+            return _failed(wanted, ErrorCode.UNSUPPORTED_VERSION)
+        partition = self.plane.partition(topic, wanted.partition_index)
+        if partition is None:
+            return _failed(wanted, self.metadata.missing_error(topic, wanted.partition_index))
+        try:
+            threads = self.disk_threads[partition.log_dir]
+            timestamp, offset, leader_epoch = await _look_up(partition, wanted, isolation_level, threads)
+        except (KafkaError, OSError) as error:
+            code = code_of(error)
+            if code is ErrorCode.OFFSET_NOT_AVAILABLE and context.version < _OFFSET_NOT_AVAILABLE_FROM_VERSION:
+                code = ErrorCode.LEADER_NOT_AVAILABLE
+            return _failed(wanted, code)
+        return ListOffsetsPartitionResponse(
+            partition_index=wanted.partition_index, timestamp=timestamp, offset=offset, leader_epoch=leader_epoch
+        )
 
-async def _list_offset(
-    context: RequestContext, topic: str, wanted: ListOffsetsPartition, isolation_level: int
-) -> ListOffsetsPartitionResponse:
-    if isolation_level not in _ISOLATION_LEVELS:
-        return _failed(wanted, ErrorCode.UNKNOWN_SERVER_ERROR)
-    if wanted.timestamp < 0 and context.version < _FROM_VERSION.get(wanted.timestamp, context.version + 1):
-        return _failed(wanted, ErrorCode.UNSUPPORTED_VERSION)
-    partition = context.broker.plane.partition(topic, wanted.partition_index)
-    if partition is None:
-        return _failed(wanted, context.broker.metadata.missing_error(topic, wanted.partition_index))
-    try:
-        threads = context.broker.disk_threads[partition.log_dir]
-        timestamp, offset, leader_epoch = await _look_up(partition, wanted, isolation_level, threads)
-    except (KafkaError, OSError) as error:
-        code = code_of(error)
-        if code is ErrorCode.OFFSET_NOT_AVAILABLE and context.version < _OFFSET_NOT_AVAILABLE_FROM_VERSION:
-            code = ErrorCode.LEADER_NOT_AVAILABLE
-        return _failed(wanted, code)
-    return ListOffsetsPartitionResponse(
-        partition_index=wanted.partition_index, timestamp=timestamp, offset=offset, leader_epoch=leader_epoch
-    )
+    async def handle_offset_for_leader_epoch(
+        self, context: RequestContext, request: OffsetForLeaderEpochRequest
+    ) -> OffsetForLeaderEpochResponse:
+        return OffsetForLeaderEpochResponse(
+            topics=tuple(
+                OffsetForLeaderTopicResult(
+                    topic=topic.topic,
+                    partitions=tuple(self._epoch_end(topic.topic, wanted) for wanted in topic.partitions),
+                )
+                for topic in request.topics
+            )
+        )
+
+    def _epoch_end(self, topic: str, wanted: OffsetForLeaderPartition) -> EpochEndOffset:
+        partition = self.plane.partition(topic, wanted.partition)
+        if partition is None:
+            code = self.metadata.missing_error(topic, wanted.partition)
+            return EpochEndOffset(partition=wanted.partition, error_code=code)
+        try:
+            epoch, end_offset = partition.end_offset_for_epoch(
+                wanted.leader_epoch, current_leader_epoch=wanted.current_leader_epoch
+            )
+        except (KafkaError, OSError) as error:
+            return EpochEndOffset(partition=wanted.partition, error_code=code_of(error))
+        return EpochEndOffset(partition=wanted.partition, leader_epoch=epoch, end_offset=end_offset)
 
 
 async def _look_up(
@@ -108,37 +142,3 @@ async def _look_up(
 
 def _failed(wanted: ListOffsetsPartition, code: ErrorCode) -> ListOffsetsPartitionResponse:
     return ListOffsetsPartitionResponse(partition_index=wanted.partition_index, error_code=code)
-
-
-async def handle_offset_for_leader_epoch(
-    context: RequestContext, request: OffsetForLeaderEpochRequest
-) -> OffsetForLeaderEpochResponse:
-    return OffsetForLeaderEpochResponse(
-        topics=tuple(
-            OffsetForLeaderTopicResult(
-                topic=topic.topic,
-                partitions=tuple(_epoch_end(context, topic.topic, wanted) for wanted in topic.partitions),
-            )
-            for topic in request.topics
-        )
-    )
-
-
-def _epoch_end(context: RequestContext, topic: str, wanted: OffsetForLeaderPartition) -> EpochEndOffset:
-    partition = context.broker.plane.partition(topic, wanted.partition)
-    if partition is None:
-        code = context.broker.metadata.missing_error(topic, wanted.partition)
-        return EpochEndOffset(partition=wanted.partition, error_code=code)
-    try:
-        epoch, end_offset = partition.end_offset_for_epoch(
-            wanted.leader_epoch, current_leader_epoch=wanted.current_leader_epoch
-        )
-    except (KafkaError, OSError) as error:
-        return EpochEndOffset(partition=wanted.partition, error_code=code_of(error))
-    return EpochEndOffset(partition=wanted.partition, leader_epoch=epoch, end_offset=end_offset)
-
-
-HANDLERS: Final = {
-    ApiKey.LIST_OFFSETS: handle_list_offsets,
-    ApiKey.OFFSET_FOR_LEADER_EPOCH: handle_offset_for_leader_epoch,
-}

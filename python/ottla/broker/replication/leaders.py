@@ -24,9 +24,8 @@ class PartitionLeaders:
     """Call `on_high_watermark` when a watched partition has moved."""
 
     def __init__(
-        self, plane: DataPlane, peers: BrokerPeers | None, *, node_id: int, image: Callable[[], MetadataImage]
+        self, plane: DataPlane, peers: BrokerPeers, *, node_id: int, image: Callable[[], MetadataImage]
     ) -> None:
-        """Args: peers: None for a lone broker."""
         self._plane = plane
         self._peers = peers
         self._node_id = node_id
@@ -42,7 +41,7 @@ class PartitionLeaders:
         from ottla._protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
 
         leader = self._leader(topic, index)
-        if self._peers is None or leader == self._node_id:
+        if leader == self._node_id:
             return self._local(topic, index).offsets().high_watermark
         wanted = ListOffsetsPartition(partition_index=index, timestamp=LATEST_TIMESTAMP)
         request = ListOffsetsRequest(replica_id=-1, topics=(ListOffsetsTopic(name=topic, partitions=(wanted,)),))
@@ -56,7 +55,7 @@ class PartitionLeaders:
         from ottla._protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 
         leader = self._leader(topic, index)
-        if self._peers is None or leader == self._node_id:
+        if leader == self._node_id:
             await self._produce_here(topic, index, batch)
             return
         data = TopicProduceData(

@@ -28,7 +28,7 @@ from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from ottla._native import DataPlane
-    from ottla.broker.network.context import Controller
+    from ottla.broker.metadata.channel import ControllerChannel
 
 log = EventLog("isr")
 
@@ -50,7 +50,7 @@ class IsrChanges:
     def __init__(
         self,
         plane: DataPlane,
-        controller: Controller,
+        controller: ControllerChannel,
         *,
         node_id: int,
         broker_epoch: Callable[[], int],

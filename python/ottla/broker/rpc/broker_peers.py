@@ -15,7 +15,7 @@ import trio
 
 from ottla._protocol.errors import MalformedMessage
 from ottla._protocol.versions import ApiKey
-from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.metadata.core.image import BrokerRegistration, MetadataImage
 from ottla.broker.rpc.dialer import Credentials
 from ottla.broker.rpc.peer import Address, Peer
 from ottla.broker.tasks import start_unless_stopped
@@ -25,6 +25,7 @@ ANSWER_TIMEOUT_S: Final = 30.0
 CONNECTIONS_MAX: Final = 16
 """To one broker; more requests wait."""
 FENCED_CHECK_S: Final = 0.5
+PROBE_TIMEOUT_S: Final = 1.0
 
 
 class BrokerPeers:
@@ -102,3 +103,17 @@ class BrokerPeers:
         peer = Peer(broker_id, partial(self._address, broker_id), credentials=self._credentials)
         start_unless_stopped(self._nursery, peer.run)
         return peer
+
+
+async def refuses(broker: BrokerRegistration, listener_name: str) -> bool:
+    """Whether the broker's machine answers that no process listens on its port."""
+    if (endpoint := broker.endpoint(listener_name)) is None:
+        return False
+    try:
+        with trio.move_on_after(PROBE_TIMEOUT_S):
+            stream = await trio.open_tcp_stream(endpoint.host, endpoint.port)
+            await trio.aclose_forcefully(stream)
+    except OSError as error:
+        causes = error.__cause__.exceptions if isinstance(error.__cause__, BaseExceptionGroup) else (error,)
+        return all(isinstance(cause, ConnectionRefusedError) for cause in causes)
+    return False

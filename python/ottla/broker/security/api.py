@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Any, Final
 
 from ottla._auth.acl import AclFilter, Operation, PatternType, Permission, ResourceType
@@ -13,96 +14,98 @@ from ottla._protocol.messages.describe_acls import (
     DescribeAclsResource,
     DescribeAclsResponse,
 )
-from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
-from ottla.broker.network.connection import Refuse
+from ottla.broker.metadata.runtime import MetadataPublisher
+from ottla.broker.network.connection import CloseConnection
 from ottla.broker.network.context import RequestContext
+from ottla.broker.security.runtime import AccessControl
 from ottla.errors import ErrorCode, KafkaError
 
 NO_AUTHORIZER: Final = "no authorizer is configured"
 
 
-def _is_known(
-    context: RequestContext, resource_type: int, pattern_type: int, operation: int, permission_type: int
-) -> bool:
-    """Whether all are numbers that there is something for. Kafka cannot even answer a request with a 0."""
-    kinds: tuple[tuple[type[Any], int], ...] = (
-        (ResourceType, resource_type),
-        (PatternType, pattern_type),
-        (Operation, operation),
-        (Permission, permission_type),
-    )
-    is_off = context.broker.access.authorizer is None  # then nobody looks further
-    return all(number and (is_off or number in kind._value2member_map_) for kind, number in kinds)
+@dataclass(slots=True)
+class AclApi:
+    metadata: MetadataPublisher
+    controller: ControllerChannel
+    access: AccessControl
 
-
-async def handle_describe_acls(context: RequestContext, request: DescribeAclsRequest) -> DescribeAclsResponse | Refuse:
-    if not _is_known(
-        context, request.resource_type_filter, request.pattern_type_filter, request.operation, request.permission_type
-    ):
-        return Refuse("DESCRIBE_ACLS asks for an unknown kind")
-    if context.broker.access.authorizer is None:
-        return DescribeAclsResponse(error_code=ErrorCode.SECURITY_DISABLED, error_message=NO_AUTHORIZER)
-    meant = AclFilter(
-        resource_type=request.resource_type_filter,
-        resource_name=request.resource_name_filter,
-        pattern_type=request.pattern_type_filter,
-        principal=request.principal_filter,
-        host=request.host_filter,
-        operation=request.operation,
-        permission_type=request.permission_type,
-    )
-    resources: dict[tuple[int, str, int], list[AclDescription]] = {}
-    for acl in context.broker.metadata.image.held_by(AccessControlEntryRecord):
-        if meant.matches(acl.as_acl()):
-            resources.setdefault((acl.resource_type, acl.resource_name, acl.pattern_type), []).append(
-                AclDescription(
-                    principal=acl.principal,
-                    host=acl.host,
-                    operation=acl.operation,
-                    permission_type=acl.permission_type,
-                )
-            )
-    return DescribeAclsResponse(
-        resources=tuple(
-            DescribeAclsResource(resource_type=kind, resource_name=name, pattern_type=pattern, acls=tuple(acls))
-            for (kind, name, pattern), acls in resources.items()
+    def _is_known(self, resource_type: int, pattern_type: int, operation: int, permission_type: int) -> bool:
+        """Whether all are numbers that there is something for. Kafka cannot even answer a request with a 0."""
+        kinds: tuple[tuple[type[Any], int], ...] = (
+            (ResourceType, resource_type),
+            (PatternType, pattern_type),
+            (Operation, operation),
+            (Permission, permission_type),
         )
-    )
+        is_off = self.access.authorizer is None  # then nobody looks further
+        return all(number and (is_off or number in kind._value2member_map_) for kind, number in kinds)
 
-
-async def handle_create_acls(context: RequestContext, request: CreateAclsRequest) -> CreateAclsResponse | Refuse:
-    for new in request.creations:
-        if not _is_known(context, new.resource_type, new.resource_pattern_type, new.operation, new.permission_type):
-            return Refuse("CREATE_ACLS names an unknown kind")
-    try:
-        if context.broker.access.authorizer is None:
-            raise KafkaError(ErrorCode.SECURITY_DISABLED, NO_AUTHORIZER)
-        response: CreateAclsResponse = await context.broker.controller.handle(request)
-        return response
-    except KafkaError as error:
-        refused = AclCreationResult(error_code=error.code, error_message=error.message)
-        return CreateAclsResponse(results=(refused,) * len(request.creations))
-
-
-async def handle_delete_acls(context: RequestContext, request: DeleteAclsRequest) -> DeleteAclsResponse | Refuse:
-    for some in request.filters:
-        if not _is_known(
-            context, some.resource_type_filter, some.pattern_type_filter, some.operation, some.permission_type
+    async def handle_describe_acls(
+        self, context: RequestContext, request: DescribeAclsRequest
+    ) -> DescribeAclsResponse | CloseConnection:
+        if not self._is_known(
+            request.resource_type_filter, request.pattern_type_filter, request.operation, request.permission_type
         ):
-            return Refuse("DELETE_ACLS names an unknown kind")
-    try:
-        if context.broker.access.authorizer is None:
-            raise KafkaError(ErrorCode.SECURITY_DISABLED, NO_AUTHORIZER)
-        response: DeleteAclsResponse = await context.broker.controller.handle(request)
-        return response
-    except KafkaError as error:
-        refused = DeleteAclsFilterResult(error_code=error.code, error_message=error.message)
-        return DeleteAclsResponse(filter_results=(refused,) * len(request.filters))
+            return CloseConnection("DESCRIBE_ACLS asks for an unknown kind")
+        if self.access.authorizer is None:
+            return DescribeAclsResponse(error_code=ErrorCode.SECURITY_DISABLED, error_message=NO_AUTHORIZER)
+        meant = AclFilter(
+            resource_type=request.resource_type_filter,
+            resource_name=request.resource_name_filter,
+            pattern_type=request.pattern_type_filter,
+            principal=request.principal_filter,
+            host=request.host_filter,
+            operation=request.operation,
+            permission_type=request.permission_type,
+        )
+        resources: dict[tuple[int, str, int], list[AclDescription]] = {}
+        for acl in self.metadata.image.held_by(AccessControlEntryRecord):
+            if meant.matches(acl.as_acl()):
+                resources.setdefault((acl.resource_type, acl.resource_name, acl.pattern_type), []).append(
+                    AclDescription(
+                        principal=acl.principal,
+                        host=acl.host,
+                        operation=acl.operation,
+                        permission_type=acl.permission_type,
+                    )
+                )
+        return DescribeAclsResponse(
+            resources=tuple(
+                DescribeAclsResource(resource_type=kind, resource_name=name, pattern_type=pattern, acls=tuple(acls))
+                for (kind, name, pattern), acls in resources.items()
+            )
+        )
 
+    async def handle_create_acls(
+        self, context: RequestContext, request: CreateAclsRequest
+    ) -> CreateAclsResponse | CloseConnection:
+        for new in request.creations:
+            if not self._is_known(new.resource_type, new.resource_pattern_type, new.operation, new.permission_type):
+                return CloseConnection("CREATE_ACLS names an unknown kind")
+        try:
+            if self.access.authorizer is None:
+                raise KafkaError(ErrorCode.SECURITY_DISABLED, NO_AUTHORIZER)
+            response: CreateAclsResponse = await self.controller.handle(request)
+            return response
+        except KafkaError as error:
+            refused = AclCreationResult(error_code=error.code, error_message=error.message)
+            return CreateAclsResponse(results=(refused,) * len(request.creations))
 
-HANDLERS: Final = {
-    ApiKey.DESCRIBE_ACLS: handle_describe_acls,
-    ApiKey.CREATE_ACLS: handle_create_acls,
-    ApiKey.DELETE_ACLS: handle_delete_acls,
-}
+    async def handle_delete_acls(
+        self, context: RequestContext, request: DeleteAclsRequest
+    ) -> DeleteAclsResponse | CloseConnection:
+        for some in request.filters:
+            if not self._is_known(
+                some.resource_type_filter, some.pattern_type_filter, some.operation, some.permission_type
+            ):
+                return CloseConnection("DELETE_ACLS names an unknown kind")
+        try:
+            if self.access.authorizer is None:
+                raise KafkaError(ErrorCode.SECURITY_DISABLED, NO_AUTHORIZER)
+            response: DeleteAclsResponse = await self.controller.handle(request)
+            return response
+        except KafkaError as error:
+            refused = DeleteAclsFilterResult(error_code=error.code, error_message=error.message)
+            return DeleteAclsResponse(filter_results=(refused,) * len(request.filters))

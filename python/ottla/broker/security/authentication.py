@@ -1,9 +1,8 @@
 """How a client proves who it is, by SASL: before it is served anything else, and again when its session ends.
 
-A connection of a listener with SASL has a `Gate` until its client is authenticated. There everything that the client
-sends is looked at: ApiVersions, SaslHandshake, and the tokens of the mechanism, as SaslAuthenticate or (after
-SaslHandshake 0) as frames without a header. Whoever fails is told no more than that, after a pause, and the log says
-why.
+A connection on a SASL listener has a `SaslAuthenticator` until its client is authenticated. That serves all that the
+client sends: ApiVersions, SaslHandshake, and the tokens of the mechanism, as SaslAuthenticate or (after handshake v0)
+as frames without a header. A client that fails gets a generic error after a delay, and the log has the reason.
 
 Source of the rules: Kafka's `SaslServerAuthenticator`.
 """
@@ -40,18 +39,24 @@ from ottla.broker.config import BrokerConfig
 from ottla.broker.controller.core.token_control import ExpireTokensRequest
 from ottla.broker.metadata.core.held_records import DelegationTokenRecord, UserScramCredentialRecord
 from ottla.broker.metadata.core.image import MetadataImage
-from ottla.broker.network.connection import Answer, Last, Refuse
+from ottla.broker.network.connection import (
+    TOKENS,
+    AuthenticatingConnection,
+    CloseConnection,
+    FinalResponse,
+    Identity,
+    Response,
+)
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.security.core.oauth import OAUTHBEARER, OauthServer
 from ottla.broker.security.core.plain import PLAIN, PlainServer, users_of
 from ottla.broker.security.core.tokens import hmac_of, password_of, token_credential
 from ottla.broker.security.listener_security import GSSAPI, ListenerSecurity
-from ottla.broker.security.runtime import TOKENS
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from ottla._native import Request
-    from ottla.broker.network.context import Controller
+    from ottla.broker.metadata.channel import ControllerChannel
     from ottla.broker.observability.metrics import Metrics
     from ottla.broker.security.identity_provider import IdentityProvider
 
@@ -86,35 +91,8 @@ class SaslServer(Protocol):
         """Take the client's next message, return the answer. Raises: AuthenticationFailed."""
 
 
-class Applicant(Protocol):
-    """A connection whose client logs in."""
-
-    peer: tuple[str, int]
-
-    def admit(self, admission: int) -> None:
-        """Expect tokens without headers next. Raises: AuthenticationFailed."""
-
-    def on_authenticated(self, identity: Identity, expires_ms: int | None) -> None:
-        """Serve the client until its session ends (monotonic ms; None: never)."""
-
-
-class Identity:
-    """Who a client has proved to be."""
-
-    __slots__ = ("by_token", "expires_wall_ms", "new_gate", "principal")
-
-    def __init__(self, principal: str, *, by_token: bool = False, expires_wall_ms: int | None = None) -> None:
-        self.principal = principal
-        self.new_gate: Callable[[], Gate]
-        """Makes the gate at which it is to prove that again."""
-        self.by_token = by_token
-        """By a delegation token, with which no other can be had."""
-        self.expires_wall_ms = expires_wall_ms
-        """When what it proved it with is over."""
-
-
 class Authentication:
-    """What the gates of all listeners share: the configuration, and the users of the published metadata."""
+    """What the authenticators of all listeners share: the configuration, and the users of the published metadata."""
 
     def __init__(
         self, *, config: Callable[[], BrokerConfig], image: Callable[[], MetadataImage], metrics: Metrics
@@ -208,7 +186,9 @@ class Authentication:
         return Identity(user(server.name))
 
 
-async def expire_tokens(controller: Controller, config: BrokerConfig, image: Callable[[], MetadataImage]) -> None:
+async def expire_tokens(
+    controller: ControllerChannel, config: BrokerConfig, image: Callable[[], MetadataImage]
+) -> None:
     """Have delegation tokens deleted that are over, where there are any."""
     if not config.text("delegation.token.secret.key"):
         return
@@ -244,7 +224,7 @@ def _nonce() -> str:
     return os.urandom(24).hex()
 
 
-class Gate:
+class SaslAuthenticator:
     """Keeps a client out until it is authenticated."""
 
     def __init__(
@@ -276,8 +256,8 @@ class Gate:
         return self._began_ms is not None and now_ms() - self._began_ms > EXCHANGE_MAX_S * 1000
 
     async def answer(
-        self, connection: Applicant, request: Request, answer_versions: Callable[[], Awaitable[Answer]]
-    ) -> Answer:
+        self, connection: AuthenticatingConnection, request: Request, answer_versions: Callable[[], Awaitable[Response]]
+    ) -> Response:
         """Answer what the client has sent. Once it is authenticated, it is let in before the answer leaves.
 
         Args:
@@ -302,10 +282,10 @@ class Gate:
         except (AuthenticationFailed, MalformedMessage) as failure:
             await self._fail(connection, str(failure))
             if isinstance(failure, _Answered):
-                return Last(failure.answer, "authentication failed")
-            return Refuse("authentication failed")
+                return FinalResponse(failure.answer, "authentication failed")
+            return CloseConnection("authentication failed")
 
-    async def _fail(self, connection: Applicant, reason: str) -> None:
+    async def _fail(self, connection: AuthenticatingConnection, reason: str) -> None:
         """Log why, and have the client wait; once for a connection."""
         if self._has_failed:
             return
@@ -320,7 +300,9 @@ class Gate:
         )
         await trio.sleep(self._authentication.config().integer("connection.failed.authentication.delay.ms") / 1000)
 
-    def _shake_hands(self, connection: Applicant, version: int, correlation_id: int, body: bytes) -> bytes:
+    def _shake_hands(
+        self, connection: AuthenticatingConnection, version: int, correlation_id: int, body: bytes
+    ) -> bytes:
         low, high = API_VERSIONS[ApiKey.SASL_HANDSHAKE]
         if not low <= version <= high:
             raise AuthenticationFailed(f"SaslHandshake version {version} is not supported")
@@ -343,7 +325,7 @@ class Gate:
         return encoded(ErrorCode.NONE)
 
     async def _authenticate(
-        self, connection: Applicant, key: int, version: int, correlation_id: int, body: bytes
+        self, connection: AuthenticatingConnection, key: int, version: int, correlation_id: int, body: bytes
     ) -> bytes:
         def encoded(response: SaslAuthenticateResponse) -> bytes:
             return encode_response_frame(ApiKey.SASL_AUTHENTICATE, version, response, correlation_id=correlation_id)
@@ -360,7 +342,7 @@ class Gate:
             raise _Answered(encoded(response), str(failure)) from None
         return encoded(SaslAuthenticateResponse(auth_bytes=token, session_lifetime_ms=lifetime_ms))
 
-    async def _on_token(self, connection: Applicant, token: bytes) -> tuple[bytes, int]:
+    async def _on_token(self, connection: AuthenticatingConnection, token: bytes) -> tuple[bytes, int]:
         """The mechanism's answer, and how long the session lasts (0: for ever, or it has not begun).
 
         Raises: AuthenticationFailed.
@@ -384,8 +366,8 @@ class Gate:
         if identity.expires_wall_ms is not None:
             lifetimes_ms.append(min(max(identity.expires_wall_ms - wall_ms(), 1), _LIFETIME_MAX_MS))
         lifetime_ms = min((ms for ms in lifetimes_ms if ms > 0), default=0)
-        identity.new_gate = partial(
-            Gate, self._authentication, self._security, previous=identity, mechanism=self.mechanism
+        identity.new_authenticator = partial(
+            SaslAuthenticator, self._authentication, self._security, previous=identity, mechanism=self.mechanism
         )
         connection.on_authenticated(identity, now_ms() + lifetime_ms if lifetime_ms else None)
         log.debug("authenticated", listener=self._security.name, principal=identity.principal, peer=connection.peer[0])

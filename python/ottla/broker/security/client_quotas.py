@@ -6,9 +6,7 @@ Source: Kafka's `ClientQuotaManager`, `ClientRequestQuotaManager` and `Controlle
 from __future__ import annotations
 
 import itertools
-import time
-from collections.abc import Awaitable, Generator
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from ottla._auth.principals import split_principal
 from ottla.broker.config import BrokerConfig
@@ -29,7 +27,6 @@ if TYPE_CHECKING:
     from ottla._native import DataPlane
     from ottla.broker.metadata.runtime import Published
 
-T = TypeVar("T")
 
 _NONE: Final = 0
 """In the place of a quota's number."""
@@ -126,29 +123,3 @@ class ClientQuotas:
 def _rate(sharer: Sharer, limit: float) -> float:
     """A limit in the data plane's unit: bytes or µs a second."""
     return limit * 10_000 if sharer.key == REQUEST_PERCENTAGE else limit
-
-
-class Timed(Generic[T]):
-    """An awaitable that knows for how long it has worked, without what it has waited."""
-
-    def __init__(self, work: Awaitable[T]) -> None:
-        self._work = work
-        self.worked_ns = 0
-
-    def __await__(self) -> Generator[Any, Any, T]:
-        steps = self._work.__await__()
-        send, value = steps.send, None
-        while True:
-            began_ns = time.monotonic_ns()
-            try:
-                waits_for = send(value)
-            except StopIteration as done:
-                result: T = done.value
-                return result
-            finally:
-                self.worked_ns += time.monotonic_ns() - began_ns
-            try:
-                value = yield waits_for
-                send = steps.send
-            except BaseException as error:
-                send, value = steps.throw, error

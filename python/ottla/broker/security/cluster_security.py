@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from ottla.broker.config import BrokerConfig, InvalidConfig
 from ottla.broker.config.roles import Membership
 from ottla.broker.observability.metrics import Metrics
-from ottla.broker.security.controller_listener import ControllerEntrance
+from ottla.broker.security.controller_listener import ControllerListeners
 from ottla.broker.security.listener_security import (
     PLAINTEXT,
     ListenerSecurity,
@@ -25,7 +25,7 @@ class ClusterSecurity:
         self, config: BrokerConfig, member: Membership, listening: Mapping[str, socket.socket], metrics: Metrics
     ) -> None:
         """SLOW: reads key stores. Args: listening: The controller's sockets by listener name. Raises: InvalidConfig."""
-        self.entrance = ControllerEntrance(config, listening, metrics) if listening else None
+        self.listeners = ControllerListeners(config, listening, metrics) if listening else None
         self.to_controllers = _credentials(controller_security(config), config, listens=bool(listening))
         self.to_brokers = (
             _credentials(inter_broker_security(config), config, listens=True) if member.is_broker else None

@@ -21,14 +21,14 @@ from ottla.broker.clock import now_ms
 from ottla.broker.config import BrokerConfig
 from ottla.broker.controller import messages
 from ottla.broker.metadata.core.image import MetadataImage
-from ottla.broker.network.connection import Answer, Last, Refuse
+from ottla.broker.network.connection import Authenticator, CloseConnection, FinalResponse, Identity, Response
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.observability.metrics import Metrics
 from ottla.broker.rpc.frames import FRAME_BYTES_MAX, RequestFrame, response_frame
 from ottla.broker.rpc.server import Caller, Serve, serve_nodes
 from ottla.broker.rpc.tls import Stream, TlsStream
 from ottla.broker.rpc.values import encode_value
-from ottla.broker.security.authentication import EXCHANGE_MAX_S, Authentication, Gate, Identity
+from ottla.broker.security.authentication import EXCHANGE_MAX_S, Authentication, SaslAuthenticator
 from ottla.broker.security.listener_security import ListenerSecurity, controller_security
 from ottla.broker.security.listeners import SESSION_CHECK_S
 from ottla.broker.security.runtime import AclView
@@ -46,24 +46,24 @@ HANDSHAKE_THREADS: Final = 2
 class _Session:
     """The authentication state of one connection."""
 
-    def __init__(self, caller: Caller, gate: Gate | None) -> None:
+    def __init__(self, caller: Caller, authenticator: Authenticator | None) -> None:
         self.caller = caller
         self.peer = caller.address
-        self.gate = gate
+        self.authenticator = authenticator
         self.identity: Identity | None = None
         self.expires_ms: int | None = None
         self.is_waiting = False
-        """The gate is answering a request, or has refused one."""
+        """The authenticator is answering a request, or has refused one."""
 
     def admit(self, admission: int) -> None:
         raise AuthenticationFailed("controllers do not serve SaslHandshake version 0")
 
     def on_authenticated(self, identity: Identity, expires_ms: int | None) -> None:
-        self.identity, self.expires_ms, self.gate = identity, expires_ms, None
+        self.identity, self.expires_ms, self.authenticator = identity, expires_ms, None
         self.caller.principal = identity.principal
 
 
-class ControllerEntrance:
+class ControllerListeners:
     """The listeners of one controller."""
 
     def __init__(self, config: BrokerConfig, listening: Mapping[str, socket.socket], metrics: Metrics) -> None:
@@ -134,7 +134,9 @@ class ControllerEntrance:
         return stream if tls is None else TlsStream(stream, tls.settings.accept(), self._threads)
 
     def _on_opened(self, security: ListenerSecurity, caller: Caller) -> None:
-        self._sessions[caller] = _Session(caller, Gate(self._authentication, security) if security.has_sasl else None)
+        self._sessions[caller] = _Session(
+            caller, SaslAuthenticator(self._authentication, security) if security.has_sasl else None
+        )
         caller.listener_name = security.name
         caller.frames.buffer.bytes_max = self._config.integer("sasl.server.max.receive.size")
         self._unauthenticated[caller] = now_ms()
@@ -157,11 +159,11 @@ class ControllerEntrance:
         if session.is_waiting:
             raise MalformedMessage("a request came before the login was answered")
         is_expired = session.expires_ms is not None and now_ms() >= session.expires_ms
-        if session.gate is None and session.identity and (is_expired or request.key == ApiKey.SASL_HANDSHAKE):
-            session.gate = session.identity.new_gate()
-        if session.gate is not None:
+        if session.authenticator is None and session.identity and (is_expired or request.key == ApiKey.SASL_HANDSHAKE):
+            session.authenticator = session.identity.new_authenticator()
+        if session.authenticator is not None:
             session.is_waiting = True
-            return self._log_in(session, session.gate, request, serve)
+            return self._log_in(session, session.authenticator, request, serve)
         if caller in self._unauthenticated:
             self._identify(security, caller)
         if request.key == ApiKey.API_VERSIONS or (request.key < messages.HELLO and self.is_caught_up):
@@ -182,27 +184,29 @@ class ControllerEntrance:
                 raise MalformedMessage(str(error)) from error
         del self._unauthenticated[caller]
 
-    async def _log_in(self, session: _Session, gate: Gate, request: RequestFrame, serve: Serve) -> bytes | None:
+    async def _log_in(
+        self, session: _Session, authenticator: SaslAuthenticator, request: RequestFrame, serve: Serve
+    ) -> bytes | None:
         caller = session.caller
 
-        async def answer_versions() -> Answer:
+        async def answer_versions() -> Response:
             work = serve(caller, request)
             return None if work is None else await work
 
         # From version 2 on, the header of SaslAuthenticate ends with a count of tagged fields. None are defined.
         body = request.body[1:] if request.key == ApiKey.SASL_AUTHENTICATE and request.version >= 2 else request.body
-        answer: Answer = Refuse(f"API key {request.key} is unknown")
+        answer: Response = CloseConnection(f"API key {request.key} is unknown")
         try:
             if request.key >= 0:
                 asked = (0, request.key, request.version, request.correlation_id, None, body)
-                answer = await gate.answer(session, asked, answer_versions)
+                answer = await authenticator.answer(session, asked, answer_versions)
         except Exception as error:  # a bug that foreign bytes reach ends one connection, not the controller
             log.error("connection_failed", peer=caller.peer, error=error)
-        if isinstance(answer, (Last, Refuse)):
-            caller.frames.finish(answer.answer if isinstance(answer, Last) else None, answer.reason)
+        if isinstance(answer, (FinalResponse, CloseConnection)):
+            caller.frames.finish(answer.answer if isinstance(answer, FinalResponse) else None, answer.reason)
             return None
         session.is_waiting = False
-        if session.gate is None:
+        if session.authenticator is None:
             self._unauthenticated.pop(caller, None)
         return answer
 

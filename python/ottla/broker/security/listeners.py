@@ -2,31 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
 import trio
 
+from ottla._auth.principals import ANONYMOUS
 from ottla.broker.clock import now_ms
 from ottla.broker.config import BrokerConfig
-from ottla.broker.metadata.core.image import MetadataImage
-from ottla.broker.security.authentication import Authentication, Gate, expire_tokens
+from ottla.broker.network.connection import EVERYTHING, NOTHING, UNIDENTIFIED
+from ottla.broker.security.authentication import Authentication, SaslAuthenticator
 from ottla.broker.security.client_quotas import ClientQuotas
 from ottla.broker.security.listener_security import ListenerSecurity, protocol_map
-from ottla.broker.security.runtime import ANONYMOUS, EVERYTHING, NOTHING, UNIDENTIFIED, AccessControl
+from ottla.broker.security.runtime import COUNT, AccessControl, read_question
 
 if TYPE_CHECKING:
     from ottla._native import DataPlane, TlsSettings
     from ottla.broker.network.connection import Connection
-    from ottla.broker.network.context import Controller
-    from ottla.broker.observability.metrics import Metrics
     from ottla.broker.security.tls import ListenerTls
 
 SESSION_CHECK_S: Final = 1.0
 
 
-class Entrance:
-    """One listener's."""
+class SecuredListener:
+    """Authenticates and authorizes the connections of one listener."""
 
     def __init__(
         self,
@@ -38,8 +37,8 @@ class Entrance:
         authentication: Authentication,
         tls: ListenerTls | None,
     ) -> None:
-        self.access = access
-        self.quotas = quotas
+        self._access = access
+        self._quotas = quotas
         self._plane = plane
         self._security = security
         self._authentication = authentication
@@ -55,77 +54,56 @@ class Entrance:
         """How far the data plane lets clients in before anybody has looked at them."""
         if self._security.has_sasl:
             return NOTHING
-        is_asked = self.access.authorizer is not None or self._tls is not None
+        is_asked = self._access.authorizer is not None or self._tls is not None
         return UNIDENTIFIED if is_asked else EVERYTHING
 
-    def new_gate(self) -> Gate | None:
+    def new_authenticator(self) -> SaslAuthenticator | None:
         """What keeps a client out until it is authenticated; None: nobody asks who it is."""
-        return Gate(self._authentication, self._security) if self._security.has_sasl else None
+        return SaslAuthenticator(self._authentication, self._security) if self._security.has_sasl else None
 
     def principal_of(self, session_id: int) -> str:
         """Whose a connection is without SASL. Raises: InvalidRules."""
         certificate = self._plane.peer_certificate(session_id) if self._tls is not None else None
         return ANONYMOUS if self._tls is None or certificate is None else self._tls.principal_of(certificate)
 
+    def accepts(self, host: str) -> bool:
+        """Count a new connection. False: its address exceeds its connection creation rate."""
+        return self._quotas.admits(host, now_ms())
 
-class Entrances:
-    """Those of all listeners."""
+    def attach(self, principal: str, host: str) -> int:
+        """Register a connection of this principal. Returns its admission for the data plane."""
+        return self._access.attach(principal, host)
 
-    def __init__(self, config: BrokerConfig, listeners: Iterable[str]) -> None:
-        """SLOW: reads keys and certificates. Raises: InvalidConfig."""
-        self._config = config
-        protocols = protocol_map(config)
-        self._securities = [ListenerSecurity(name=name, protocol=protocols[name]) for name in listeners]
-        self._tls: dict[str, ListenerTls] = {}
-        """By listener, where it speaks TLS."""
-        if any(security.has_tls for security in self._securities):
-            from ottla.broker.security.tls import ListenerTls
+    def detach(self, principal: str, host: str) -> None:
+        """Undo `attach`."""
+        self._access.detach(principal, host)
 
-            self._tls = {each.name: ListenerTls(each, config) for each in self._securities if each.has_tls}
-
-    async def run(
-        self,
-        plane: DataPlane,
-        *,
-        access: AccessControl,
-        quotas: ClientQuotas,
-        config: Callable[[], BrokerConfig],
-        image: Callable[[], MetadataImage],
-        controller: Controller,
-        connections: Mapping[int, Connection],
-        metrics: Metrics,
-        task_status: trio.TaskStatus[Mapping[str, Entrance]] = trio.TASK_STATUS_IGNORED,
-    ) -> None:
-        """Make ready, and see to it that nobody stays longer than he may, until cancelled."""
-        authentication = Authentication(config=config, image=image, metrics=metrics)
-        async with trio.open_nursery() as nursery:
-            for security in self._securities:
-                provider = authentication.add_listener(security)
-                if provider is not None:
-                    nursery.start_soon(provider.run)
-            if self._tls:
-                from ottla.broker.security.tls import refresh_certificates
-
-                nursery.start_soon(refresh_certificates, plane, self._tls, config, metrics)
-            nursery.start_soon(expire_tokens, controller, self._config, image)
-            if any(security.has_sasl for security in self._securities):
-                nursery.start_soon(_check_sessions, connections)
-            task_status.started(
-                {
-                    security.name: Entrance(
-                        plane,
-                        security,
-                        access=access,
-                        quotas=quotas,
-                        authentication=authentication,
-                        tls=self._tls.get(security.name),
-                    )
-                    for security in self._securities
-                }
-            )
+    def permissions(self, client: Connection, query: bytes) -> list[tuple[int, str, bool]]:
+        """Decide each action and resource name in a query of the data plane."""
+        decided = []
+        for action, name in read_question(query):
+            if action == COUNT:
+                self._quotas.charge(client.session_id, client.principal, name)
+            decided.append((action, name, self._access.may(client.principal, client.peer[0], action, name)))
+        return decided
 
 
-async def _check_sessions(connections: Mapping[int, Connection]) -> None:
+def load_certificates(config: BrokerConfig, listeners: Iterable[str]) -> dict[str, ListenerTls]:
+    """Read the keys and certificates of the TLS listeners, by name. Blocking. Raises: InvalidConfig."""
+    secured = [security for security in securities_of(config, listeners) if security.has_tls]
+    if not secured:
+        return {}
+    from ottla.broker.security.tls import ListenerTls
+
+    return {security.name: ListenerTls(security, config) for security in secured}
+
+
+def securities_of(config: BrokerConfig, listeners: Iterable[str]) -> list[ListenerSecurity]:
+    protocols = protocol_map(config)
+    return [ListenerSecurity(name=name, protocol=protocols[name]) for name in listeners]
+
+
+async def check_sessions(connections: Mapping[int, Connection]) -> None:
     """End authentications that take too long, and sessions that are over."""
     while True:
         await trio.sleep(SESSION_CHECK_S)

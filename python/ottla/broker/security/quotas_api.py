@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Final
 
 from ottla._protocol.messages.alter_client_quotas import (
@@ -19,8 +20,9 @@ from ottla._protocol.messages.describe_client_quotas import (
     EntryData,
     ValueData,
 )
-from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.core.held_records import ClientQuotaRecord
+from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.security.core.quotas import ENTITY_TYPES, IP
 from ottla.errors import ErrorCode, KafkaError
@@ -30,30 +32,58 @@ MATCH_DEFAULT: Final = 1
 MATCH_ANY: Final = 2
 
 
-async def handle_describe_client_quotas(
-    context: RequestContext, request: DescribeClientQuotasRequest
-) -> DescribeClientQuotasResponse:
-    try:
-        _check(request)
-    except KafkaError as error:
-        return DescribeClientQuotasResponse(error_code=error.code, error_message=error.message, entries=None)
-    entries: dict[frozenset[tuple[str, str | None]], list[ValueData]] = {}
-    for quota in context.broker.metadata.image.held_by(ClientQuotaRecord):
-        entity = {part.entity_type: part.entity_name for part in quota.entity}
-        if request.strict and len(entity) != len(request.components):
-            continue
-        if all(_matches(component, entity) for component in request.components):
-            entries.setdefault(frozenset(entity.items()), []).append(ValueData(key=quota.key, value=quota.value))
-    return DescribeClientQuotasResponse(
-        error_message="",
-        entries=tuple(
-            EntryData(
-                entity=tuple(EntityData(entity_type=kind, entity_name=name) for kind, name in sorted(entity, key=str)),
-                values=tuple(values),
+@dataclass(slots=True)
+class QuotaApi:
+    metadata: MetadataPublisher
+    controller: ControllerChannel
+
+    async def handle_describe_client_quotas(
+        self, context: RequestContext, request: DescribeClientQuotasRequest
+    ) -> DescribeClientQuotasResponse:
+        try:
+            _check(request)
+        except KafkaError as error:
+            return DescribeClientQuotasResponse(error_code=error.code, error_message=error.message, entries=None)
+        entries: dict[frozenset[tuple[str, str | None]], list[ValueData]] = {}
+        for quota in self.metadata.image.held_by(ClientQuotaRecord):
+            entity = {part.entity_type: part.entity_name for part in quota.entity}
+            if request.strict and len(entity) != len(request.components):
+                continue
+            if all(_matches(component, entity) for component in request.components):
+                entries.setdefault(frozenset(entity.items()), []).append(ValueData(key=quota.key, value=quota.value))
+        return DescribeClientQuotasResponse(
+            error_message="",
+            entries=tuple(
+                EntryData(
+                    entity=tuple(
+                        EntityData(entity_type=kind, entity_name=name) for kind, name in sorted(entity, key=str)
+                    ),
+                    values=tuple(values),
+                )
+                for entity, values in entries.items()
+            ),
+        )
+
+    async def handle_alter_client_quotas(
+        self, context: RequestContext, request: AlterClientQuotasRequest
+    ) -> AlterClientQuotasResponse:
+        try:
+            response: AlterClientQuotasResponse = await self.controller.handle(request)
+            return response
+        except KafkaError as error:
+            return AlterClientQuotasResponse(
+                entries=tuple(
+                    AlterClientQuotasResponseEntryData(
+                        error_code=error.code,
+                        error_message=error.message,
+                        entity=tuple(
+                            AlterClientQuotasResponseEntityData(entity_type=e.entity_type, entity_name=e.entity_name)
+                            for e in entry.entity
+                        ),
+                    )
+                    for entry in request.entries
+                )
             )
-            for entity, values in entries.items()
-        ),
-    )
 
 
 def _check(request: DescribeClientQuotasRequest) -> None:
@@ -80,31 +110,3 @@ def _matches(component: ComponentData, entity: Mapping[str, str | None]) -> bool
     if component.entity_type not in entity:
         return False
     return component.match_type == MATCH_ANY or entity[component.entity_type] == component.match
-
-
-async def handle_alter_client_quotas(
-    context: RequestContext, request: AlterClientQuotasRequest
-) -> AlterClientQuotasResponse:
-    try:
-        response: AlterClientQuotasResponse = await context.broker.controller.handle(request)
-        return response
-    except KafkaError as error:
-        return AlterClientQuotasResponse(
-            entries=tuple(
-                AlterClientQuotasResponseEntryData(
-                    error_code=error.code,
-                    error_message=error.message,
-                    entity=tuple(
-                        AlterClientQuotasResponseEntityData(entity_type=e.entity_type, entity_name=e.entity_name)
-                        for e in entry.entity
-                    ),
-                )
-                for entry in request.entries
-            )
-        )
-
-
-HANDLERS: Final = {
-    ApiKey.DESCRIBE_CLIENT_QUOTAS: handle_describe_client_quotas,
-    ApiKey.ALTER_CLIENT_QUOTAS: handle_alter_client_quotas,
-}

@@ -19,11 +19,12 @@ from ottla.broker.config import BrokerConfig
 from ottla.broker.config.protection import AUTHORIZER, allows_without_acl, is_authorizer, super_users
 from ottla.broker.metadata.core.held_records import AccessControlEntryRecord
 from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.network.connection import EVERYTHING
+from ottla.broker.network.forwarding import Requester
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.security.core.authorization import Asked, Verdict
 from ottla.broker.security.core.authorizer import Authorizer
 from ottla.broker.security.core.rules import rule_of
-from ottla.broker.security.forwarding import Requester
 
 if TYPE_CHECKING:
     from ottla._native import DataPlane
@@ -32,14 +33,6 @@ if TYPE_CHECKING:
 
 log = EventLog("authorizer")
 
-EVERYTHING: Final = 0
-NOTHING: Final = -1
-TOKENS: Final = -2
-UNIDENTIFIED: Final = -3
-"""How far a connection is let in (`DataPlane.admit`); other numbers are those of principals."""
-
-QUESTION: Final = -2
-"""In the place of an API key: the data plane asks for permissions (`DataPlane.permit`)."""
 _ACTIONS: Final[tuple[tuple[Operation, ResourceType], ...]] = (
     (Operation.WRITE, ResourceType.TOPIC),
     (Operation.READ, ResourceType.TOPIC),
@@ -50,7 +43,6 @@ _ACTIONS: Final[tuple[tuple[Operation, ResourceType], ...]] = (
 COUNT: Final = 4
 """It asks whose quotas count for the client id that it names."""
 
-ANONYMOUS: Final = "User:ANONYMOUS"
 
 _AUDITED: Final = frozenset(
     {
@@ -213,7 +205,7 @@ class AccessControl(AclView):
 
     # Connections
 
-    def let_in(self, principal: str, host: str) -> int:
+    def attach(self, principal: str, host: str) -> int:
         """A connection is this principal's now; returns how far the data plane is to let it in."""
         if self.authorizer is None or self.authorizer.is_super_user(principal):
             return EVERYTHING
@@ -224,8 +216,8 @@ class AccessControl(AclView):
         known.connections += 1
         return known.number
 
-    def let_go(self, principal: str, host: str) -> None:
-        """A connection for which `let_in` was called is over, or another principal's."""
+    def detach(self, principal: str, host: str) -> None:
+        """A connection for which `attach` was called is over, or another principal's."""
         known = self._known.get((principal, host))
         if known is not None:
             known.connections -= 1

@@ -5,7 +5,8 @@ Source of the checks and their order: Kafka's `KafkaApis` (handleCreateTokenRequ
 
 from __future__ import annotations
 
-from typing import Any, Final
+from dataclasses import dataclass
+from typing import Any
 
 from ottla._auth.acl import Operation, ResourceType
 from ottla._auth.principals import ANONYMOUS, USER, split_principal
@@ -18,100 +19,103 @@ from ottla._protocol.messages.describe_delegation_token import (
 )
 from ottla._protocol.messages.expire_delegation_token import ExpireDelegationTokenRequest, ExpireDelegationTokenResponse
 from ottla._protocol.messages.renew_delegation_token import RenewDelegationTokenRequest, RenewDelegationTokenResponse
-from ottla._protocol.versions import ApiKey
 from ottla.broker.controller.core.token_control import SECRET, TokenRequest, owner_of
+from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.core.held_records import DelegationTokenRecord
+from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.security.core.tokens import hmac_of
+from ottla.broker.security.runtime import AccessControl
 from ottla.errors import ErrorCode, KafkaError
+
+
+@dataclass(slots=True)
+class TokenApi:
+    metadata: MetadataPublisher
+    controller: ControllerChannel
+    access: AccessControl
+
+    def _allows(self, context: RequestContext, operation: Operation, kind: ResourceType, name: str) -> bool:
+        connection = context.connection
+        return self.access.allows(connection.principal, connection.peer[0], operation, kind, name)
+
+    async def _decide(self, context: RequestContext, kind: str, request: Any) -> Any:
+        """Args: kind: As `TokenRequest` calls it. Raises: KafkaError."""
+        asked = TokenRequest(requester=context.connection.principal, wall_ms=context.now.wall_ms, **{kind: request})
+        return getattr(await self.controller.handle(asked), kind)
+
+    async def handle_create_delegation_token(
+        self, context: RequestContext, request: CreateDelegationTokenRequest
+    ) -> CreateDelegationTokenResponse:
+        requester = context.connection.principal
+        owner = owner_of(request, requester)
+        error = ErrorCode.NONE
+        if not _may_ask(context):
+            error = ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED
+        elif owner != requester and not self._allows(context, Operation.CREATE_TOKENS, ResourceType.USER, owner):
+            error = ErrorCode.DELEGATION_TOKEN_AUTHORIZATION_FAILED
+        elif any(renewer.principal_type != USER for renewer in request.renewers):
+            error = ErrorCode.INVALID_PRINCIPAL_TYPE
+        else:
+            try:
+                response: CreateDelegationTokenResponse = await self._decide(context, "create", request)
+                return response
+            except KafkaError as failure:
+                error = failure.code
+        kind, name = split_principal(owner)
+        requester_kind, requester_name = split_principal(requester)
+        return CreateDelegationTokenResponse(
+            error_code=error,
+            principal_type=kind,
+            principal_name=name,
+            token_requester_principal_type=requester_kind,
+            token_requester_principal_name=requester_name,
+        )
+
+    async def handle_renew_delegation_token(
+        self, context: RequestContext, request: RenewDelegationTokenRequest
+    ) -> RenewDelegationTokenResponse:
+        if not _may_ask(context):
+            return RenewDelegationTokenResponse(error_code=ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
+        response: RenewDelegationTokenResponse = await self._decide(context, "renew", request)
+        return response
+
+    async def handle_expire_delegation_token(
+        self, context: RequestContext, request: ExpireDelegationTokenRequest
+    ) -> ExpireDelegationTokenResponse:
+        if not _may_ask(context):
+            return ExpireDelegationTokenResponse(error_code=ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
+        response: ExpireDelegationTokenResponse = await self._decide(context, "expire", request)
+        return response
+
+    async def handle_describe_delegation_token(
+        self, context: RequestContext, request: DescribeDelegationTokenRequest
+    ) -> DescribeDelegationTokenResponse:
+        secret = self.metadata.config.text(SECRET)
+        if not _may_ask(context):
+            return DescribeDelegationTokenResponse(error_code=ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
+        if not secret:
+            return DescribeDelegationTokenResponse(error_code=ErrorCode.DELEGATION_TOKEN_AUTH_DISABLED)
+        owners = None if request.owners is None else {f"{o.principal_type}:{o.principal_name}" for o in request.owners}
+        asker = context.connection.principal
+        found = []
+        for token in self.metadata.image.held_by(DelegationTokenRecord):
+            parties = (token.owner, token.requester, *token.renewers)
+            if owners is not None and owners.isdisjoint(parties):
+                continue
+            if (
+                asker not in parties
+                and not self._allows(context, Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, token.token_id)
+                and not self._allows(context, Operation.DESCRIBE_TOKENS, ResourceType.USER, token.owner)
+            ):
+                continue
+            found.append(_described(token, secret))
+        return DescribeDelegationTokenResponse(tokens=tuple(found))
 
 
 def _may_ask(context: RequestContext) -> bool:
     connection = context.connection
     return connection.principal != ANONYMOUS and not (connection.identity and connection.identity.by_token)
-
-
-def _allows(context: RequestContext, operation: Operation, kind: ResourceType, name: str) -> bool:
-    connection = context.connection
-    return context.broker.access.allows(connection.principal, connection.peer[0], operation, kind, name)
-
-
-async def _decide(context: RequestContext, kind: str, request: Any) -> Any:
-    """Args: kind: As `TokenRequest` calls it. Raises: KafkaError."""
-    asked = TokenRequest(requester=context.connection.principal, wall_ms=context.now.wall_ms, **{kind: request})
-    return getattr(await context.broker.controller.handle(asked), kind)
-
-
-async def handle_create_delegation_token(
-    context: RequestContext, request: CreateDelegationTokenRequest
-) -> CreateDelegationTokenResponse:
-    requester = context.connection.principal
-    owner = owner_of(request, requester)
-    error = ErrorCode.NONE
-    if not _may_ask(context):
-        error = ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED
-    elif owner != requester and not _allows(context, Operation.CREATE_TOKENS, ResourceType.USER, owner):
-        error = ErrorCode.DELEGATION_TOKEN_AUTHORIZATION_FAILED
-    elif any(renewer.principal_type != USER for renewer in request.renewers):
-        error = ErrorCode.INVALID_PRINCIPAL_TYPE
-    else:
-        try:
-            response: CreateDelegationTokenResponse = await _decide(context, "create", request)
-            return response
-        except KafkaError as failure:
-            error = failure.code
-    kind, name = split_principal(owner)
-    requester_kind, requester_name = split_principal(requester)
-    return CreateDelegationTokenResponse(
-        error_code=error,
-        principal_type=kind,
-        principal_name=name,
-        token_requester_principal_type=requester_kind,
-        token_requester_principal_name=requester_name,
-    )
-
-
-async def handle_renew_delegation_token(
-    context: RequestContext, request: RenewDelegationTokenRequest
-) -> RenewDelegationTokenResponse:
-    if not _may_ask(context):
-        return RenewDelegationTokenResponse(error_code=ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
-    response: RenewDelegationTokenResponse = await _decide(context, "renew", request)
-    return response
-
-
-async def handle_expire_delegation_token(
-    context: RequestContext, request: ExpireDelegationTokenRequest
-) -> ExpireDelegationTokenResponse:
-    if not _may_ask(context):
-        return ExpireDelegationTokenResponse(error_code=ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
-    response: ExpireDelegationTokenResponse = await _decide(context, "expire", request)
-    return response
-
-
-async def handle_describe_delegation_token(
-    context: RequestContext, request: DescribeDelegationTokenRequest
-) -> DescribeDelegationTokenResponse:
-    secret = context.broker.metadata.config.text(SECRET)
-    if not _may_ask(context):
-        return DescribeDelegationTokenResponse(error_code=ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)
-    if not secret:
-        return DescribeDelegationTokenResponse(error_code=ErrorCode.DELEGATION_TOKEN_AUTH_DISABLED)
-    owners = None if request.owners is None else {f"{o.principal_type}:{o.principal_name}" for o in request.owners}
-    asker = context.connection.principal
-    found = []
-    for token in context.broker.metadata.image.held_by(DelegationTokenRecord):
-        parties = (token.owner, token.requester, *token.renewers)
-        if owners is not None and owners.isdisjoint(parties):
-            continue
-        if (
-            asker not in parties
-            and not _allows(context, Operation.DESCRIBE, ResourceType.DELEGATION_TOKEN, token.token_id)
-            and not _allows(context, Operation.DESCRIBE_TOKENS, ResourceType.USER, token.owner)
-        ):
-            continue
-        found.append(_described(token, secret))
-    return DescribeDelegationTokenResponse(tokens=tuple(found))
 
 
 def _described(token: DelegationTokenRecord, secret: str) -> DescribedDelegationToken:
@@ -131,11 +135,3 @@ def _described(token: DelegationTokenRecord, secret: str) -> DescribedDelegation
         token_requester_principal_type=requester[0],
         token_requester_principal_name=requester[1],
     )
-
-
-HANDLERS: Final = {
-    ApiKey.CREATE_DELEGATION_TOKEN: handle_create_delegation_token,
-    ApiKey.RENEW_DELEGATION_TOKEN: handle_renew_delegation_token,
-    ApiKey.EXPIRE_DELEGATION_TOKEN: handle_expire_delegation_token,
-    ApiKey.DESCRIBE_DELEGATION_TOKEN: handle_describe_delegation_token,
-}

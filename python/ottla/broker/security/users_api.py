@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from dataclasses import dataclass
 
 from ottla._protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
@@ -17,67 +17,66 @@ from ottla._protocol.messages.describe_user_scram_credentials import (
 )
 from ottla._protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
 from ottla._protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
-from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.channel import ControllerChannel
 from ottla.broker.metadata.core.held_records import UserScramCredentialRecord
+from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.errors import ErrorCode, KafkaError
 
 
-async def handle_describe_user_scram_credentials(
-    context: RequestContext, request: DescribeUserScramCredentialsRequest
-) -> DescribeUserScramCredentialsResponse:
-    known: dict[str, list[CredentialInfo]] = {}
-    for credential in context.broker.metadata.image.held_by(UserScramCredentialRecord):
-        found = CredentialInfo(mechanism=credential.mechanism, iterations=credential.iterations)
-        known.setdefault(credential.name, []).append(found)
-    names = [user.name for user in request.users or ()] or list(known)
-    results = []
-    for name in dict.fromkeys(names):
-        code, message = ErrorCode.NONE, None
-        if names.count(name) > 1:
-            code, message = ErrorCode.DUPLICATE_RESOURCE, f"user {name!r} is named more than once"
-        elif name not in known:
-            code, message = ErrorCode.RESOURCE_NOT_FOUND, f"user {name!r} has no SCRAM credentials"
-        results.append(
-            DescribeUserScramCredentialsResult(
-                user=name,
-                error_code=code,
-                error_message=message,
-                credential_infos=() if code is not ErrorCode.NONE else tuple(known[name]),
+@dataclass(slots=True)
+class UserApi:
+    metadata: MetadataPublisher
+    controller: ControllerChannel
+
+    async def handle_describe_user_scram_credentials(
+        self, context: RequestContext, request: DescribeUserScramCredentialsRequest
+    ) -> DescribeUserScramCredentialsResponse:
+        known: dict[str, list[CredentialInfo]] = {}
+        for credential in self.metadata.image.held_by(UserScramCredentialRecord):
+            found = CredentialInfo(mechanism=credential.mechanism, iterations=credential.iterations)
+            known.setdefault(credential.name, []).append(found)
+        names = [user.name for user in request.users or ()] or list(known)
+        results = []
+        for name in dict.fromkeys(names):
+            code, message = ErrorCode.NONE, None
+            if names.count(name) > 1:
+                code, message = ErrorCode.DUPLICATE_RESOURCE, f"user {name!r} is named more than once"
+            elif name not in known:
+                code, message = ErrorCode.RESOURCE_NOT_FOUND, f"user {name!r} has no SCRAM credentials"
+            results.append(
+                DescribeUserScramCredentialsResult(
+                    user=name,
+                    error_code=code,
+                    error_message=message,
+                    credential_infos=() if code is not ErrorCode.NONE else tuple(known[name]),
+                )
             )
-        )
-    return DescribeUserScramCredentialsResponse(error_message="", results=tuple(results))
+        return DescribeUserScramCredentialsResponse(error_message="", results=tuple(results))
 
-
-async def handle_alter_user_scram_credentials(
-    context: RequestContext, request: AlterUserScramCredentialsRequest
-) -> AlterUserScramCredentialsResponse:
-    try:
-        response: AlterUserScramCredentialsResponse = await context.broker.controller.handle(request)
-        return response
-    except KafkaError as error:
-        names = dict.fromkeys([*(gone.name for gone in request.deletions), *(new.name for new in request.upsertions)])
-        return AlterUserScramCredentialsResponse(
-            results=tuple(
-                AlterUserScramCredentialsResult(user=name, error_code=error.code, error_message=error.message)
-                for name in names
+    async def handle_alter_user_scram_credentials(
+        self, context: RequestContext, request: AlterUserScramCredentialsRequest
+    ) -> AlterUserScramCredentialsResponse:
+        try:
+            response: AlterUserScramCredentialsResponse = await self.controller.handle(request)
+            return response
+        except KafkaError as error:
+            names = dict.fromkeys(
+                [*(gone.name for gone in request.deletions), *(new.name for new in request.upsertions)]
             )
-        )
+            return AlterUserScramCredentialsResponse(
+                results=tuple(
+                    AlterUserScramCredentialsResult(user=name, error_code=error.code, error_message=error.message)
+                    for name in names
+                )
+            )
 
+    def handle_sasl_handshake(self, _context: RequestContext, _request: SaslHandshakeRequest) -> SaslHandshakeResponse:
+        """Where SASL is spoken, `ottla.broker.security.authentication` has it."""
+        return SaslHandshakeResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE)
 
-def handle_sasl_handshake(_context: RequestContext, _request: SaslHandshakeRequest) -> SaslHandshakeResponse:
-    """Where SASL is spoken, `ottla.broker.security.authentication` has it."""
-    return SaslHandshakeResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE)
-
-
-def handle_sasl_authenticate(_context: RequestContext, _request: SaslAuthenticateRequest) -> SaslAuthenticateResponse:
-    text = "SaslAuthenticate is for a client that is being authenticated."
-    return SaslAuthenticateResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE, error_message=text)
-
-
-HANDLERS: Final = {
-    ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: handle_describe_user_scram_credentials,
-    ApiKey.ALTER_USER_SCRAM_CREDENTIALS: handle_alter_user_scram_credentials,
-    ApiKey.SASL_HANDSHAKE: handle_sasl_handshake,
-    ApiKey.SASL_AUTHENTICATE: handle_sasl_authenticate,
-}
+    def handle_sasl_authenticate(
+        self, _context: RequestContext, _request: SaslAuthenticateRequest
+    ) -> SaslAuthenticateResponse:
+        text = "SaslAuthenticate is for a client that is being authenticated."
+        return SaslAuthenticateResponse(error_code=ErrorCode.ILLEGAL_SASL_STATE, error_message=text)

@@ -5,18 +5,23 @@ Source: Kafka's `KafkaApis` (handleShareFetchRequest, handleShareAcknowledgeRequ
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
+from ottla._auth.acl import Operation
 from ottla._protocol.messages import share_acknowledge, share_fetch
 from ottla._protocol.messages.share_acknowledge import ShareAcknowledgeRequest, ShareAcknowledgeResponse
 from ottla._protocol.messages.share_fetch import ShareFetchRequest, ShareFetchResponse
-from ottla._protocol.versions import ApiKey
-from ottla.broker.groups.share.api import is_share_enabled
+from ottla.broker.metadata.core.features import SHARE_VERSION_FEATURE
+from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.share.core.acknowledgement import Acknowledgement
 from ottla.broker.share.core.sessions import FINAL_EPOCH, INITIAL_EPOCH, SessionKey, TopicPartition
-from ottla.broker.share.fetches import Acknowledgements, Fetched, Wanted
+from ottla.broker.share.fetches import Acknowledgements, Fetched, ShareFetches, Wanted
+from ottla.broker.share.runtime import SharePartitions
 from ottla.errors import ErrorCode, KafkaError
 
 UNKNOWN_PARTITIONS_MAX: Final = 1_000
@@ -25,105 +30,115 @@ BATCH_OPTIMIZED, RECORD_LIMIT = 0, 1
 """How strict `max_records` is (KIP-1206)."""
 
 
-async def handle_share_fetch(context: RequestContext, request: ShareFetchRequest) -> ShareFetchResponse:
-    fetches = context.broker.share_fetches
-    try:
-        key = _session_key(context, request)
-        wanted = _wanted(context, request)
-        acknowledged = _acknowledgements(request.topics)
-        session = fetches.sessions.fetch(
-            key,
-            request.share_session_epoch,
-            connection_id=context.connection.session_id,
-            wanted=_partitions(request.topics),
-            forgotten=((topic.topic_id, i) for topic in request.forgotten_topics_data for i in topic.partitions),
-            acknowledges=bool(acknowledged),
-            partitions_max=UNKNOWN_PARTITIONS_MAX + context.broker.share_partitions.partition_count,
-        )
-    except KafkaError as error:
-        return ShareFetchResponse(error_code=error.code, error_message=error.message)
-    begun = fetches.begin_acknowledging(key, acknowledged, may_renew=request.is_renew_ack)
-    found: dict[TopicPartition, Fetched] = {}
-    if request.share_session_epoch == FINAL_EPOCH:
-        await fetches.finish_acknowledging(begun)
-        await fetches.end_session(key, session)
-    elif wanted.max_bytes > 0 and wanted.max_records != 0:
-        if request.share_session_epoch == INITIAL_EPOCH:
-            found = {at: Fetched() for at in session.partitions}
-        if wanted.max_records > 0:
-            found |= await fetches.fetch(key, session, wanted)
-    for at, error_of in (await fetches.finish_acknowledging(begun)).items():
-        found.setdefault(at, Fetched()).acknowledge_error = error_of
-    return ShareFetchResponse(
-        acquisition_lock_timeout_ms=fetches.settings_of(key.group_id).partitions.record_lock_duration_ms,
-        responses=tuple(
-            share_fetch.ShareFetchableTopicResponse(topic_id=topic_id, partitions=tuple(rows))
-            for topic_id, rows in _by_topic((at, _answer(at, one)) for at, one in found.items())
-        ),
-    )
+@dataclass(slots=True)
+class ShareFetchApi:
+    metadata: MetadataPublisher
+    share_fetches: ShareFetches
+    share_partitions: SharePartitions
 
-
-async def handle_share_acknowledge(
-    context: RequestContext, request: ShareAcknowledgeRequest
-) -> ShareAcknowledgeResponse:
-    fetches = context.broker.share_fetches
-    try:
-        key = _session_key(context, request)
-        session = fetches.sessions.acknowledge(key, request.share_session_epoch)
-    except KafkaError as error:
-        return ShareAcknowledgeResponse(error_code=error.code, error_message=error.message)
-    begun = fetches.begin_acknowledging(key, _acknowledgements(request.topics), may_renew=request.is_renew_ack)
-    found = await fetches.finish_acknowledging(begun)
-    if request.share_session_epoch == FINAL_EPOCH:
-        await fetches.end_session(key, session)
-    rows = (
-        (
-            at,
-            share_acknowledge.PartitionData(
-                partition_index=at[1],
-                error_code=ErrorCode.NONE if error is None else error.code,
-                error_message=None if error is None else error.message,
+    async def handle_share_fetch(self, context: RequestContext, request: ShareFetchRequest) -> ShareFetchResponse:
+        fetches = self.share_fetches
+        try:
+            key = self._session_key(request)
+            wanted = self._wanted(context, request)
+            acknowledged = _acknowledgements(request.topics)
+            session = fetches.sessions.fetch(
+                key,
+                request.share_session_epoch,
+                connection_id=context.connection.session_id,
+                wanted=_partitions(request.topics),
+                forgotten=((topic.topic_id, i) for topic in request.forgotten_topics_data for i in topic.partitions),
+                acknowledges=bool(acknowledged),
+                partitions_max=UNKNOWN_PARTITIONS_MAX + self.share_partitions.partition_count,
+            )
+        except KafkaError as error:
+            return ShareFetchResponse(error_code=error.code, error_message=error.message)
+        begun = fetches.begin_acknowledging(key, acknowledged, may_renew=request.is_renew_ack)
+        found: dict[TopicPartition, Fetched] = {}
+        if request.share_session_epoch == FINAL_EPOCH:
+            await fetches.finish_acknowledging(begun)
+            await fetches.end_session(key, session)
+        elif wanted.max_bytes > 0 and wanted.max_records != 0:
+            if request.share_session_epoch == INITIAL_EPOCH:
+                found = {at: Fetched() for at in session.partitions}
+            if wanted.max_records > 0:
+                found |= await fetches.fetch(key, session, wanted)
+        for at, error_of in (await fetches.finish_acknowledging(begun)).items():
+            found.setdefault(at, Fetched()).acknowledge_error = error_of
+        return ShareFetchResponse(
+            acquisition_lock_timeout_ms=fetches.settings_of(key.group_id).partitions.record_lock_duration_ms,
+            responses=tuple(
+                share_fetch.ShareFetchableTopicResponse(topic_id=topic_id, partitions=tuple(rows))
+                for topic_id, rows in _by_topic((at, _answer(at, one)) for at, one in found.items())
             ),
         )
-        for at, error in found.items()
-    )
-    return ShareAcknowledgeResponse(
-        acquisition_lock_timeout_ms=fetches.settings_of(key.group_id).partitions.record_lock_duration_ms,
-        responses=tuple(
-            share_acknowledge.ShareAcknowledgeTopicResponse(topic_id=topic_id, partitions=tuple(of_topic))
-            for topic_id, of_topic in _by_topic(rows)
-        ),
-    )
 
-
-def _session_key(context: RequestContext, request: Any) -> SessionKey:
-    """Whose request it is. Raises: KafkaError."""
-    if not is_share_enabled(context):
-        raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
-    if not request.group_id or not request.member_id:
-        raise KafkaError(ErrorCode.INVALID_REQUEST, "There must be a group id and a member id.")
-    return SessionKey(request.group_id, request.member_id)
-
-
-def _wanted(context: RequestContext, request: ShareFetchRequest) -> Wanted:
-    """Raises: KafkaError (INVALID_REQUEST)."""
-    if request.is_renew_ack and (request.max_bytes or request.max_records or request.min_bytes or request.max_wait_ms):
-        raise KafkaError(
-            ErrorCode.INVALID_REQUEST, "A fetch that renews locks brings no records: its limits must be 0."
+    async def handle_share_acknowledge(
+        self, context: RequestContext, request: ShareAcknowledgeRequest
+    ) -> ShareAcknowledgeResponse:
+        fetches = self.share_fetches
+        try:
+            key = self._session_key(request)
+            session = fetches.sessions.acknowledge(key, request.share_session_epoch)
+        except KafkaError as error:
+            return ShareAcknowledgeResponse(error_code=error.code, error_message=error.message)
+        begun = fetches.begin_acknowledging(key, _acknowledgements(request.topics), may_renew=request.is_renew_ack)
+        found = await fetches.finish_acknowledging(begun)
+        if request.share_session_epoch == FINAL_EPOCH:
+            await fetches.end_session(key, session)
+        rows = (
+            (
+                at,
+                share_acknowledge.PartitionData(
+                    partition_index=at[1],
+                    error_code=ErrorCode.NONE if error is None else error.code,
+                    error_message=None if error is None else error.message,
+                ),
+            )
+            for at, error in found.items()
         )
-    if request.share_acquire_mode not in (BATCH_OPTIMIZED, RECORD_LIMIT):
-        raise KafkaError(ErrorCode.INVALID_REQUEST, f"There is no acquire mode {request.share_acquire_mode}.")
-    if request.max_bytes < 0:
-        raise KafkaError(ErrorCode.INVALID_REQUEST, "The limit of bytes is negative.")
-    return Wanted(
-        max_wait_ms=request.max_wait_ms,
-        min_bytes=request.min_bytes,
-        max_bytes=request.max_bytes,
-        max_records=request.max_records,
-        batch_size=max(1, request.batch_size),
-        is_limit_strict=request.share_acquire_mode == RECORD_LIMIT,
-        may_read=context.may_read,
-    )
+        return ShareAcknowledgeResponse(
+            acquisition_lock_timeout_ms=fetches.settings_of(key.group_id).partitions.record_lock_duration_ms,
+            responses=tuple(
+                share_acknowledge.ShareAcknowledgeTopicResponse(topic_id=topic_id, partitions=tuple(of_topic))
+                for topic_id, of_topic in _by_topic(rows)
+            ),
+        )
+
+    def _session_key(self, request: Any) -> SessionKey:
+        """Whose request it is. Raises: KafkaError."""
+        if not self.metadata.image.features.get(SHARE_VERSION_FEATURE):
+            raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
+        if not request.group_id or not request.member_id:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "There must be a group id and a member id.")
+        return SessionKey(request.group_id, request.member_id)
+
+    def _wanted(self, context: RequestContext, request: ShareFetchRequest) -> Wanted:
+        """Raises: KafkaError (INVALID_REQUEST)."""
+        if request.is_renew_ack and (
+            request.max_bytes or request.max_records or request.min_bytes or request.max_wait_ms
+        ):
+            raise KafkaError(
+                ErrorCode.INVALID_REQUEST, "A fetch that renews locks brings no records: its limits must be 0."
+            )
+        if request.share_acquire_mode not in (BATCH_OPTIMIZED, RECORD_LIMIT):
+            raise KafkaError(ErrorCode.INVALID_REQUEST, f"There is no acquire mode {request.share_acquire_mode}.")
+        if request.max_bytes < 0:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "The limit of bytes is negative.")
+        return Wanted(
+            max_wait_ms=request.max_wait_ms,
+            min_bytes=request.min_bytes,
+            max_bytes=request.max_bytes,
+            max_records=request.max_records,
+            batch_size=max(1, request.batch_size),
+            is_limit_strict=request.share_acquire_mode == RECORD_LIMIT,
+            may_read=partial(self._may_read, context),
+        )
+
+    def _may_read(self, context: RequestContext, topic_id: uuid.UUID | None) -> bool:
+        """Whether the client may fetch from a topic of its share session. True for an unknown topic."""
+        topic = None if topic_id is None else self.metadata.image.topics.get(topic_id)
+        return topic is None or context.may(Operation.READ, topic.name)
 
 
 def _partitions(topics: Iterable[Any]) -> list[TopicPartition]:
@@ -166,9 +181,3 @@ def _by_topic(rows: Iterable[tuple[TopicPartition, Any]]) -> Iterable[tuple[Any,
     for (topic_id, _), row in rows:
         found.setdefault(topic_id, []).append(row)
     return found.items()
-
-
-HANDLERS: Final = {
-    ApiKey.SHARE_FETCH: handle_share_fetch,
-    ApiKey.SHARE_ACKNOWLEDGE: handle_share_acknowledge,
-}

@@ -113,10 +113,6 @@ class ShareCoordinator:
         """Coordinate until cancelled."""
         await self.runtime.run(task_status=task_status)
 
-    async def wait_loaded(self) -> None:
-        """Return when no states are being loaded."""
-        await self.runtime.wait_loaded()
-
     def on_published(self, published: Published) -> None:
         """Follow the metadata, once its partitions are served: lead, resign, forget what is deleted."""
         self._config = published.config

@@ -26,10 +26,10 @@ from ottla.broker.metadata.core.features import SHARE_VERSION_FEATURE
 from ottla.broker.metadata.core.image import MetadataImage, TopicImage
 from ottla.broker.metadata.runtime import Published
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.observability.metrics import ShareCounters
 from ottla.broker.replication.leaders import PartitionLeaders
 from ottla.broker.share.core.dead_letters import Content, DeadLetter, Source
 from ottla.broker.share.core.records import Run
+from ottla.broker.share.metrics import ShareCounters
 from ottla.broker.share.settings import ShareSettingsTable
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError

@@ -19,11 +19,11 @@ import trio
 from ottla._common.frozen import frozen
 from ottla.broker.clock import now_ms
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.observability.metrics import ShareCounters
 from ottla.broker.share.core.acknowledgement import Acknowledgement, check_acknowledgements
 from ottla.broker.share.core.partition import Acquired, FetchedBatch
-from ottla.broker.share.core.sessions import SessionKey, ShareSession, ShareSessions, TopicPartition
-from ottla.broker.share.runtime import LedSharePartition, ShareKey, SharePartitions, WriteOutcome
+from ottla.broker.share.core.sessions import SessionKey, ShareKey, ShareSession, ShareSessions, TopicPartition
+from ottla.broker.share.metrics import ShareCounters
+from ottla.broker.share.runtime import LedSharePartition, SharePartitions, WriteOutcome
 from ottla.broker.share.settings import ShareGroupSettings, ShareSettingsTable
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError, code_of

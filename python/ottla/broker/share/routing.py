@@ -27,7 +27,7 @@ _METHODS: Final = {
 }
 
 
-class ShareStatesEverywhere:
+class ShareStateRouter:
     """Stands for the share coordinator of this broker, and leaves to it what it coordinates."""
 
     def __init__(self, here: ShareCoordinator, peers: BrokerPeers, *, node_id: int) -> None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -25,6 +25,7 @@ from ottla.broker.observability.event_log import EventLog
 from ottla.broker.share.core.coordinator.state import NO_OFFSET
 from ottla.broker.share.core.partition import KeptBatch, SharePartition, StateWrite
 from ottla.broker.share.core.records import RecordState
+from ottla.broker.share.core.sessions import ShareKey
 from ottla.broker.share.settings import EARLIEST, LATEST, ShareGroupSettings
 from ottla.broker.share.truncation import read_state
 from ottla.broker.tasks import start_unless_stopped
@@ -33,8 +34,7 @@ from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from ottla._protocol.messages.write_share_group_state import WriteShareGroupStateResponse
-    from ottla.broker.share.coordinator import ShareCoordinator
-    from ottla.broker.share.routing import ShareStatesEverywhere
+    from ottla.broker.share.routing import ShareStateRouter
 
 log = EventLog("share_partitions")
 
@@ -51,14 +51,6 @@ _FOR_A_WHILE: Final = frozenset(
     }
 )
 """What the share coordinator says while it cannot answer; members know no such error of a partition."""
-
-
-class ShareKey(NamedTuple):
-    """A partition as one share group reads it."""
-
-    group_id: str
-    topic_id: uuid.UUID
-    partition: int
 
 
 class WriteOutcome:
@@ -184,7 +176,7 @@ class SharePartitions:
     def __init__(
         self,
         plane: DataPlane,
-        states: ShareCoordinator | ShareStatesEverywhere,
+        states: ShareStateRouter,
         *,
         node_id: int,
         image: Callable[[], MetadataImage],

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from ottla.broker.config import BrokerConfig
 from ottla.broker.config.dead_letters import SHARE_VERSION_MIN
 from ottla.broker.config.group import DEAD_LETTER_TOPIC
-from ottla.broker.groups.runtime import GROUP_RESOURCE, group_settings
+from ottla.broker.config.group_overrides import GROUP_RESOURCE, group_settings
 from ottla.broker.metadata.core.features import SHARE_VERSION_FEATURE
 from ottla.broker.metadata.core.image import ConfigResource, MetadataImage
 from ottla.broker.metadata.runtime import Published

@@ -8,8 +8,8 @@ Source: Kafka's `KafkaApis` (handleInitializeShareGroupStateRequest and its neig
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
-from typing import Any, Final
+from dataclasses import dataclass, replace
+from typing import Any
 
 from ottla._protocol.messages import initialize_share_group_state, read_share_group_state, write_share_group_state
 from ottla._protocol.messages.delete_share_group_state import (
@@ -26,9 +26,51 @@ from ottla._protocol.messages.read_share_group_state_summary import (
     ReadShareGroupStateSummaryResponse,
 )
 from ottla._protocol.messages.write_share_group_state import WriteShareGroupStateRequest, WriteShareGroupStateResponse
-from ottla._protocol.versions import ApiKey
 from ottla.broker.network.context import RequestContext
+from ottla.broker.share.coordinator import ShareCoordinator
 from ottla.errors import ErrorCode
+
+
+@dataclass(slots=True)
+class ShareStateApi:
+    share_coordinator: ShareCoordinator
+
+    async def handle_initialize_share_group_state(
+        self, context: RequestContext, request: InitializeShareGroupStateRequest
+    ) -> InitializeShareGroupStateResponse:
+        call, module = self.share_coordinator.initialize_share_group_state, initialize_share_group_state
+        response: InitializeShareGroupStateResponse = await _with_epochs(
+            "state_epoch", request, call, module.InitializeStateResult, module.PartitionResult
+        )
+        return response
+
+    async def handle_read_share_group_state(
+        self, context: RequestContext, request: ReadShareGroupStateRequest
+    ) -> ReadShareGroupStateResponse:
+        call, module = self.share_coordinator.read_share_group_state, read_share_group_state
+        response: ReadShareGroupStateResponse = await _with_epochs(
+            "leader_epoch", request, call, module.ReadStateResult, module.PartitionResult
+        )
+        return response
+
+    async def handle_write_share_group_state(
+        self, context: RequestContext, request: WriteShareGroupStateRequest
+    ) -> WriteShareGroupStateResponse:
+        call, module = self.share_coordinator.write_share_group_state, write_share_group_state
+        response: WriteShareGroupStateResponse = await _with_epochs(
+            "leader_epoch", request, call, module.WriteStateResult, module.PartitionResult
+        )
+        return response
+
+    async def handle_delete_share_group_state(
+        self, context: RequestContext, request: DeleteShareGroupStateRequest
+    ) -> DeleteShareGroupStateResponse:
+        return await self.share_coordinator.delete_share_group_state(request)
+
+    async def handle_read_share_group_state_summary(
+        self, context: RequestContext, request: ReadShareGroupStateSummaryRequest
+    ) -> ReadShareGroupStateSummaryResponse:
+        return await self.share_coordinator.read_share_group_state_summary(request)
 
 
 async def _with_epochs(
@@ -57,50 +99,3 @@ async def _with_epochs(
         results.setdefault(topic.topic_id, []).extend(topic.partitions)
     told = (topic_result(topic_id=topic_id, partitions=tuple(of_topic)) for topic_id, of_topic in results.items())
     return replace(response, results=tuple(told))
-
-
-async def handle_initialize(
-    context: RequestContext, request: InitializeShareGroupStateRequest
-) -> InitializeShareGroupStateResponse:
-    call, module = context.broker.share_coordinator.initialize_share_group_state, initialize_share_group_state
-    response: InitializeShareGroupStateResponse = await _with_epochs(
-        "state_epoch", request, call, module.InitializeStateResult, module.PartitionResult
-    )
-    return response
-
-
-async def handle_read(context: RequestContext, request: ReadShareGroupStateRequest) -> ReadShareGroupStateResponse:
-    call, module = context.broker.share_coordinator.read_share_group_state, read_share_group_state
-    response: ReadShareGroupStateResponse = await _with_epochs(
-        "leader_epoch", request, call, module.ReadStateResult, module.PartitionResult
-    )
-    return response
-
-
-async def handle_write(context: RequestContext, request: WriteShareGroupStateRequest) -> WriteShareGroupStateResponse:
-    call, module = context.broker.share_coordinator.write_share_group_state, write_share_group_state
-    response: WriteShareGroupStateResponse = await _with_epochs(
-        "leader_epoch", request, call, module.WriteStateResult, module.PartitionResult
-    )
-    return response
-
-
-async def handle_delete(
-    context: RequestContext, request: DeleteShareGroupStateRequest
-) -> DeleteShareGroupStateResponse:
-    return await context.broker.share_coordinator.delete_share_group_state(request)
-
-
-async def handle_summary(
-    context: RequestContext, request: ReadShareGroupStateSummaryRequest
-) -> ReadShareGroupStateSummaryResponse:
-    return await context.broker.share_coordinator.read_share_group_state_summary(request)
-
-
-HANDLERS: Final = {
-    ApiKey.INITIALIZE_SHARE_GROUP_STATE: handle_initialize,
-    ApiKey.READ_SHARE_GROUP_STATE: handle_read,
-    ApiKey.WRITE_SHARE_GROUP_STATE: handle_write,
-    ApiKey.DELETE_SHARE_GROUP_STATE: handle_delete,
-    ApiKey.READ_SHARE_GROUP_STATE_SUMMARY: handle_summary,
-}

@@ -24,9 +24,8 @@ from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
     from ottla._protocol.messages.read_share_group_state import PartitionResult
-    from ottla.broker.share.coordinator import ShareCoordinator
-    from ottla.broker.share.routing import ShareStatesEverywhere
-    from ottla.broker.share.runtime import ShareKey
+    from ottla.broker.share.core.sessions import ShareKey
+    from ottla.broker.share.routing import ShareStateRouter
 
 log = EventLog("share_partitions")
 
@@ -34,7 +33,7 @@ _UNKNOWN: Final = -1
 
 
 async def read_state(
-    states: ShareCoordinator | ShareStatesEverywhere, key: ShareKey, native: Partition, *, leader_epoch: int
+    states: ShareStateRouter, key: ShareKey, native: Partition, *, leader_epoch: int
 ) -> PartitionResult:
     """Read a state for the leader of this epoch; leaders before it cannot write any more.
 
@@ -58,7 +57,7 @@ async def read_state(
 
 
 async def _cut(
-    states: ShareCoordinator | ShareStatesEverywhere,
+    states: ShareStateRouter,
     key: ShareKey,
     state: PartitionResult,
     end_offset: int,
@@ -120,7 +119,7 @@ async def _cut(
         )
 
 
-async def _summary(states: ShareCoordinator | ShareStatesEverywhere, key: ShareKey) -> tuple[int, int]:
+async def _summary(states: ShareStateRouter, key: ShareKey) -> tuple[int, int]:
     """The epoch of the leader that has written a state, and where it starts; offset -1: there is none yet."""
     wanted = read_share_group_state_summary.PartitionData(partition=key.partition, leader_epoch=NO_EPOCH)
     topic = read_share_group_state_summary.ReadStateSummaryData(topic_id=key.topic_id, partitions=(wanted,))
@@ -129,7 +128,7 @@ async def _summary(states: ShareCoordinator | ShareStatesEverywhere, key: ShareK
     return found.leader_epoch, found.start_offset
 
 
-async def _read(states: ShareCoordinator | ShareStatesEverywhere, key: ShareKey, leader_epoch: int) -> PartitionResult:
+async def _read(states: ShareStateRouter, key: ShareKey, leader_epoch: int) -> PartitionResult:
     wanted = read_share_group_state.PartitionData(partition=key.partition, leader_epoch=leader_epoch)
     topic = read_share_group_state.ReadStateData(topic_id=key.topic_id, partitions=(wanted,))
     request = read_share_group_state.ReadShareGroupStateRequest(group_id=key.group_id, topics=(topic,))

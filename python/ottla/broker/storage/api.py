@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -13,6 +13,7 @@ from typing import Final
 import trio
 
 from ottla._common.topics import is_internal
+from ottla._native import DataPlane
 from ottla._protocol.messages.alter_replica_log_dirs import (
     AlterReplicaLogDirPartitionResult,
     AlterReplicaLogDirsRequest,
@@ -33,9 +34,10 @@ from ottla._protocol.messages.describe_log_dirs import (
     DescribeLogDirsResult,
     DescribeLogDirsTopic,
 )
-from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.storage.data_dirs import same_directory
+from ottla.broker.storage.log_moves import LogMoves
 from ottla.broker.threads import in_thread
 from ottla.errors import ErrorCode, KafkaError, code_of
 
@@ -44,115 +46,152 @@ FOLLOWERS_CHECK_S: Final = 0.02
 """Between looks at how far followers have deleted records: they say so with their fetches."""
 
 
-async def handle_delete_records(context: RequestContext, request: DeleteRecordsRequest) -> DeleteRecordsResponse:
-    topics: dict[str, dict[int, DeleteRecordsPartition]] = {}
-    for topic in request.topics:
-        # As in Kafka the last of several entries of one partition counts.
-        topics.setdefault(topic.name, {}).update((p.partition_index, p) for p in topic.partitions)
-    deleted = {
-        name: [_delete(context, name, wanted) for wanted in partitions.values()]
-        for name, partitions in topics.items()
-        if partitions
-    }
-    deadline_s = trio.current_time() + request.timeout_ms / 1000
-    with trio.move_on_at(deadline_s):
-        await _checkpoint(context, deleted)
-    return DeleteRecordsResponse(
-        topics=tuple(
-            [
-                DeleteRecordsTopicResult(
-                    name=name,
-                    partitions=tuple([await _deleted_everywhere(context, name, each, deadline_s) for each in results]),
-                )
-                for name, results in deleted.items()
-            ]
+@dataclass(slots=True)
+class LogApi:
+    metadata: MetadataPublisher
+    plane: DataPlane
+    log_moves: LogMoves
+    log_dirs: Sequence[str]
+    """In the data plane's order."""
+    offline_log_dirs: Collection[str]
+    disk_threads: Sequence[trio.CapacityLimiter]
+    space_threads: Sequence[trio.CapacityLimiter]
+    """One thread per log directory that queries its free space without waiting for readers."""
+    on_log_start: Callable[[str, int], None]
+
+    async def handle_delete_records(
+        self, context: RequestContext, request: DeleteRecordsRequest
+    ) -> DeleteRecordsResponse:
+        topics: dict[str, dict[int, DeleteRecordsPartition]] = {}
+        for topic in request.topics:
+            # As in Kafka the last of several entries of one partition counts.
+            topics.setdefault(topic.name, {}).update((p.partition_index, p) for p in topic.partitions)
+        deleted = {
+            name: [self._delete(name, wanted) for wanted in partitions.values()]
+            for name, partitions in topics.items()
+            if partitions
+        }
+        deadline_s = trio.current_time() + request.timeout_ms / 1000
+        with trio.move_on_at(deadline_s):
+            await self._checkpoint(deleted)
+        return DeleteRecordsResponse(
+            topics=tuple(
+                [
+                    DeleteRecordsTopicResult(
+                        name=name,
+                        partitions=tuple([await self._deleted_everywhere(name, each, deadline_s) for each in results]),
+                    )
+                    for name, results in deleted.items()
+                ]
+            )
         )
-    )
 
+    async def _checkpoint(self, deleted: Mapping[str, list[DeleteRecordsPartitionResult]]) -> None:
+        """Write the new log start offsets down, so that a crash does not bring the records back."""
+        plane = self.plane
+        log_dirs = {
+            partition.log_dir
+            for topic, results in deleted.items()
+            for result in results
+            if result.error_code is ErrorCode.NONE and (partition := plane.partition(topic, result.partition_index))
+        }
+        for log_dir in log_dirs:
+            # Operators delete records to free a full disk. The periodic checkpoint reports failures, and tries again.
+            with suppress(KafkaError, OSError):
+                await in_thread(partial(plane.write_checkpoints, log_dir), limiter=self.disk_threads[log_dir])
 
-async def _checkpoint(context: RequestContext, deleted: Mapping[str, list[DeleteRecordsPartitionResult]]) -> None:
-    """Write the new log start offsets down, so that a crash does not bring the records back."""
-    plane = context.broker.plane
-    log_dirs = {
-        partition.log_dir
-        for topic, results in deleted.items()
-        for result in results
-        if result.error_code is ErrorCode.NONE and (partition := plane.partition(topic, result.partition_index))
-    }
-    for log_dir in log_dirs:
-        # Operators delete records to free a full disk. The periodic checkpoint reports failures, and tries again.
-        with suppress(KafkaError, OSError):
-            await in_thread(partial(plane.write_checkpoints, log_dir), limiter=context.broker.disk_threads[log_dir])
+    async def _deleted_everywhere(
+        self, topic: str, result: DeleteRecordsPartitionResult, deadline_s: float
+    ) -> DeleteRecordsPartitionResult:
+        """Wait until the followers have deleted the records, too."""
+        partition = self.plane.partition(topic, result.partition_index)
+        registration = self.metadata.image.partition(topic, result.partition_index)
+        is_replicated = registration is not None and len(registration.replicas) > 1
+        if result.error_code is not ErrorCode.NONE or partition is None or not is_replicated:
+            return result
+        while (low_watermark := partition.low_watermark()) < result.low_watermark:
+            if trio.current_time() >= deadline_s:
+                return replace(result, low_watermark=NO_LOW_WATERMARK, error_code=ErrorCode.REQUEST_TIMED_OUT)
+            await trio.sleep(FOLLOWERS_CHECK_S)
+        return replace(result, low_watermark=low_watermark)
 
+    def _delete(self, topic: str, wanted: DeleteRecordsPartition) -> DeleteRecordsPartitionResult:
+        partition = self.plane.partition(topic, wanted.partition_index)
+        code, low_watermark = ErrorCode.NONE, NO_LOW_WATERMARK
+        if partition is None:
+            code = self.metadata.missing_error(topic, wanted.partition_index)
+        elif is_internal(topic):
+            code = ErrorCode.INVALID_TOPIC_EXCEPTION
+        else:
+            try:
+                low_watermark = partition.delete_records(wanted.offset)
+                self.on_log_start(topic, wanted.partition_index)
+            except (KafkaError, OSError) as error:
+                code = code_of(error)
+        return DeleteRecordsPartitionResult(
+            partition_index=wanted.partition_index, low_watermark=low_watermark, error_code=code
+        )
 
-async def _deleted_everywhere(
-    context: RequestContext, topic: str, result: DeleteRecordsPartitionResult, deadline_s: float
-) -> DeleteRecordsPartitionResult:
-    """Wait until the followers have deleted the records, too."""
-    partition = context.broker.plane.partition(topic, result.partition_index)
-    registration = context.broker.metadata.image.partition(topic, result.partition_index)
-    is_replicated = registration is not None and len(registration.replicas) > 1
-    if result.error_code is not ErrorCode.NONE or partition is None or not is_replicated:
-        return result
-    while (low_watermark := partition.low_watermark()) < result.low_watermark:
-        if trio.current_time() >= deadline_s:
-            return replace(result, low_watermark=NO_LOW_WATERMARK, error_code=ErrorCode.REQUEST_TIMED_OUT)
-        await trio.sleep(FOLLOWERS_CHECK_S)
-    return replace(result, low_watermark=low_watermark)
+    async def handle_describe_log_dirs(
+        self, context: RequestContext, request: DescribeLogDirsRequest
+    ) -> DescribeLogDirsResponse:
+        wanted: dict[str, Collection[int]] = {}
+        if request.topics is None:
+            wanted |= {topic.name: topic.partitions.keys() for topic in self.metadata.image.topics.values()}
+        else:
+            for topic in request.topics:  # entries of one topic count together, and each partition once
+                wanted[topic.topic] = dict.fromkeys([*wanted.get(topic.topic, ()), *topic.partitions])
+        found: dict[str, dict[str, list[DescribeLogDirsPartition]]] = {log_dir: {} for log_dir in self.log_dirs}
+        for name, indexes in wanted.items():
+            for index in indexes:
+                partition = self.plane.partition(name, index)
+                if partition is not None:
+                    size = DescribeLogDirsPartition(partition_index=index, partition_size=partition.size_bytes())
+                    found[self.log_dirs[partition.log_dir]].setdefault(name, []).append(size)
+                    future = self.log_moves.futures.get((name, index))
+                    if future is not None and future.log_dir != partition.log_dir:
+                        # The copy goes by bytes, so its lag in records is an estimate.
+                        offsets, left = partition.offsets(), max(0, 1 - future.size_bytes / max(size.partition_size, 1))
+                        lag = round(left * (offsets.log_end_offset - offsets.log_start_offset))
+                        copy = replace(size, partition_size=future.size_bytes, offset_lag=lag, is_future_key=True)
+                        found[self.log_dirs[future.log_dir]].setdefault(name, []).append(copy)
+        described: dict[str, DescribeLogDirsResult] = {}
 
+        async def describe(log_dir: str, threads: trio.CapacityLimiter) -> None:
+            described[log_dir] = await in_thread(partial(_describe, log_dir, found[log_dir]), limiter=threads)
 
-def _delete(context: RequestContext, topic: str, wanted: DeleteRecordsPartition) -> DeleteRecordsPartitionResult:
-    partition = context.broker.plane.partition(topic, wanted.partition_index)
-    code, low_watermark = ErrorCode.NONE, NO_LOW_WATERMARK
-    if partition is None:
-        code = context.broker.metadata.missing_error(topic, wanted.partition_index)
-    elif is_internal(topic):
-        code = ErrorCode.INVALID_TOPIC_EXCEPTION
-    else:
-        try:
-            low_watermark = partition.delete_records(wanted.offset)
-            context.broker.share_partitions.on_log_start(topic, wanted.partition_index)
-        except (KafkaError, OSError) as error:
-            code = code_of(error)
-    return DeleteRecordsPartitionResult(
-        partition_index=wanted.partition_index, low_watermark=low_watermark, error_code=code
-    )
+        # A stalled disk may hold this up: never on the event loop, and none behind another.
+        async with trio.open_nursery() as nursery:
+            for log_dir, threads in zip(self.log_dirs, self.space_threads, strict=True):
+                nursery.start_soon(describe, log_dir, threads)
+        results = [described[log_dir] for log_dir in self.log_dirs]
+        results += map(_offline, self.offline_log_dirs)
+        return DescribeLogDirsResponse(results=tuple(results))
 
+    async def handle_alter_replica_log_dirs(
+        self, context: RequestContext, request: AlterReplicaLogDirsRequest
+    ) -> AlterReplicaLogDirsResponse:
+        """Begin moves between this broker's log directories. DescribeLogDirs shows their progress."""
+        wanted = {(t.name, index): to.path for to in request.dirs for t in to.topics for index in t.partitions}
+        results: dict[str, list[AlterReplicaLogDirPartitionResult]] = {}
+        for (name, index), path in wanted.items():
+            code = await self._move(name, index, path)
+            results.setdefault(name, []).append(
+                AlterReplicaLogDirPartitionResult(partition_index=index, error_code=code)
+            )
+        return AlterReplicaLogDirsResponse(
+            results=tuple(
+                AlterReplicaLogDirTopicResult(topic_name=name, partitions=tuple(of)) for name, of in results.items()
+            )
+        )
 
-async def handle_describe_log_dirs(context: RequestContext, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse:
-    broker = context.broker
-    wanted: dict[str, Collection[int]] = {}
-    if request.topics is None:
-        wanted |= {topic.name: topic.partitions.keys() for topic in broker.metadata.image.topics.values()}
-    else:
-        for topic in request.topics:  # entries of one topic count together, and each partition once
-            wanted[topic.topic] = dict.fromkeys([*wanted.get(topic.topic, ()), *topic.partitions])
-    found: dict[str, dict[str, list[DescribeLogDirsPartition]]] = {log_dir: {} for log_dir in broker.log_dirs}
-    for name, indexes in wanted.items():
-        for index in indexes:
-            partition = broker.plane.partition(name, index)
-            if partition is not None:
-                size = DescribeLogDirsPartition(partition_index=index, partition_size=partition.size_bytes())
-                found[broker.log_dirs[partition.log_dir]].setdefault(name, []).append(size)
-                future = broker.log_moves.futures.get((name, index))
-                if future is not None and future.log_dir != partition.log_dir:
-                    # The copy goes by bytes, so its lag in records is an estimate.
-                    offsets, left = partition.offsets(), max(0, 1 - future.size_bytes / max(size.partition_size, 1))
-                    lag = round(left * (offsets.log_end_offset - offsets.log_start_offset))
-                    copy = replace(size, partition_size=future.size_bytes, offset_lag=lag, is_future_key=True)
-                    found[broker.log_dirs[future.log_dir]].setdefault(name, []).append(copy)
-    described: dict[str, DescribeLogDirsResult] = {}
-
-    async def describe(log_dir: str, threads: trio.CapacityLimiter) -> None:
-        described[log_dir] = await in_thread(partial(_describe, log_dir, found[log_dir]), limiter=threads)
-
-    # A stalled disk may hold this up: never on the event loop, and none behind another.
-    async with trio.open_nursery() as nursery:
-        for log_dir, threads in zip(broker.log_dirs, broker.space_threads, strict=True):
-            nursery.start_soon(describe, log_dir, threads)
-    results = [described[log_dir] for log_dir in broker.log_dirs]
-    results += map(_offline, broker.offline_log_dirs)
-    return DescribeLogDirsResponse(results=tuple(results))
+    async def _move(self, topic: str, index: int, path: str) -> ErrorCode:
+        log_dir = same_directory(path, (*self.log_dirs, *self.offline_log_dirs))
+        if log_dir in self.offline_log_dirs:
+            return ErrorCode.KAFKA_STORAGE_ERROR
+        if log_dir not in self.log_dirs:
+            return ErrorCode.LOG_DIR_NOT_FOUND
+        return await self.log_moves.request(topic, index, self.log_dirs.index(log_dir))
 
 
 def _offline(log_dir: str) -> DescribeLogDirsResult:
@@ -171,36 +210,3 @@ def _describe(log_dir: str, topics: Mapping[str, list[DescribeLogDirsPartition]]
         total_bytes=space.f_blocks * space.f_frsize,
         usable_bytes=space.f_bavail * space.f_frsize,
     )
-
-
-async def handle_alter_replica_log_dirs(
-    context: RequestContext, request: AlterReplicaLogDirsRequest
-) -> AlterReplicaLogDirsResponse:
-    """Begin moves between this broker's log directories. DescribeLogDirs shows their progress."""
-    wanted = {(t.name, index): to.path for to in request.dirs for t in to.topics for index in t.partitions}
-    results: dict[str, list[AlterReplicaLogDirPartitionResult]] = {}
-    for (name, index), path in wanted.items():
-        code = await _move(context, name, index, path)
-        results.setdefault(name, []).append(AlterReplicaLogDirPartitionResult(partition_index=index, error_code=code))
-    return AlterReplicaLogDirsResponse(
-        results=tuple(
-            AlterReplicaLogDirTopicResult(topic_name=name, partitions=tuple(of)) for name, of in results.items()
-        )
-    )
-
-
-async def _move(context: RequestContext, topic: str, index: int, path: str) -> ErrorCode:
-    broker = context.broker
-    log_dir = same_directory(path, (*broker.log_dirs, *broker.offline_log_dirs))
-    if log_dir in broker.offline_log_dirs:
-        return ErrorCode.KAFKA_STORAGE_ERROR
-    if log_dir not in broker.log_dirs:
-        return ErrorCode.LOG_DIR_NOT_FOUND
-    return await broker.log_moves.request(topic, index, broker.log_dirs.index(log_dir))
-
-
-HANDLERS: Final = {
-    ApiKey.ALTER_REPLICA_LOG_DIRS: handle_alter_replica_log_dirs,
-    ApiKey.DELETE_RECORDS: handle_delete_records,
-    ApiKey.DESCRIBE_LOG_DIRS: handle_describe_log_dirs,
-}

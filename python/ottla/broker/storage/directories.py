@@ -15,10 +15,9 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration, TopicImage
+from ottla.broker.metadata.core.image import EMPTY_IMAGE, MetadataImage, PartitionRegistration, Replica, TopicImage
 from ottla.broker.metadata.core.records import DIRECTORY_LOST, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED
 from ottla.broker.observability.event_log import EventLog
-from ottla.broker.replication.core.roles import Replica
 from ottla.broker.storage.data_dirs import DataDirs
 from ottla.broker.storage.held_partitions import HeldPartitions
 from ottla.errors import KafkaError

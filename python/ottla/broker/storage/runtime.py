@@ -88,7 +88,7 @@ def log_warnings(plane: DataPlane) -> None:
         log.warning("log_complaint", reason=complaint)
 
 
-async def tell_of_recoveries(plane: DataPlane) -> None:
+async def log_recovery_progress(plane: DataPlane) -> None:
     """Say every few seconds how far each recovery is that takes that long, until cancelled."""
     known: set[tuple[str, int]] = set()
     while True:

@@ -6,6 +6,7 @@ Source: Kafka's `KafkaApis` and `TransactionCoordinator` (KIP-98, KIP-664, KIP-8
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
@@ -29,9 +30,11 @@ from ottla._protocol.messages.describe_transactions import TransactionState as D
 from ottla._protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
 from ottla._protocol.messages.list_transactions import ListTransactionsRequest, ListTransactionsResponse
 from ottla._protocol.messages.list_transactions import TransactionState as ListedTransaction
-from ottla._protocol.versions import ApiKey
+from ottla.broker.groups.runtime import GroupCoordinator
+from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.transactions.core.transaction import NEVER_LISTED, STATE_LABELS, TopicPartition, Transaction
+from ottla.broker.transactions.runtime import TransactionCoordinator
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
@@ -51,61 +54,157 @@ _LOADING_KNOWN: Final = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
 NOT_ACTIVE: Final = -1
 
 
+@dataclass(slots=True)
+class TransactionApi:
+    metadata: MetadataPublisher
+    groups: GroupCoordinator
+    transactions: TransactionCoordinator
+
+    # Adding to a transaction
+
+    async def handle_add_partitions_to_txn(
+        self, context: RequestContext, request: AddPartitionsToTxnRequest
+    ) -> AddPartitionsToTxnResponse:
+        if context.version >= _BATCHED_FROM_VERSION:
+            results = [
+                AddPartitionsToTxnResult(
+                    transactional_id=transaction.transactional_id, topic_results=await self._add(context, transaction)
+                )
+                for transaction in request.transactions
+            ]
+            return AddPartitionsToTxnResponse(results_by_transaction=tuple(results))
+        transaction = AddPartitionsToTxnTransaction(
+            transactional_id=request.v3_and_below_transactional_id,
+            producer_id=request.v3_and_below_producer_id,
+            producer_epoch=request.v3_and_below_producer_epoch,
+            topics=request.v3_and_below_topics,
+        )
+        return AddPartitionsToTxnResponse(results_by_topic_v3_and_below=await self._add(context, transaction))
+
+    async def _add(
+        self, context: RequestContext, asked: AddPartitionsToTxnTransaction
+    ) -> tuple[AddPartitionsToTxnTopicResult, ...]:
+        """Add or verify the partitions of one transaction: all that exist, or none.
+
+        Answers that tell the partitions apart name each once; Kafka collects those in a map.
+        """
+        partitions = [(topic.name, index) for topic in asked.topics for index in topic.partitions]
+        image = self.metadata.image
+        refused = {at: ErrorCode.UNKNOWN_TOPIC_OR_PARTITION for at in partitions if image.partition(*at) is None}
+        if context.version < _BATCHED_FROM_VERSION:  # a client must not have markers written into a coordinator's log
+            refused |= {at: ErrorCode.TOPIC_AUTHORIZATION_FAILED for at in partitions if is_internal(at[0])}
+        if refused:
+            return _by_topic((at, refused.get(at, ErrorCode.OPERATION_NOT_ATTEMPTED)) for at in partitions)
+        producer = (asked.transactional_id, asked.producer_id, asked.producer_epoch)
+        try:
+            if not asked.transactional_id:
+                raise KafkaError(ErrorCode.INVALID_REQUEST)
+            if asked.verify_only:
+                errors = self.transactions.verify(*producer, partitions)
+            else:
+                rules = _NEW_RULES if context.version >= _ADD_BY_NEW_RULES_FROM_VERSION else _OLD_RULES
+                error = await self.transactions.add(*producer, partitions, client_version=rules)
+                return _as_asked(asked, _known(error, context.version))
+        except KafkaError as failure:
+            return _as_asked(asked, _known(failure.code, context.version))
+        return _by_topic((at, _known(errors[at], context.version)) for at in partitions)
+
+    async def handle_add_offsets_to_txn(
+        self, context: RequestContext, request: AddOffsetsToTxnRequest
+    ) -> AddOffsetsToTxnResponse:
+        """Make the partition of a group's offsets part of the transaction."""
+        try:
+            if not request.transactional_id:
+                raise KafkaError(ErrorCode.INVALID_REQUEST)
+            await self.groups.ensure_topic()
+            error = await self.transactions.add(
+                request.transactional_id,
+                request.producer_id,
+                request.producer_epoch,
+                [(CONSUMER_OFFSETS, self.groups.partition_for(request.group_id))],
+                client_version=_OLD_RULES,
+            )
+        except KafkaError as failure:
+            error = failure.code
+        return AddOffsetsToTxnResponse(error_code=_known(error, context.version))
+
+    # Ending a transaction
+
+    async def handle_end_txn(self, context: RequestContext, request: EndTxnRequest) -> EndTxnResponse:
+        rules = _NEW_RULES if context.version >= _END_BY_NEW_RULES_FROM_VERSION else _OLD_RULES
+        try:
+            if not request.transactional_id:
+                raise KafkaError(ErrorCode.INVALID_REQUEST)
+            response = await self.transactions.end(request, client_version=rules)
+        except KafkaError as failure:
+            response = EndTxnResponse(error_code=failure.code, producer_id=-1, producer_epoch=-1)
+        if response.error_code is ErrorCode.NONE:
+            return response
+        error = _known(response.error_code, context.version)
+        return EndTxnResponse(error_code=error, producer_id=-1, producer_epoch=-1)
+
+    # What administrators ask
+
+    async def handle_describe_transactions(
+        self, context: RequestContext, request: DescribeTransactionsRequest
+    ) -> DescribeTransactionsResponse:
+        found = [self._describe(transactional_id) for transactional_id in request.transactional_ids]
+        return DescribeTransactionsResponse(transaction_states=tuple(found))
+
+    def _describe(self, transactional_id: str) -> DescribedTransaction:
+        transactions = self.transactions
+        try:
+            if not transactional_id:
+                raise KafkaError(ErrorCode.INVALID_REQUEST)
+            found = transactions.runtime.read(
+                transactions.partition_for(transactional_id), lambda machine, _: machine.describe(transactional_id)
+            )
+            if found is None:
+                raise KafkaError(ErrorCode.TRANSACTIONAL_ID_NOT_FOUND)
+        except KafkaError as error:
+            return DescribedTransaction(
+                error_code=error.code, transactional_id=transactional_id, transaction_start_time_ms=0
+            )
+        by_topic = groupby(sorted(found.partitions), key=lambda at: at[0])
+        return DescribedTransaction(
+            transactional_id=transactional_id,
+            transaction_state=found.state.label,
+            transaction_timeout_ms=found.timeout_ms,
+            transaction_start_time_ms=found.start_timestamp_ms,
+            producer_id=found.producer_id,
+            producer_epoch=found.producer_epoch,
+            topics=tuple([TopicData(topic=topic, partitions=tuple([i for _, i in rows])) for topic, rows in by_topic]),
+        )
+
+    async def handle_list_transactions(
+        self, context: RequestContext, request: ListTransactionsRequest
+    ) -> ListTransactionsResponse:
+        unknown = [s for s in request.state_filters if s not in STATE_LABELS and s not in NEVER_LISTED]
+        try:
+            wanted = _filter(request)
+            found = [
+                ListedTransaction(
+                    transactional_id=transactional_id,
+                    producer_id=transaction.producer_id,
+                    transaction_state=transaction.state.label,
+                )
+                for machine, now in self._machines()
+                for transactional_id, transaction in machine.transactions()
+                if wanted(transactional_id, transaction, now)
+            ]
+        except KafkaError as error:
+            return ListTransactionsResponse(error_code=error.code)
+        return ListTransactionsResponse(unknown_state_filters=tuple(unknown), transaction_states=tuple(found))
+
+    def _machines(self) -> list[tuple[TransactionMachine, Instant]]:
+        """Those of all partitions. Raises: KafkaError (COORDINATOR_LOAD_IN_PROGRESS)."""
+        runtime = self.transactions.runtime
+        return [runtime.read(p, lambda machine, now: (machine, now)) for p in runtime.partitions()]
+
+
 def _known(error: ErrorCode, version: int) -> ErrorCode:
     is_new = error is ErrorCode.PRODUCER_FENCED and version < _FENCED_KNOWN_FROM_VERSION
     return ErrorCode.INVALID_PRODUCER_EPOCH if is_new else error
-
-
-# Adding to a transaction
-
-
-async def handle_add_partitions_to_txn(
-    context: RequestContext, request: AddPartitionsToTxnRequest
-) -> AddPartitionsToTxnResponse:
-    if context.version >= _BATCHED_FROM_VERSION:
-        results = [
-            AddPartitionsToTxnResult(
-                transactional_id=transaction.transactional_id, topic_results=await _add(context, transaction)
-            )
-            for transaction in request.transactions
-        ]
-        return AddPartitionsToTxnResponse(results_by_transaction=tuple(results))
-    transaction = AddPartitionsToTxnTransaction(
-        transactional_id=request.v3_and_below_transactional_id,
-        producer_id=request.v3_and_below_producer_id,
-        producer_epoch=request.v3_and_below_producer_epoch,
-        topics=request.v3_and_below_topics,
-    )
-    return AddPartitionsToTxnResponse(results_by_topic_v3_and_below=await _add(context, transaction))
-
-
-async def _add(
-    context: RequestContext, asked: AddPartitionsToTxnTransaction
-) -> tuple[AddPartitionsToTxnTopicResult, ...]:
-    """Add or verify the partitions of one transaction: all that exist, or none.
-
-    Answers that tell the partitions apart name each once; Kafka collects those in a map.
-    """
-    partitions = [(topic.name, index) for topic in asked.topics for index in topic.partitions]
-    image = context.broker.metadata.image
-    refused = {at: ErrorCode.UNKNOWN_TOPIC_OR_PARTITION for at in partitions if image.partition(*at) is None}
-    if context.version < _BATCHED_FROM_VERSION:  # a client must not have markers written into a coordinator's log
-        refused |= {at: ErrorCode.TOPIC_AUTHORIZATION_FAILED for at in partitions if is_internal(at[0])}
-    if refused:
-        return _by_topic((at, refused.get(at, ErrorCode.OPERATION_NOT_ATTEMPTED)) for at in partitions)
-    producer = (asked.transactional_id, asked.producer_id, asked.producer_epoch)
-    try:
-        if not asked.transactional_id:
-            raise KafkaError(ErrorCode.INVALID_REQUEST)
-        if asked.verify_only:
-            errors = context.broker.transactions.verify(*producer, partitions)
-        else:
-            rules = _NEW_RULES if context.version >= _ADD_BY_NEW_RULES_FROM_VERSION else _OLD_RULES
-            error = await context.broker.transactions.add(*producer, partitions, client_version=rules)
-            return _as_asked(asked, _known(error, context.version))
-    except KafkaError as failure:
-        return _as_asked(asked, _known(failure.code, context.version))
-    return _by_topic((at, _known(errors[at], context.version)) for at in partitions)
 
 
 def _as_asked(asked: AddPartitionsToTxnTransaction, error: ErrorCode) -> tuple[AddPartitionsToTxnTopicResult, ...]:
@@ -141,107 +240,6 @@ def _by_topic(
     )
 
 
-async def handle_add_offsets_to_txn(
-    context: RequestContext, request: AddOffsetsToTxnRequest
-) -> AddOffsetsToTxnResponse:
-    """Make the partition of a group's offsets part of the transaction."""
-    broker = context.broker
-    try:
-        if not request.transactional_id:
-            raise KafkaError(ErrorCode.INVALID_REQUEST)
-        await broker.coordinator.ensure_topic()
-        error = await broker.transactions.add(
-            request.transactional_id,
-            request.producer_id,
-            request.producer_epoch,
-            [(CONSUMER_OFFSETS, broker.coordinator.partition_for(request.group_id))],
-            client_version=_OLD_RULES,
-        )
-    except KafkaError as failure:
-        error = failure.code
-    return AddOffsetsToTxnResponse(error_code=_known(error, context.version))
-
-
-# Ending a transaction
-
-
-async def handle_end_txn(context: RequestContext, request: EndTxnRequest) -> EndTxnResponse:
-    rules = _NEW_RULES if context.version >= _END_BY_NEW_RULES_FROM_VERSION else _OLD_RULES
-    try:
-        if not request.transactional_id:
-            raise KafkaError(ErrorCode.INVALID_REQUEST)
-        response = await context.broker.transactions.end(request, client_version=rules)
-    except KafkaError as failure:
-        response = EndTxnResponse(error_code=failure.code, producer_id=-1, producer_epoch=-1)
-    if response.error_code is ErrorCode.NONE:
-        return response
-    error = _known(response.error_code, context.version)
-    return EndTxnResponse(error_code=error, producer_id=-1, producer_epoch=-1)
-
-
-# What administrators ask
-
-
-async def handle_describe_transactions(
-    context: RequestContext, request: DescribeTransactionsRequest
-) -> DescribeTransactionsResponse:
-    found = [_describe(context, transactional_id) for transactional_id in request.transactional_ids]
-    return DescribeTransactionsResponse(transaction_states=tuple(found))
-
-
-def _describe(context: RequestContext, transactional_id: str) -> DescribedTransaction:
-    transactions = context.broker.transactions
-    try:
-        if not transactional_id:
-            raise KafkaError(ErrorCode.INVALID_REQUEST)
-        found = transactions.runtime.read(
-            transactions.partition_for(transactional_id), lambda machine, _: machine.describe(transactional_id)
-        )
-        if found is None:
-            raise KafkaError(ErrorCode.TRANSACTIONAL_ID_NOT_FOUND)
-    except KafkaError as error:
-        return DescribedTransaction(
-            error_code=error.code, transactional_id=transactional_id, transaction_start_time_ms=0
-        )
-    by_topic = groupby(sorted(found.partitions), key=lambda at: at[0])
-    return DescribedTransaction(
-        transactional_id=transactional_id,
-        transaction_state=found.state.label,
-        transaction_timeout_ms=found.timeout_ms,
-        transaction_start_time_ms=found.start_timestamp_ms,
-        producer_id=found.producer_id,
-        producer_epoch=found.producer_epoch,
-        topics=tuple([TopicData(topic=topic, partitions=tuple([i for _, i in rows])) for topic, rows in by_topic]),
-    )
-
-
-async def handle_list_transactions(
-    context: RequestContext, request: ListTransactionsRequest
-) -> ListTransactionsResponse:
-    unknown = [s for s in request.state_filters if s not in STATE_LABELS and s not in NEVER_LISTED]
-    try:
-        wanted = _filter(request)
-        found = [
-            ListedTransaction(
-                transactional_id=transactional_id,
-                producer_id=transaction.producer_id,
-                transaction_state=transaction.state.label,
-            )
-            for machine, now in _machines(context)
-            for transactional_id, transaction in machine.transactions()
-            if wanted(transactional_id, transaction, now)
-        ]
-    except KafkaError as error:
-        return ListTransactionsResponse(error_code=error.code)
-    return ListTransactionsResponse(unknown_state_filters=tuple(unknown), transaction_states=tuple(found))
-
-
-def _machines(context: RequestContext) -> list[tuple[TransactionMachine, Instant]]:
-    """Those of all partitions. Raises: KafkaError (COORDINATOR_LOAD_IN_PROGRESS)."""
-    runtime = context.broker.transactions.runtime
-    return [runtime.read(p, lambda machine, now: (machine, now)) for p in runtime.partitions()]
-
-
 def _filter(request: ListTransactionsRequest) -> Callable[[str, Transaction, Instant], bool]:
     """Whether a transaction is asked for. Raises: KafkaError (INVALID_REGULAR_EXPRESSION)."""
     states: Collection[str] = frozenset(request.state_filters)
@@ -270,12 +268,3 @@ def _pattern(pattern: str | None) -> Callable[[str], bool]:
     except InvalidExpression as error:
         raise KafkaError(ErrorCode.INVALID_REGULAR_EXPRESSION, str(error)) from None
     return lambda transactional_id: bool(expression.matching(transactional_id))
-
-
-HANDLERS: Final = {
-    ApiKey.ADD_PARTITIONS_TO_TXN: handle_add_partitions_to_txn,
-    ApiKey.ADD_OFFSETS_TO_TXN: handle_add_offsets_to_txn,
-    ApiKey.END_TXN: handle_end_txn,
-    ApiKey.DESCRIBE_TRANSACTIONS: handle_describe_transactions,
-    ApiKey.LIST_TRANSACTIONS: handle_list_transactions,
-}

@@ -24,10 +24,11 @@ from ottla._protocol.messages.write_txn_markers import (
     WriteTxnMarkersResponse,
 )
 from ottla._protocol.versions import ApiKey
+from ottla.broker.coordinator.coordinated_topic import CoordinatedTopic
 from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.rpc.broker_peers import BrokerPeers
 from ottla.broker.transactions.markers import TransactionMarkers
-from ottla.broker.transactions.runtime import TransactionCoordinator
+from ottla.broker.transactions.verifier import AddPartitions
 from ottla.errors import ErrorCode, KafkaError
 
 TopicPartition: TypeAlias = tuple[str, int]
@@ -40,7 +41,7 @@ def _indexes(partitions: Iterable[TopicPartition]) -> Mapping[str, tuple[int, ..
     return topics
 
 
-class MarkersEverywhere:
+class MarkerRouter:
     """Has markers written where the partitions are led (Kafka: TransactionMarkerChannelManager)."""
 
     def __init__(
@@ -66,7 +67,7 @@ class MarkersEverywhere:
             elif leader < 0:
                 results.update(dict.fromkeys(wanted, ErrorCode.LEADER_NOT_AVAILABLE))
             else:
-                results.update(await self._write_elsewhere(leader, wanted, marker))
+                results.update(await self._write_remote(leader, wanted, marker))
 
         if len(by_leader) == 1:
             for leader, wanted in by_leader.items():
@@ -77,7 +78,7 @@ class MarkersEverywhere:
                 nursery.start_soon(write_at, leader, wanted)
         return results
 
-    async def _write_elsewhere(
+    async def _write_remote(
         self, leader: int, wanted: list[TopicPartition], marker: Mapping[str, Any]
     ) -> Mapping[TopicPartition, ErrorCode]:
         request = WriteTxnMarkersRequest(
@@ -118,10 +119,11 @@ class MarkersEverywhere:
         return is_here and self._here.is_open(at, producer_id, producer_epoch)
 
 
-class PartitionsOfTransactions:
+class AddPartitionsRouter:
     """Asks the coordinator of a transactional id about partitions that are written to here."""
 
-    def __init__(self, here: TransactionCoordinator, peers: BrokerPeers, *, node_id: int) -> None:
+    def __init__(self, here: AddPartitions, topic: CoordinatedTopic, peers: BrokerPeers, *, node_id: int) -> None:
+        self._topic = topic
         self._here = here
         self._peers = peers
         self._node_id = node_id
@@ -136,11 +138,9 @@ class PartitionsOfTransactions:
         verify_only: bool,
     ) -> Mapping[TopicPartition, ErrorCode]:
         """As `transaction_verifier.AddPartitions`. Raises: KafkaError."""
-        leader = self._here.leader_of(self._here.partition_for(transactional_id))
+        leader = self._topic.leader_of(self._topic.partition_for(transactional_id))
         if leader == self._node_id:
-            return await self._here.add_partitions(
-                transactional_id, producer_id, producer_epoch, partitions, verify_only=verify_only
-            )
+            return await self._here(transactional_id, producer_id, producer_epoch, partitions, verify_only=verify_only)
         if leader < 0:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
         transaction = AddPartitionsToTxnTransaction(

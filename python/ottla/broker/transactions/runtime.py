@@ -32,8 +32,7 @@ if TYPE_CHECKING:
     from ottla._protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
     from ottla.broker.transactions.core.ending import Ending
     from ottla.broker.transactions.core.machine import TransactionMachine
-    from ottla.broker.transactions.markers import TransactionMarkers
-    from ottla.broker.transactions.routing import MarkersEverywhere
+    from ottla.broker.transactions.routing import MarkerRouter
 
 log = EventLog("transaction_coordinator")
 
@@ -57,7 +56,7 @@ class TransactionCoordinator:
     def __init__(
         self,
         plane: DataPlane,
-        markers: TransactionMarkers | MarkersEverywhere,
+        markers: MarkerRouter,
         producer_ids: ProducerIds,
         *,
         node_id: int,
@@ -106,10 +105,6 @@ class TransactionCoordinator:
             await nursery.start(self.runtime.run)
             task_status.started()
 
-    async def wait_loaded(self) -> None:
-        """Return when no transactions are being loaded."""
-        await self.runtime.wait_loaded()
-
     def on_published(self, published: Published) -> None:
         """Follow the metadata, once its partitions are served: lead, resign, take settings."""
         self._config = published.config
@@ -125,10 +120,6 @@ class TransactionCoordinator:
     def partition_for(self, transactional_id: str) -> int:
         """Where a transactional id lives. Raises: KafkaError (NOT_COORDINATOR: there is no topic yet, so nobody is)."""
         return self.topic.partition_for(transactional_id)
-
-    def leader_of(self, partition: int) -> int:
-        """The broker that coordinates a partition of transactional ids; -1: none."""
-        return self.topic.leader_of(partition)
 
     async def ensure_topic(self) -> None:
         """Make `__transaction_state` unless it is there. Raises: KafkaError (COORDINATOR_NOT_AVAILABLE)."""

@@ -6,6 +6,7 @@ import re
 import signal
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -166,7 +167,10 @@ def test_metadata_waits_for_the_next_leader_and_shows_librdkafka_the_dead_one(tm
             wire.send(ApiKey.METADATA, 9, MetadataRequest(topics=(MetadataRequestTopic(name=TOPIC),)))
             two.kill()
             response = wire.receive(ApiKey.METADATA, 9)
-        waited_s = time.monotonic() - began_s
+            waited_s = time.monotonic() - began_s
+            wire.ask(ApiKey.API_VERSIONS, 3, replace(software, client_software_version="2.8.0"))
+            older = wire.ask(ApiKey.METADATA, 9, MetadataRequest(topics=(MetadataRequestTopic(name=TOPIC),)))
+        assert len(older.brokers) == 1 or waited_s >= HOLD_S
         assert response.topics[0].partitions[0].leader_id == 1 or waited_s >= HOLD_S
         assert len(response.brokers) == 2 or waited_s >= LISTED_S
 

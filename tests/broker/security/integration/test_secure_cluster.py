@@ -23,10 +23,10 @@ from ottla._protocol.versions import ApiKey
 from ottla.broker.config.endpoints import parse_endpoints
 from ottla.broker.controller import messages
 from ottla.broker.controller.listener_api import APIS
+from ottla.broker.network.forwarding import Requester
 from ottla.broker.rpc.frames import request_frame
 from ottla.broker.rpc.values import decode_value, encode_value
 from ottla.broker.security.controller_listener import UNAUTHENTICATED_MAX
-from ottla.broker.security.forwarding import Requester
 from ottla.client import Acl, Admin, Consumer, Producer
 from ottla.client._admin.topics import NewTopic
 from ottla.errors import ErrorCode

@@ -17,7 +17,7 @@ from ottla.broker.config import BrokerConfig, ResourceType
 from ottla.broker.controller.core.configuration_control import MIN_ISR
 from ottla.broker.controller.core.result import ControllerResult, Refused
 from ottla.broker.metadata.core.delta import MetadataDelta
-from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE, KEPT_LEVELS, SUPPORTED_FEATURES, openable_levels
+from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE, KEPT_LEVELS, SUPPORTED_FEATURES
 from ottla.broker.metadata.core.records import (
     METADATA_VERSION_FEATURE,
     ConfigRecord,
@@ -29,14 +29,6 @@ from ottla.broker.metadata.core.records import (
 from ottla.errors import ErrorCode
 
 _UPGRADE, _SAFE_DOWNGRADE, _UNSAFE_DOWNGRADE = 1, 2, 3
-
-
-def supported_feature_ranges() -> tuple[FeatureRange, ...]:
-    """Return the feature ranges that brokers and controllers of this release register with."""
-    return tuple(
-        FeatureRange(name=name, min_supported_version=low, max_supported_version=high)
-        for name, (low, high) in openable_levels().items()
-    )
 
 
 def bootstrap_records(config: BrokerConfig) -> list[MetadataRecord]:

@@ -26,6 +26,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
+from ottla.broker.instant import Instant as Instant  # noqa: PLC0414  # part of every state machine's interface
 from ottla.errors import ErrorCode
 
 RECORDS_PER_BATCH_MAX: Final = 1_000
@@ -35,15 +36,6 @@ BYTES_PER_BATCH_MAX: Final = 1 << 18
 BYTES_TO_WAIT_MAX: Final = 1 << 14
 """What has more is appended by itself, as it could be refused for its size."""
 _TOO_LARGE: Final = (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE)
-
-
-class Instant(NamedTuple):
-    """Both clocks at one moment: deadlines use the first, records the second."""
-
-    now_ms: int
-    """Monotonic milliseconds."""
-    wall_ms: int
-    """Unix milliseconds. May jump either way."""
 
 
 class CoordinatorRecord(NamedTuple):

@@ -5,8 +5,8 @@ Source: Kafka's `KafkaApis` (handleShareGroupHeartbeat and its neighbours).
 
 from __future__ import annotations
 
-from dataclasses import replace
-from typing import TYPE_CHECKING, Final, cast
+from dataclasses import dataclass, replace
+from typing import Final, cast
 
 from ottla._protocol.messages.alter_share_group_offsets import (
     AlterShareGroupOffsetsRequest,
@@ -27,102 +27,92 @@ from ottla._protocol.messages.share_group_describe import (
     ShareGroupDescribeResponse,
 )
 from ottla._protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
-from ottla._protocol.versions import ApiKey
-from ottla.broker.groups.api import GROUP_OPERATIONS, caller_of
+from ottla.broker.groups.requests import GROUP_OPERATIONS, caller_of
+from ottla.broker.groups.runtime import GroupCoordinator
+from ottla.broker.groups.share.runtime import ShareGroups
 from ottla.broker.metadata.core.features import SHARE_VERSION_FEATURE
+from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.network.pending_reply import PendingReply
 from ottla.errors import ErrorCode, KafkaError
 
-if TYPE_CHECKING:
-    from ottla.broker.groups.runtime import GroupCoordinator
-
-
 NO_GROUP: Final = "There is no group id."
 
 
-def is_share_enabled(context: RequestContext) -> bool:
-    """Whether the cluster has share groups."""
-    return context.broker.metadata.image.features.get(SHARE_VERSION_FEATURE, 0) > 0
+@dataclass(slots=True)
+class ShareGroupApi:
+    metadata: MetadataPublisher
+    coordinator: GroupCoordinator
+    share_groups: ShareGroups
 
+    def _is_enabled(self) -> bool:
+        """Whether the cluster has share groups."""
+        return self.metadata.image.features.get(SHARE_VERSION_FEATURE, 0) > 0
 
-def handle_share_group_heartbeat(
-    context: RequestContext, request: ShareGroupHeartbeatRequest
-) -> ShareGroupHeartbeatResponse | PendingReply:
-    if not is_share_enabled(context):
-        return ShareGroupHeartbeatResponse(error_code=ErrorCode.UNSUPPORTED_VERSION)
-    coordinator = cast("GroupCoordinator", context.broker.coordinator)
-    is_named = bool(request.member_id)
-    response = coordinator.runtime.write_nowait(
-        coordinator.partition_for(request.group_id),
-        lambda machine, token, now: machine.share_heartbeats.heartbeat(
-            request, caller_of(context, token, is_named=is_named), now
-        ),
-    )
-    return cast("ShareGroupHeartbeatResponse | PendingReply", response)
+    def handle_share_group_heartbeat(
+        self, context: RequestContext, request: ShareGroupHeartbeatRequest
+    ) -> ShareGroupHeartbeatResponse | PendingReply:
+        if not self._is_enabled():
+            return ShareGroupHeartbeatResponse(error_code=ErrorCode.UNSUPPORTED_VERSION)
+        is_named = bool(request.member_id)
+        response = self.coordinator.runtime.write_nowait(
+            self.coordinator.partition_for(request.group_id),
+            lambda machine, token, now: machine.share_heartbeats.heartbeat(
+                request, caller_of(context, token, is_named=is_named), now
+            ),
+        )
+        return cast("ShareGroupHeartbeatResponse | PendingReply", response)
 
+    async def handle_share_group_describe(
+        self, context: RequestContext, request: ShareGroupDescribeRequest
+    ) -> ShareGroupDescribeResponse:
+        described = []
+        for group_id in request.group_ids:
+            try:
+                if not self._is_enabled():
+                    raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
+                if not group_id:
+                    raise KafkaError(ErrorCode.INVALID_GROUP_ID)
+                group = self.coordinator.runtime.read(
+                    self.coordinator.partition_for(group_id),
+                    lambda machine, _, group_id=group_id: machine.share_states.describe(group_id),  # type: ignore[misc]
+                )
+            except KafkaError as failure:
+                group = DescribedGroup(group_id=group_id, error_code=failure.code)
+            if request.include_authorized_operations and group.error_code is ErrorCode.NONE:
+                group = replace(group, authorized_operations=GROUP_OPERATIONS)
+            described.append(group)
+        return ShareGroupDescribeResponse(groups=tuple(described))
 
-async def handle_share_group_describe(
-    context: RequestContext, request: ShareGroupDescribeRequest
-) -> ShareGroupDescribeResponse:
-    coordinator = cast("GroupCoordinator", context.broker.coordinator)
-    described = []
-    for group_id in request.group_ids:
-        try:
-            if not is_share_enabled(context):
-                raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
-            if not group_id:
-                raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-            group = coordinator.runtime.read(
-                coordinator.partition_for(group_id),
-                lambda machine, _, group_id=group_id: machine.share_states.describe(group_id),  # type: ignore[misc]
-            )
-        except KafkaError as failure:
-            group = DescribedGroup(group_id=group_id, error_code=failure.code)
-        if request.include_authorized_operations and group.error_code is ErrorCode.NONE:
-            group = replace(group, authorized_operations=GROUP_OPERATIONS)
-        described.append(group)
-    return ShareGroupDescribeResponse(groups=tuple(described))
+    async def handle_describe_share_group_offsets(
+        self, context: RequestContext, request: DescribeShareGroupOffsetsRequest
+    ) -> DescribeShareGroupOffsetsResponse:
+        described = []
+        for asked in request.groups:
+            try:
+                if not self._is_enabled():
+                    raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
+                described.append(await self.share_groups.describe_offsets(asked))
+            except KafkaError as failure:
+                described.append(
+                    DescribeShareGroupOffsetsResponseGroup(group_id=asked.group_id, error_code=failure.code)
+                )
+        return DescribeShareGroupOffsetsResponse(groups=tuple(described))
 
+    async def handle_alter_share_group_offsets(
+        self, context: RequestContext, request: AlterShareGroupOffsetsRequest
+    ) -> AlterShareGroupOffsetsResponse:
+        if not self._is_enabled():
+            return AlterShareGroupOffsetsResponse(error_code=ErrorCode.UNSUPPORTED_VERSION)
+        if not request.group_id:
+            return AlterShareGroupOffsetsResponse(error_code=ErrorCode.INVALID_GROUP_ID, error_message=NO_GROUP)
+        return await self.share_groups.alter_offsets(request, caller_of(context, 0))
 
-async def handle_describe_share_group_offsets(
-    context: RequestContext, request: DescribeShareGroupOffsetsRequest
-) -> DescribeShareGroupOffsetsResponse:
-    described = []
-    for asked in request.groups:
-        try:
-            if not is_share_enabled(context):
-                raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
-            described.append(await context.broker.share_groups.describe_offsets(asked))
-        except KafkaError as failure:
-            described.append(DescribeShareGroupOffsetsResponseGroup(group_id=asked.group_id, error_code=failure.code))
-    return DescribeShareGroupOffsetsResponse(groups=tuple(described))
-
-
-async def handle_alter_share_group_offsets(
-    context: RequestContext, request: AlterShareGroupOffsetsRequest
-) -> AlterShareGroupOffsetsResponse:
-    if not is_share_enabled(context):
-        return AlterShareGroupOffsetsResponse(error_code=ErrorCode.UNSUPPORTED_VERSION)
-    if not request.group_id:
-        return AlterShareGroupOffsetsResponse(error_code=ErrorCode.INVALID_GROUP_ID, error_message=NO_GROUP)
-    return await context.broker.share_groups.alter_offsets(request, caller_of(context, 0))
-
-
-async def handle_delete_share_group_offsets(
-    context: RequestContext, request: DeleteShareGroupOffsetsRequest
-) -> DeleteShareGroupOffsetsResponse:
-    if not is_share_enabled(context):
-        return DeleteShareGroupOffsetsResponse(error_code=ErrorCode.UNSUPPORTED_VERSION)
-    if not request.group_id:
-        return DeleteShareGroupOffsetsResponse(error_code=ErrorCode.INVALID_GROUP_ID, error_message=NO_GROUP)
-    return await context.broker.share_groups.delete_offsets(request, caller_of(context, 0))
-
-
-HANDLERS: Final = {
-    ApiKey.SHARE_GROUP_HEARTBEAT: handle_share_group_heartbeat,
-    ApiKey.SHARE_GROUP_DESCRIBE: handle_share_group_describe,
-    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: handle_describe_share_group_offsets,
-    ApiKey.ALTER_SHARE_GROUP_OFFSETS: handle_alter_share_group_offsets,
-    ApiKey.DELETE_SHARE_GROUP_OFFSETS: handle_delete_share_group_offsets,
-}
+    async def handle_delete_share_group_offsets(
+        self, context: RequestContext, request: DeleteShareGroupOffsetsRequest
+    ) -> DeleteShareGroupOffsetsResponse:
+        if not self._is_enabled():
+            return DeleteShareGroupOffsetsResponse(error_code=ErrorCode.UNSUPPORTED_VERSION)
+        if not request.group_id:
+            return DeleteShareGroupOffsetsResponse(error_code=ErrorCode.INVALID_GROUP_ID, error_message=NO_GROUP)
+        return await self.share_groups.delete_offsets(request, caller_of(context, 0))

@@ -55,8 +55,7 @@ if TYPE_CHECKING:
     from ottla.broker.groups.core.events import StatesInitializing
     from ottla.broker.groups.share.core.admin import Forgotten, Moved
     from ottla.broker.groups.share.core.group import NamedSet
-    from ottla.broker.share.coordinator import ShareCoordinator
-    from ottla.broker.share.routing import ShareStatesEverywhere
+    from ottla.broker.share.routing import ShareStateRouter
 
 log = EventLog("share_groups")
 
@@ -71,7 +70,7 @@ class ShareGroups:
         self,
         leaders: PartitionLeaders,
         groups: GroupCoordinator,
-        states: ShareCoordinator | ShareStatesEverywhere,
+        states: ShareStateRouter,
         *,
         image: Callable[[], MetadataImage],
         on_moved: Callable[[str, Collection[uuid.UUID]], None],

@@ -5,8 +5,8 @@ Source: Kafka's `KafkaApis` (handleStreamsGroupHeartbeat, handleStreamsGroupDesc
 
 from __future__ import annotations
 
-from dataclasses import replace
-from typing import TYPE_CHECKING, Final, cast
+from dataclasses import dataclass, replace
+from typing import cast
 
 from ottla._protocol.messages.streams_group_describe import (
     DescribedGroup,
@@ -14,63 +14,55 @@ from ottla._protocol.messages.streams_group_describe import (
     StreamsGroupDescribeResponse,
 )
 from ottla._protocol.messages.streams_group_heartbeat import StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse
-from ottla._protocol.versions import ApiKey
-from ottla.broker.groups.api import GROUP_OPERATIONS, caller_of
+from ottla.broker.groups.requests import GROUP_OPERATIONS, caller_of
+from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.metadata.core.features import STREAMS_VERSION_FEATURE
+from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.broker.network.pending_reply import PendingReply
 from ottla.errors import ErrorCode, KafkaError
 
-if TYPE_CHECKING:
-    from ottla.broker.groups.runtime import GroupCoordinator
 
+@dataclass(slots=True)
+class StreamsGroupApi:
+    metadata: MetadataPublisher
+    coordinator: GroupCoordinator
 
-def _is_enabled(context: RequestContext) -> bool:
-    """Whether the cluster and this broker's configuration have streams groups."""
-    coordinator = cast("GroupCoordinator", context.broker.coordinator)
-    level = context.broker.metadata.image.features.get(STREAMS_VERSION_FEATURE, 0)
-    return level > 0 and coordinator.serves_streams_groups
+    def _is_enabled(self) -> bool:
+        """Whether the cluster and this broker's configuration have streams groups."""
+        level = self.metadata.image.features.get(STREAMS_VERSION_FEATURE, 0)
+        return level > 0 and self.coordinator.serves_streams_groups
 
+    def handle_streams_group_heartbeat(
+        self, context: RequestContext, request: StreamsGroupHeartbeatRequest
+    ) -> StreamsGroupHeartbeatResponse | PendingReply:
+        if not self._is_enabled():
+            return StreamsGroupHeartbeatResponse(error_code=ErrorCode.UNSUPPORTED_VERSION)
+        response = self.coordinator.runtime.write_nowait(
+            self.coordinator.partition_for(request.group_id),
+            lambda machine, token, now: machine.streams_heartbeats.heartbeat(
+                request, caller_of(context, token, is_named=True), now
+            ),
+        )
+        return cast("StreamsGroupHeartbeatResponse | PendingReply", response)
 
-def handle_streams_group_heartbeat(
-    context: RequestContext, request: StreamsGroupHeartbeatRequest
-) -> StreamsGroupHeartbeatResponse | PendingReply:
-    if not _is_enabled(context):
-        return StreamsGroupHeartbeatResponse(error_code=ErrorCode.UNSUPPORTED_VERSION)
-    coordinator = cast("GroupCoordinator", context.broker.coordinator)
-    response = coordinator.runtime.write_nowait(
-        coordinator.partition_for(request.group_id),
-        lambda machine, token, now: machine.streams_heartbeats.heartbeat(
-            request, caller_of(context, token, is_named=True), now
-        ),
-    )
-    return cast("StreamsGroupHeartbeatResponse | PendingReply", response)
-
-
-async def handle_streams_group_describe(
-    context: RequestContext, request: StreamsGroupDescribeRequest
-) -> StreamsGroupDescribeResponse:
-    coordinator = cast("GroupCoordinator", context.broker.coordinator)
-    described = []
-    for group_id in request.group_ids:
-        try:
-            if not _is_enabled(context):
-                raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
-            if not group_id:
-                raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-            group = coordinator.runtime.read(
-                coordinator.partition_for(group_id),
-                lambda machine, _, group_id=group_id: machine.streams_heartbeats.describe(group_id),  # type: ignore[misc]
-            )
-        except KafkaError as failure:
-            group = DescribedGroup(group_id=group_id, error_code=failure.code)
-        if request.include_authorized_operations and group.error_code is ErrorCode.NONE:
-            group = replace(group, authorized_operations=GROUP_OPERATIONS)
-        described.append(group)
-    return StreamsGroupDescribeResponse(groups=tuple(described))
-
-
-HANDLERS: Final = {
-    ApiKey.STREAMS_GROUP_HEARTBEAT: handle_streams_group_heartbeat,
-    ApiKey.STREAMS_GROUP_DESCRIBE: handle_streams_group_describe,
-}
+    async def handle_streams_group_describe(
+        self, context: RequestContext, request: StreamsGroupDescribeRequest
+    ) -> StreamsGroupDescribeResponse:
+        described = []
+        for group_id in request.group_ids:
+            try:
+                if not self._is_enabled():
+                    raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
+                if not group_id:
+                    raise KafkaError(ErrorCode.INVALID_GROUP_ID)
+                group = self.coordinator.runtime.read(
+                    self.coordinator.partition_for(group_id),
+                    lambda machine, _, group_id=group_id: machine.streams_heartbeats.describe(group_id),  # type: ignore[misc]
+                )
+            except KafkaError as failure:
+                group = DescribedGroup(group_id=group_id, error_code=failure.code)
+            if request.include_authorized_operations and group.error_code is ErrorCode.NONE:
+                group = replace(group, authorized_operations=GROUP_OPERATIONS)
+            described.append(group)
+        return StreamsGroupDescribeResponse(groups=tuple(described))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from ottla.broker.metadata.core.records import METADATA_VERSION, METADATA_VERSION_FEATURE
+from ottla.broker.metadata.core.records import METADATA_VERSION, METADATA_VERSION_FEATURE, FeatureRange
 
 METADATA_VERSION_MIN: Final = 7
 """3.3-IV3, the oldest metadata version that Kafka 4 reads."""
@@ -51,3 +51,11 @@ def openable_levels() -> dict[str, tuple[int, int]]:
 def kept_features(levels: Mapping[str, int]) -> dict[str, int]:
     """Return those of a cluster's finalized levels that exceed the implemented ones."""
     return {name: level for name, level in levels.items() if level > SUPPORTED_FEATURES.get(name, (0, 0))[1]}
+
+
+def supported_feature_ranges() -> tuple[FeatureRange, ...]:
+    """What a broker and a controller of this software register with: all that they can be in a cluster with."""
+    return tuple(
+        FeatureRange(name=name, min_supported_version=low, max_supported_version=high)
+        for name, (low, high) in openable_levels().items()
+    )

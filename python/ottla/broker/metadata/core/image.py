@@ -10,7 +10,7 @@ import uuid
 from collections.abc import Hashable, Iterable, Iterator, Mapping
 from dataclasses import field, replace
 from types import MappingProxyType
-from typing import Final, NamedTuple, TypeVar, cast
+from typing import Final, NamedTuple, TypeAlias, TypeVar, cast
 
 from ottla._common.frozen import frozen
 from ottla.broker.metadata.core.held_records import KeyedRecord
@@ -40,6 +40,9 @@ from ottla.broker.metadata.core.records import (
 K = TypeVar("K")
 V = TypeVar("V")
 HeldT = TypeVar("HeldT", bound=KeyedRecord)
+
+Replica: TypeAlias = tuple[uuid.UUID, int]
+"""Topic id and partition: a topic that is made again under its name is another one."""
 
 
 def read_only(mapping: Mapping[K, V]) -> Mapping[K, V]:

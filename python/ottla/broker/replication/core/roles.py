@@ -6,15 +6,11 @@ role, so retries, slow disks and late startup use the same code path as a leader
 
 from __future__ import annotations
 
-import uuid
 from typing import TypeAlias
 
 from ottla._common.frozen import frozen
 from ottla.broker.metadata.core.image import PartitionRegistration
 from ottla.broker.metadata.core.records import NO_LEADER
-
-Replica: TypeAlias = tuple[uuid.UUID, int]
-"""Topic id and partition index. A topic that is re-created with the same name has a different id."""
 
 
 @frozen

@@ -22,6 +22,14 @@ TopicPartition = tuple[uuid.UUID | None, int]
 """Topic id (None: all zeros) and partition."""
 
 
+class ShareKey(NamedTuple):
+    """A partition as one share group reads it."""
+
+    group_id: str
+    topic_id: uuid.UUID
+    partition: int
+
+
 class SessionKey(NamedTuple):
     group_id: str
     member_id: str

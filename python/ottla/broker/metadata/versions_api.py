@@ -7,7 +7,7 @@ taken the address over, it is told to begin with its bootstrap servers again.
 from __future__ import annotations
 
 import re
-from functools import cache
+from dataclasses import dataclass
 from typing import Final
 
 from ottla._protocol.messages.api_versions import (
@@ -17,9 +17,9 @@ from ottla._protocol.messages.api_versions import (
     FinalizedFeatureKey,
     SupportedFeatureKey,
 )
-from ottla._protocol.versions import ApiKey
 from ottla.broker.metadata.core.features import SUPPORTED_FEATURES
 from ottla.broker.metadata.core.image import MetadataImage
+from ottla.broker.metadata.runtime import MetadataPublisher
 from ottla.broker.network.context import RequestContext
 from ottla.errors import ErrorCode
 
@@ -32,23 +32,30 @@ _NO_NODE: Final = -1
 _ANYBODY: Final = (None, _NO_NODE)
 
 
-@cache
-def _api_keys() -> tuple[ApiVersion, ...]:
-    from ottla.broker.network.dispatch import ADVERTISED
+@dataclass(slots=True)
+class VersionsApi:
+    metadata: MetadataPublisher
+    cluster_id: str
+    api_keys: tuple[ApiVersion, ...]
 
-    return tuple(ApiVersion(api_key=key, min_version=low, max_version=high) for key, (low, high) in ADVERTISED.items())
+    def handle_api_versions(self, context: RequestContext, request: ApiVersionsRequest) -> ApiVersionsResponse:
+        if context.version >= _SOFTWARE_FROM_VERSION:
+            name, version = request.client_software_name, request.client_software_version
+            if not (_SOFTWARE.fullmatch(name) and _SOFTWARE.fullmatch(version)):
+                return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST)
+            context.connection.software = (name, version)
+        error = self._address_error(request)
+        if error is not ErrorCode.NONE:
+            return ApiVersionsResponse(error_code=error)
+        return with_features(self.api_keys, self.metadata.image, context.version)
 
-
-def handle_api_versions(context: RequestContext, request: ApiVersionsRequest) -> ApiVersionsResponse:
-    if context.version >= _SOFTWARE_FROM_VERSION:
-        name, version = request.client_software_name, request.client_software_version
-        if not (_SOFTWARE.fullmatch(name) and _SOFTWARE.fullmatch(version)):
-            return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST)
-        context.connection.software = (name, version)
-    error = _address_error(context, request)
-    if error is not ErrorCode.NONE:
-        return ApiVersionsResponse(error_code=error)
-    return with_features(_api_keys(), context.broker.metadata.image, context.version)
+    def _address_error(self, request: ApiVersionsRequest) -> ErrorCode:
+        """Check the cluster and the node that the client means to reach. Before version 5 it names none."""
+        meant = (request.cluster_id, request.node_id)
+        if meant in (_ANYBODY, (self.cluster_id, self.metadata.node_id)):
+            return ErrorCode.NONE
+        is_whole = request.cluster_id is not None and request.node_id != _NO_NODE
+        return ErrorCode.REBOOTSTRAP_REQUIRED if is_whole else ErrorCode.INVALID_REQUEST
 
 
 def with_features(api_keys: tuple[ApiVersion, ...], image: MetadataImage, version: int) -> ApiVersionsResponse:
@@ -66,15 +73,3 @@ def with_features(api_keys: tuple[ApiVersion, ...], image: MetadataImage, versio
             for name, level in image.features.items()
         ),
     )
-
-
-def _address_error(context: RequestContext, request: ApiVersionsRequest) -> ErrorCode:
-    """What is wrong with the cluster and the node that the client means to reach; before version 5 it names none."""
-    meant = (request.cluster_id, request.node_id)
-    if meant in (_ANYBODY, (context.broker.cluster_id, context.broker.node_id)):
-        return ErrorCode.NONE
-    is_whole = request.cluster_id is not None and request.node_id != _NO_NODE
-    return ErrorCode.REBOOTSTRAP_REQUIRED if is_whole else ErrorCode.INVALID_REQUEST
-
-
-HANDLERS: Final = {ApiKey.API_VERSIONS: handle_api_versions}

@@ -25,7 +25,8 @@ from ottla.broker.metadata.core.records import (
     RemoveTopicRecord,
     TopicRecord,
 )
-from ottla.broker.metadata.runtime import PATIENCE_S, RETRY_S, MetadataPublisher, Published
+from ottla.broker.metadata.runtime import MetadataPublisher, Published
+from ottla.broker.replication.manager import PATIENCE_S, RETRY_S, ReplicaManager
 from ottla.broker.storage.data_dirs import DataDirs
 from ottla.broker.storage.directories import OfflineReplicas
 from ottla.broker.storage.held_partitions import HeldPartitions
@@ -117,14 +118,8 @@ def run(
 ) -> None:
     async def main() -> None:
         plane: Any = NotedPlane()
-        publisher = MetadataPublisher(
-            plane,
-            node_id=NODE,
-            config=BrokerConfig.load({}),
-            patience_s=patience_s,
-            offline=offline,
-            incarnation_id=INCARNATION,
-        )
+        publisher = MetadataPublisher(node_id=NODE, config=BrokerConfig.load({}), incarnation_id=INCARNATION)
+        manager = ReplicaManager(plane, publisher, patience_s=patience_s, offline=offline)
         offset = 0
 
         async def commit(*records: MetadataRecord) -> None:
@@ -134,7 +129,7 @@ def run(
             await publisher.wait_published(offset)
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(publisher.run)
+            nursery.start_soon(manager.run)
             await scenario(publisher, plane, commit)
             nursery.cancel_scope.cancel()
 

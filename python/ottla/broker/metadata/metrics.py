@@ -76,3 +76,10 @@ def controller_families(image: MetadataImage, node_id: int, leader_id: int) -> I
         ("controller_epoch", "Rises with each election of a controller (current-epoch).", image.epoch),
     ):
         yield Family(f"ottla_{name}", "gauge", text).add(value)
+
+
+def image_families(image: MetadataImage) -> Iterator[Family]:
+    partitions = sum(len(topic.partitions) for topic in image.topics.values())
+    yield Family("ottla_topics", "gauge", "Topics.").add(len(image.topics))
+    yield Family("ottla_partitions", "gauge", "Partitions of all topics.").add(partitions)
+    yield Family("ottla_metadata_offset", "gauge", "Offset up to which the metadata is applied.").add(image.offset)

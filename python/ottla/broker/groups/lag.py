@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -23,9 +23,13 @@ from ottla.broker.observability.metrics import Family
 from ottla.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from ottla._native import DataPlane
     from ottla.broker.groups.core.machine import GroupMachine
-    from ottla.broker.network.context import Broker
-    from ottla.broker.rpc.peer_services import Neighbours
+    from ottla.broker.groups.runtime import GroupCoordinator
+    from ottla.broker.metadata.runtime import MetadataPublisher
+    from ottla.broker.rpc.broker_peers import BrokerPeers
 
 BUDGET_S: Final = 2.0
 READS_MAX: Final = 1000
@@ -37,8 +41,16 @@ Position = tuple[TopicPartition, int]
 
 
 class GroupLag:
-    def __init__(self, broker: Broker, neighbours: Neighbours | None) -> None:
-        self._broker, self._neighbours = broker, neighbours
+    def __init__(
+        self,
+        plane: DataPlane,
+        metadata: MetadataPublisher,
+        coordinator: GroupCoordinator,
+        peers: BrokerPeers,
+        disk_threads: Sequence[trio.CapacityLimiter],
+    ) -> None:
+        self._plane, self._metadata, self._coordinator = plane, metadata, coordinator
+        self._peers, self._disk_threads = peers, disk_threads
         self._timestamps_ms: dict[Position, int] = {}
         self._wanted_before: set[Position] = set()
         self._scraping = trio.Lock()
@@ -78,20 +90,15 @@ class GroupLag:
                 found.extend((group, TopicPartition(*at), value.offset) for at, value in offsets.committed_items(group))
             return len(machine.directory.list((), ()))
 
-        runtime, count = self._broker.coordinator.runtime, 0
+        runtime, count = self._coordinator.runtime, 0
         for shard in runtime.partitions():
             with suppress(KafkaError):  # the shard is loading
                 count += runtime.read(shard, read)
         return count, found
 
     def _leader(self, partition: TopicPartition) -> int:
-        registration = self._broker.metadata.image.partition(*partition)
+        registration = self._metadata.image.partition(*partition)
         return -1 if registration is None else registration.leader
-
-    async def _ask(self, leader: int, api: ApiKey, request: object) -> Any:
-        if self._neighbours is None:
-            raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE)
-        return await self._neighbours.peers.request(leader, api, request)
 
     async def _ranges(self, partitions: set[TopicPartition]) -> dict[TopicPartition, tuple[int, int]]:
         """Log start offset and high watermark of the partitions whose leaders answer."""
@@ -99,9 +106,9 @@ class GroupLag:
         elsewhere: dict[int, dict[str, list[int]]] = {}
         for partition in partitions:
             leader = self._leader(partition)
-            if leader != self._broker.node_id:
+            if leader != self._metadata.node_id:
                 elsewhere.setdefault(leader, {}).setdefault(partition.topic, []).append(partition.partition)
-            elif (log := self._broker.plane.partition(*partition)) is not None:
+            elif (log := self._plane.partition(*partition)) is not None:
                 offsets = log.offsets()
                 found[partition] = offsets.log_start_offset, offsets.high_watermark
 
@@ -124,7 +131,9 @@ class GroupLag:
             )
             for name, indexes in topics.items()
         )
-        response = await self._ask(leader, ApiKey.LIST_OFFSETS, ListOffsetsRequest(replica_id=-1, topics=asked))
+        response = await self._peers.request(
+            leader, ApiKey.LIST_OFFSETS, ListOffsetsRequest(replica_id=-1, topics=asked)
+        )
         return {
             TopicPartition(topic.name, p.partition_index): p.offset
             for topic in response.topics
@@ -146,16 +155,16 @@ class GroupLag:
 
     async def _read(self, partition: TopicPartition, offset: int) -> bytes:
         """Raises: KafkaError, OSError."""
-        broker, leader = self._broker, self._leader(partition)
+        leader = self._leader(partition)
         if leader < 0:
             raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE)
-        if leader == broker.node_id and (log := broker.plane.partition(*partition)) is not None:
+        if leader == self._metadata.node_id and (log := self._plane.partition(*partition)) is not None:
             read = partial(log.read_records, offset, max_bytes=PEEK_BYTES)
-            return await trio.to_thread.run_sync(read, limiter=broker.disk_threads[log.log_dir], abandon_on_cancel=True)
+            return await trio.to_thread.run_sync(read, limiter=self._disk_threads[log.log_dir], abandon_on_cancel=True)
         asked = FetchPartition(partition=partition.partition, fetch_offset=offset, partition_max_bytes=PEEK_BYTES)
-        topic_id = broker.metadata.image.topic_ids[partition.topic]
+        topic_id = self._metadata.image.topic_ids[partition.topic]
         request = FetchRequest(topics=(FetchTopic(topic=partition.topic, topic_id=topic_id, partitions=(asked,)),))
-        response = await self._ask(leader, ApiKey.FETCH, request)
+        response = await self._peers.request(leader, ApiKey.FETCH, request)
         for topic in response.responses:
             for data in topic.partitions:
                 if data.error_code is ErrorCode.NONE:

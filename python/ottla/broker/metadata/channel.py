@@ -1,0 +1,24 @@
+"""How the parts of a broker reach the active controller (Kafka: `NodeToControllerChannelManager`)."""
+
+from __future__ import annotations
+
+from typing import Any, Protocol
+
+from ottla.broker.metadata.core.image import MetadataImage
+
+
+class ControllerChannel(Protocol):
+    """The active controller, whether it runs in this process or on another node."""
+
+    @property
+    def leader_id(self) -> int:
+        """The id of the active controller, or -1 if none is known."""
+
+    def is_alone(self, image: MetadataImage) -> bool:
+        """Whether this node is the whole cluster, so that a partition can have only one replica."""
+
+    async def handle(self, request: Any) -> Any:
+        """Return the controller's response, after the records it depends on are committed and applied here.
+
+        Raises: KafkaError with NOT_CONTROLLER.
+        """

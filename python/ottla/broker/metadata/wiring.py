@@ -1,0 +1,100 @@
+"""Wires this broker's view of the cluster: its registration, the other brokers, and the APIs that describe them."""
+
+from __future__ import annotations
+
+import uuid
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+
+import trio
+
+from ottla._protocol.messages.api_versions import ApiVersion
+from ottla._protocol.versions import ApiKey
+from ottla.broker.config.endpoints import Endpoint
+from ottla.broker.metadata.channel import ControllerChannel
+from ottla.broker.metadata.core.records import Endpoint as RegisteredEndpoint
+from ottla.broker.metadata.endpoints import BrokerEndpoints
+from ottla.broker.metadata.isolation import watch_isolation
+from ottla.broker.metadata.lifecycle import BrokerLifecycle
+from ottla.broker.metadata.liveness import Liveness
+from ottla.broker.metadata.metrics import controller_families, count_changes, image_families, replication_families
+from ottla.broker.metadata.runtime import MetadataPublisher, Published
+from ottla.broker.network.handlers import Handlers
+from ottla.broker.observability.metrics import Family
+from ottla.broker.rpc.broker_peers import BrokerPeers
+
+
+class Metadata:
+    def __init__(
+        self,
+        handlers: Handlers,
+        metadata: MetadataPublisher,
+        controller: ControllerChannel,
+        peers: BrokerPeers,
+        *,
+        cluster_id: str,
+        directory_ids: Collection[uuid.UUID],
+        advertised: Mapping[str, Endpoint],
+        registered: Sequence[RegisteredEndpoint],
+    ) -> None:
+        """
+        Args:
+            advertised: See `BrokerEndpoints`.
+            registered: The listeners with which the broker registers.
+        """
+        self._metadata, self._controller, self._peers = metadata, controller, peers
+        self._liveness = Liveness(peers)
+        self._changes: Counter[str] = Counter()
+        self.endpoints = BrokerEndpoints(metadata, advertised)
+        self.lifecycle = BrokerLifecycle(
+            controller,
+            metadata,
+            node_id=metadata.node_id,
+            incarnation_id=metadata.incarnation_id,
+            cluster_id=cluster_id,
+            directory_ids=tuple(directory_ids),
+            endpoints=registered,
+            rack=metadata.config.text("broker.rack"),
+            heartbeat_interval_ms=metadata.config.integer("broker.heartbeat.interval.ms"),
+        )
+
+        @handlers.register(ApiKey.API_VERSIONS)
+        def versions_api() -> object:
+            from ottla.broker.metadata.versions_api import VersionsApi
+
+            served = tuple(
+                ApiVersion(api_key=api, min_version=low, max_version=high)
+                for api, (low, high) in handlers.versions().items()
+            )
+            return VersionsApi(metadata, cluster_id, served)
+
+        @handlers.register(ApiKey.METADATA, ApiKey.DESCRIBE_CLUSTER)
+        def metadata_api() -> object:
+            from ottla.broker.metadata.api import MetadataApi
+
+            return MetadataApi(metadata, controller, self._liveness, self.endpoints, cluster_id)
+
+        @handlers.register(ApiKey.DESCRIBE_TOPIC_PARTITIONS)
+        def topic_partitions_api() -> object:
+            from ottla.broker.metadata.topic_partitions_api import TopicPartitionsApi
+
+            return TopicPartitionsApi(metadata)
+
+    def on_published(self, published: Published) -> None:
+        count_changes(self._changes, self._metadata.node_id, published)
+        if published.delta.changed_brokers:
+            self._liveness.on_image(published.image)
+            self._peers.on_brokers_changed()
+
+    async def start(self, services: trio.Nursery, *, disconnect_clients: Callable[[], None]) -> None:
+        """Start heartbeats and connections to other brokers, after the broker is unfenced."""
+        await services.start(self._peers.run)
+        await services.start(self._liveness.run)
+        services.start_soon(watch_isolation, self.lifecycle, self._metadata, self._peers, disconnect_clients)
+        services.start_soon(self.lifecycle.run)
+
+    def families(self) -> Iterator[Family]:
+        image, node_id = self._metadata.image, self._metadata.node_id
+        yield from replication_families(image, self._metadata.broker_config, node_id, self._changes)
+        yield from controller_families(image, node_id, self._controller.leader_id)
+        yield from image_families(image)

@@ -1,0 +1,66 @@
+"""The metrics of requests and connections."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from ottla._protocol.versions import ApiKey
+from ottla.broker.observability.metrics import LATENCY_BUCKETS_US, Family, Metrics
+
+if TYPE_CHECKING:
+    from ottla._native import DataPlaneMetrics
+
+NATIVE: Final = {"produce": ApiKey.PRODUCE, "fetch": ApiKey.FETCH}
+
+
+def network_families(metrics: Metrics, native: DataPlaneMetrics, *, connections: int) -> Iterator[Family]:
+    yield from _requests(metrics, native)
+    yield Family("ottla_connections", "gauge", "Open client connections.").add(connections)
+    accepted = metrics.connections_accepted
+    yield Family("ottla_connections_accepted_total", "counter", "Connections taken in.").add(accepted)
+    yield Family("ottla_connections_ended_total", "counter", "Connections ended by the broker.").add(
+        native["refused_connections"]
+    )
+    yield Family("ottla_failed_authentications_total", "counter", "Clients that did not prove who they are.").add(
+        metrics.failed_authentications
+    )
+    expiries = Family("ottla_certificate_expiry_seconds", "gauge", "When a listener's certificate ends, in Unix time.")
+    for listener, expires_ms in metrics.certificates_expire_ms.items():
+        expiries.add(expires_ms // 1000, {"listener": listener})
+    yield expiries
+    yield Family("ottla_fetches_parked_total", "counter", "Fetches that had to wait for records.").add(
+        native["fetches_parked"]
+    )
+    yield Family("ottla_stalls_total", "counter", "Times a connection waited for a log directory to write.").add(
+        native["stalls"]
+    )
+    yield Family("ottla_fetch_sessions", "gauge", "Fetch sessions (KIP-227).").add(native["fetch_sessions"])
+
+
+def _requests(metrics: Metrics, native: DataPlaneMetrics) -> Iterator[Family]:
+    requests = Family("ottla_requests_total", "counter", "Requests answered.")
+    errors = Family("ottla_request_errors_total", "counter", "Requests, or partitions of them, answered with an error.")
+    durations = Family("ottla_request_duration_seconds", "histogram", "From taking a request in to its answer.")
+    for api, counters in metrics.apis.items():
+        labels = {"api": api.name}
+        # A cached response takes less than the first bucket's time.
+        answered = native["answered"].get(int(api), 0)
+        first, *others = counters.latency_counts
+        requests.add(counters.requests + answered, labels)
+        errors.add(counters.errors, labels)
+        durations.add_histogram((first + answered, *others), LATENCY_BUCKETS_US, counters.latency_sum_us, labels)
+    request_bytes = Family("ottla_request_bytes_total", "counter", "Bytes of produce and fetch requests.")
+    record_bytes = Family("ottla_record_bytes_total", "counter", "Bytes of record batches taken in and given out.")
+    for name, api in NATIVE.items():
+        labels = {"api": api.name}
+        found = native["produce"] if name == "produce" else native["fetch"]
+        requests.add(found["requests"], labels)
+        errors.add(found["errors"], labels)
+        durations.add_histogram(found["latency_counts"], native["latency_buckets_us"], found["latency_sum_us"], labels)
+        request_bytes.add(found["request_bytes"], labels)
+        record_bytes.add(found["record_bytes"], labels)
+    yield from (requests, errors, durations, request_bytes, record_bytes)
+    yield Family("ottla_malformed_requests_total", "counter", "Requests that could not be read.").add(
+        metrics.malformed_requests
+    )

@@ -1,0 +1,67 @@
+"""Wires replication: the roles of partitions, ISR changes, the links of fetchers, and the offset APIs."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from ottla._native import DataPlane
+from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.channel import ControllerChannel
+from ottla.broker.metadata.runtime import MetadataPublisher
+from ottla.broker.network.handlers import Handlers
+from ottla.broker.replication.leaders import PartitionLeaders
+from ottla.broker.replication.manager import ReplicaManager
+from ottla.broker.replication.runtime import IsrChanges
+from ottla.broker.rpc.broker_peers import BrokerPeers
+from ottla.broker.storage.data_dirs import DataDirs
+from ottla.broker.storage.directories import OfflineReplicas
+from ottla.broker.storage.held_partitions import HeldPartitions
+
+if TYPE_CHECKING:
+    from ottla.broker.security.node_credentials import NodeCredentials
+
+
+class Replication:
+    def __init__(
+        self,
+        handlers: Handlers,
+        plane: DataPlane,
+        metadata: MetadataPublisher,
+        controller: ControllerChannel,
+        peers: BrokerPeers,
+        *,
+        broker_epoch: Callable[[], int],
+        credentials: NodeCredentials | None,
+        dirs: DataDirs,
+        held: HeldPartitions,
+        disk_threads: Sequence[trio.CapacityLimiter],
+    ) -> None:
+        node_id = metadata.node_id
+        was_clean = all(log_dir["was_clean"] for log_dir in plane.log_dirs())
+        offline = OfflineReplicas(node_id, dirs, held)
+        self.manager = ReplicaManager(plane, metadata, held=held, offline=offline, was_clean=was_clean)
+        self.leaders = PartitionLeaders(plane, peers, node_id=node_id, image=lambda: metadata.image)
+        isr_changes = IsrChanges(
+            plane, controller, node_id=node_id, broker_epoch=broker_epoch, image=lambda: metadata.image
+        )
+        self._tasks: list[Callable[[], Awaitable[None]]] = [isr_changes.run]
+        if credentials is not None:
+            from ottla.broker.security.node_credentials import connect_fetchers
+
+            credentials.config = lambda: metadata.broker_config
+            self._tasks.append(partial(connect_fetchers, plane, plane.delegate_links(), credentials))
+
+        @handlers.register(ApiKey.LIST_OFFSETS, ApiKey.OFFSET_FOR_LEADER_EPOCH)
+        def offset_api() -> object:
+            from ottla.broker.replication.api import OffsetApi
+
+            return OffsetApi(metadata, plane, disk_threads)
+
+    def start(self, services: trio.Nursery) -> None:
+        """Start proposing ISR changes and connecting fetchers, after the broker is unfenced."""
+        for task in self._tasks:
+            services.start_soon(task)

@@ -1,0 +1,49 @@
+"""The metrics of share groups."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from ottla.broker.observability.metrics import Family
+from ottla.broker.share.core.acknowledgement import AcknowledgeType
+
+
+@dataclass(slots=True)
+class ShareCounters:
+    """What members of share groups did since startup."""
+
+    acquired_records: int = 0
+    acknowledgements: int = 0
+    """Requests with acknowledgements."""
+    acknowledged_records: Counter[AcknowledgeType] = field(default_factory=Counter)
+    dead_letters: int = 0
+    """Records written to dead-letter topics."""
+    dead_letter_failures: int = 0
+
+
+def share_families(counters: ShareCounters, *, sessions: int, partitions: int, held_records: int) -> Iterator[Family]:
+    yield Family("ottla_share_sessions", "gauge", "Share sessions (KIP-932).").add(sessions)
+    yield Family("ottla_share_partitions", "gauge", "Partitions that share groups read from, in memory.").add(
+        partitions
+    )
+    yield Family("ottla_share_acquired_records_total", "counter", "Records given to members of share groups.").add(
+        counters.acquired_records
+    )
+    yield Family("ottla_share_acknowledgements_total", "counter", "Requests that acknowledged records.").add(
+        counters.acknowledgements
+    )
+    acknowledged = Family("ottla_share_acknowledged_records_total", "counter", "Records that were acknowledged.")
+    for kind in AcknowledgeType:
+        acknowledged.add(counters.acknowledged_records[kind], {"type": kind.name.lower()})
+    yield acknowledged
+    yield Family("ottla_share_dead_letters_total", "counter", "Records written to dead-letter topics.").add(
+        counters.dead_letters
+    )
+    yield Family("ottla_share_dead_letter_failures_total", "counter", "Attempts at that which failed.").add(
+        counters.dead_letter_failures
+    )
+    yield Family(
+        "ottla_share_held_records", "gauge", "Records that share groups gave up and whose dead letters are not written."
+    ).add(held_records)

@@ -1,0 +1,39 @@
+"""The metrics of log directories and logs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from ottla._native import DataPlane
+from ottla.broker.observability.metrics import Family
+from ottla.broker.storage.data_dirs import DataDirs
+
+
+def log_dir_families(plane: DataPlane, dirs: DataDirs) -> Iterator[Family]:
+    tail = Family("ottla_log_dir_unwritten_bytes", "gauge", "Bytes of appends taken and not yet written.")
+    full = Family("ottla_log_dir_full", "gauge", "Whether appends are refused for want of space.")
+    for info in plane.log_dirs():
+        labels = {"log_dir": str(info["path"])}
+        tail.add(info["tail_bytes"], labels)
+        full.add(int(info["is_full"]), labels)
+    offline = Family("ottla_log_dir_offline", "gauge", "Whether the directory could not be used at the start.")
+    for log_dir in dirs.directory_ids:
+        offline.add(0, {"log_dir": log_dir})
+    for log_dir in dirs.offline:
+        offline.add(1, {"log_dir": log_dir})
+    yield from (tail, full, offline)
+
+
+def log_families(plane: DataPlane) -> Iterator[Family]:
+    size = Family("ottla_log_size_bytes", "gauge", "Bytes of a partition's segments.")
+    start = Family("ottla_log_start_offset", "gauge", "First offset of a partition.")
+    end = Family("ottla_high_watermark", "gauge", "Offset after the last record that consumers see.")
+    for topic, index in plane.partitions():
+        partition = plane.partition(topic, index)
+        if partition is not None:
+            labels = {"topic": topic, "partition": str(index)}
+            offsets = partition.offsets()
+            size.add(partition.size_bytes(), labels)
+            start.add(offsets.log_start_offset, labels)
+            end.add(offsets.high_watermark, labels)
+    yield from (size, start, end)

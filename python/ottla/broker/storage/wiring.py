@@ -1,0 +1,72 @@
+"""Wires the log directories: their maintenance, moves between them, and their APIs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from ottla._native import DataPlane
+from ottla._protocol.versions import ApiKey
+from ottla.broker.metadata.lifecycle import BrokerLifecycle
+from ottla.broker.metadata.runtime import MetadataPublisher
+from ottla.broker.network.handlers import Handlers
+from ottla.broker.storage.data_dirs import DataDirs
+from ottla.broker.storage.directories import DirectoryAssignments
+from ottla.broker.storage.log_moves import LogMoves
+from ottla.broker.storage.runtime import MaintenanceSettings, maintain_logs
+
+DISK_THREADS: Final = 4
+"""Threads that read for Python, per log directory."""
+
+
+class Storage:
+    def __init__(
+        self,
+        handlers: Handlers,
+        plane: DataPlane,
+        metadata: MetadataPublisher,
+        lifecycle: BrokerLifecycle,
+        dirs: DataDirs,
+        *,
+        on_log_start: Callable[[str, int], None],
+    ) -> None:
+        """Args: on_log_start: Called with topic and partition when records were deleted from the start of a log."""
+        self._plane, self._metadata, self._on_log_start = plane, metadata, on_log_start
+        log_dirs = tuple(dirs.directory_ids)
+        self.disk_threads = [trio.CapacityLimiter(DISK_THREADS) for _ in log_dirs]
+        """By log directory, so that a stalled disk blocks only its own readers."""
+        self.assignments = DirectoryAssignments(
+            plane, lifecycle.assign_replicas_to_dirs, node_id=metadata.node_id, directory_ids=dirs.directory_ids
+        )
+        self.moves = LogMoves(
+            plane, log_dirs, config=lambda: metadata.broker_config, on_moved=self.assignments.on_moved
+        )
+
+        @handlers.register(ApiKey.DELETE_RECORDS, ApiKey.DESCRIBE_LOG_DIRS, ApiKey.ALTER_REPLICA_LOG_DIRS)
+        def log_api() -> object:
+            from ottla.broker.storage.api import LogApi
+
+            space_threads = [trio.CapacityLimiter(1) for _ in log_dirs]
+            return LogApi(
+                metadata,
+                plane,
+                self.moves,
+                log_dirs,
+                tuple(dirs.offline),
+                self.disk_threads,
+                space_threads,
+                on_log_start,
+            )
+
+    def start_maintenance(self, services: trio.Nursery, on_log_back: Callable[[str, int, int], None]) -> None:
+        """Start retention, compaction, checkpoints and recovery. For `on_log_back` see `maintain_logs`."""
+        services.start_soon(
+            maintain_logs,
+            self._plane,
+            lambda: MaintenanceSettings.of(self._metadata.broker_config),
+            self._on_log_start,
+            on_log_back,
+            self.assignments,
+        )

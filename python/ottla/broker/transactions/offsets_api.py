@@ -1,0 +1,137 @@
+"""TxnOffsetCommit: the offsets' partition is made part of the transaction, or found to be, and the group decides.
+
+Source: Kafka's `KafkaApis.handleTxnOffsetCommitRequest` and `GroupCoordinatorService.commitTransactionalOffsets`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Final, cast
+
+from ottla._common.topics import CONSUMER_OFFSETS
+from ottla._protocol.messages.txn_offset_commit import (
+    TxnOffsetCommitRequest,
+    TxnOffsetCommitRequestTopic,
+    TxnOffsetCommitResponse,
+    TxnOffsetCommitResponsePartition,
+    TxnOffsetCommitResponseTopic,
+)
+from ottla.broker.coordinator.core.shard import Producer, coordinator_error
+from ottla.broker.groups.core.caller import Caller
+from ottla.broker.groups.core.transactional_offsets import txn_commit_error
+from ottla.broker.groups.entries import merged
+from ottla.broker.groups.runtime import GroupCoordinator
+from ottla.broker.metadata.runtime import MetadataPublisher
+from ottla.broker.network.context import RequestContext
+from ottla.broker.transactions.verifier import (
+    OFFSETS_ABORTABLE_FROM,
+    OFFSETS_ADD_FROM,
+    AddPartitions,
+    ask_coordinator,
+    transaction_error,
+)
+from ottla.errors import ErrorCode, KafkaError
+
+_TOPIC_IDS_FROM: Final = 6
+_LOADING_KNOWN_FROM: Final = 2
+"""Version from which on clients know COORDINATOR_LOAD_IN_PROGRESS here."""
+
+
+@dataclass(slots=True)
+class TxnOffsetApi:
+    metadata: MetadataPublisher
+    groups: GroupCoordinator
+    add_partitions: AddPartitions
+
+    async def handle_txn_offset_commit(
+        self, context: RequestContext, request: TxnOffsetCommitRequest
+    ) -> TxnOffsetCommitResponse:
+        accepted, refused = self._sort_out(context, request)
+
+        def key(topic: TxnOffsetCommitResponseTopic) -> object:
+            return topic.topic_id if context.version >= _TOPIC_IDS_FROM else topic.name
+
+        if not accepted.topics:
+            return TxnOffsetCommitResponse(topics=merged(refused, (), key))
+        try:
+            response = await self._commit(context, accepted)
+        except KafkaError as failure:
+            code = coordinator_error(failure.code)
+            if code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and context.version < _LOADING_KNOWN_FROM:
+                code = ErrorCode.COORDINATOR_NOT_AVAILABLE
+            response = txn_commit_error(accepted, code)
+        return TxnOffsetCommitResponse(topics=merged(refused, response.topics, key))
+
+    def _sort_out(
+        self, context: RequestContext, request: TxnOffsetCommitRequest
+    ) -> tuple[TxnOffsetCommitRequest, list[TxnOffsetCommitResponseTopic]]:
+        """The request without partitions that do not exist, its topics named, and the answer for the others."""
+        image = self.metadata.image
+        accepted: list[TxnOffsetCommitRequestTopic] = []
+        refused: list[TxnOffsetCommitResponseTopic] = []
+        for asked in request.topics:
+            error = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+            if context.version >= _TOPIC_IDS_FROM:
+                topic = None if asked.topic_id is None else image.topics.get(asked.topic_id)
+                if topic is None:
+                    error = ErrorCode.UNKNOWN_TOPIC_ID
+            else:
+                topic = image.topic(asked.name)
+            existing = {} if topic is None else topic.partitions
+            unknown = [p.partition_index for p in asked.partitions if p.partition_index not in existing]
+            if unknown or topic is None:
+                partitions = [TxnOffsetCommitResponsePartition(partition_index=p, error_code=error) for p in unknown]
+                refused.append(
+                    TxnOffsetCommitResponseTopic(name=asked.name, topic_id=asked.topic_id, partitions=tuple(partitions))
+                )
+            known = tuple(p for p in asked.partitions if p.partition_index in existing)
+            if known:
+                assert topic is not None
+                accepted.append(replace(asked, name=topic.name, partitions=known))
+        return replace(request, topics=tuple(accepted)), refused
+
+    async def _commit(self, context: RequestContext, request: TxnOffsetCommitRequest) -> TxnOffsetCommitResponse:
+        """Raises: KafkaError."""
+        if not request.group_id:
+            raise KafkaError(ErrorCode.INVALID_GROUP_ID)
+        partition = self.groups.partition_for(request.group_id)
+        producer = await self._verified(context, request, partition)
+
+        def caller(token: int) -> Caller:
+            return Caller(
+                token=token,
+                api_version=context.version,
+                client_id=context.client_id or "",
+                client_host=f"/{context.connection.peer[0]}",
+                unique_id="",
+            )
+
+        answered = await self.groups.runtime.ask(
+            partition,
+            lambda machine, token, now: machine.transactional_offsets.commit(request, caller(token), producer, now),
+        )
+        return cast(TxnOffsetCommitResponse, answered)
+
+    async def _verified(self, context: RequestContext, request: TxnOffsetCommitRequest, partition: int) -> Producer:
+        """The request's producer, once its transaction is known to include the partition. Raises: KafkaError."""
+        producer_id, epoch = request.producer_id, request.producer_epoch
+        adds = context.version >= OFFSETS_ADD_FROM
+        config = self.metadata.broker_config
+        if not adds and not config.boolean("transaction.partition.verification.enable"):
+            return Producer(producer_id, epoch)
+        guard = self.groups.begin_verification(partition, producer_id, epoch, supports_epoch_bump=adds)
+        if guard:
+            at = (CONSUMER_OFFSETS, partition)
+            answers = await ask_coordinator(
+                self.add_partitions,
+                request.transactional_id,
+                producer_id,
+                epoch,
+                [at],
+                adds=adds,
+                config=config,
+            )
+            error = transaction_error(answers[at], knows_abortable=context.version >= OFFSETS_ABORTABLE_FROM)
+            if error is not ErrorCode.NONE:
+                raise KafkaError(error)
+        return Producer(producer_id, epoch, guard)
