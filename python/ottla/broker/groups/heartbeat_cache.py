@@ -1,9 +1,9 @@
-"""Heartbeats that the data plane answers by itself.
+"""Heartbeat responses that the data plane repeats without calling Python.
 
-Nearly every heartbeat says in the same bytes that a member is still there, and gets the same answer. Once the machine
-has said so of one (`is_settled`), its answer stands: the data plane gives it again on the same connection, until
-something happens to the group (`GroupTable.take_changed`). When the member was heard of, the machine learns before any
-of its deadlines are looked at, and whenever an answer is withdrawn.
+Nearly every heartbeat has the same bytes as the last one and gets the same response. Once the state machine reports a
+member as settled (`is_settled`), the response is cached for that connection until the group changes
+(`GroupTable.take_changed`). The state machine learns when the member was last heard before it checks any deadline, and
+whenever a response is evicted.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class GroupMember(NamedTuple):
 
 
 class HeartbeatCache:
-    """The answers to heartbeats that stand in the data plane."""
+    """The heartbeat responses that are cached in the data plane."""
 
     def __init__(self, plane: DataPlane, runtime: CoordinatorRuntime[GroupMachine]) -> None:
         self._plane = plane
@@ -44,7 +44,7 @@ class HeartbeatCache:
         return len(self._members)
 
     def add(self, member: GroupMember, connection: Connection, request: Request, response: bytes) -> None:
-        """Have the data plane answer so whatever is the same as this request."""
+        """Have the data plane repeat `response` for identical requests on this connection."""
         connection.evict_cached_response()
         answer = self._plane.let_stand(connection.session_id, request, response)
         self._members[answer] = member

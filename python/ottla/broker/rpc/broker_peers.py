@@ -9,17 +9,19 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
 from ottla._protocol.errors import MalformedMessage
 from ottla._protocol.versions import ApiKey
 from ottla.broker.metadata.core.image import BrokerRegistration, MetadataImage
-from ottla.broker.rpc.dialer import Credentials
-from ottla.broker.rpc.peer import Address, Peer
 from ottla.broker.tasks import start_unless_stopped
 from ottla.errors import ErrorCode, KafkaError
+
+if TYPE_CHECKING:
+    from ottla.broker.rpc.dialer import Credentials
+    from ottla.broker.rpc.peer import Address, Peer
 
 ANSWER_TIMEOUT_S: Final = 30.0
 CONNECTIONS_MAX: Final = 16
@@ -98,6 +100,8 @@ class BrokerPeers:
             idle.append(peer)
 
     def _new_peer(self, broker_id: int) -> Peer:
+        from ottla.broker.rpc.peer import Peer  # a single broker never needs it
+
         if self._nursery is None:
             raise KafkaError(ErrorCode.NETWORK_EXCEPTION, "This broker is not connected to others yet.")
         peer = Peer(broker_id, partial(self._address, broker_id), credentials=self._credentials)

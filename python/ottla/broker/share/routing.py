@@ -28,7 +28,7 @@ _METHODS: Final = {
 
 
 class ShareStateRouter:
-    """Stands for the share coordinator of this broker, and leaves to it what it coordinates."""
+    """Sends each part of a request to its share coordinator, which may be the one in this broker."""
 
     def __init__(self, here: ShareCoordinator, peers: BrokerPeers, *, node_id: int) -> None:
         self._here = here

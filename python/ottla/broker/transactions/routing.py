@@ -1,6 +1,6 @@
 """Transactions over several brokers: markers go to the leaders of partitions, questions to the coordinator.
 
-Each class stands for its counterpart in this broker, and leaves to that what is led here.
+Each router calls its local counterpart directly for partitions that this broker leads.
 """
 
 from __future__ import annotations

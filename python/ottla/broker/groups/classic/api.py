@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, cast
+from typing import Final
 
 from ottla._protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
-from ottla._protocol.messages.join_group import JoinGroupRequest, JoinGroupResponse
-from ottla._protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse
+from ottla._protocol.messages.join_group import JoinGroupRequest
+from ottla._protocol.messages.leave_group import LeaveGroupRequest
 from ottla._protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
 from ottla.broker.coordinator.core.shard import Instant
 from ottla.broker.groups.core.machine import GroupMachine
@@ -19,7 +19,6 @@ from ottla.broker.groups.heartbeat_cache import GroupMember
 from ottla.broker.groups.requests import write_to_group
 from ottla.broker.groups.runtime import GroupCoordinator
 from ottla.broker.network.context import RequestContext
-from ottla.broker.network.pending_reply import PendingReply
 from ottla.errors import ErrorCode, KafkaError
 
 _MANDATORY_PROTOCOL_VERSION: Final = 5
@@ -29,35 +28,28 @@ _MANDATORY_PROTOCOL_VERSION: Final = 5
 class ClassicGroupApi:
     coordinator: GroupCoordinator
 
-    def handle_join_group(self, context: RequestContext, request: JoinGroupRequest) -> JoinGroupResponse | PendingReply:
-        return cast(
-            "JoinGroupResponse | PendingReply",
-            write_to_group(
-                self.coordinator,
-                context,
-                request.group_id,
-                lambda machine, caller, now: machine.membership.join(request, caller, now),
-                is_named=bool(request.member_id),
-            ),
+    def handle_join_group(self, context: RequestContext, request: JoinGroupRequest) -> object:
+        return write_to_group(
+            self.coordinator,
+            context,
+            request.group_id,
+            lambda machine, caller, now: machine.membership.join(request, caller, now),
+            is_named=bool(request.member_id),
         )
 
-    def handle_sync_group(self, context: RequestContext, request: SyncGroupRequest) -> SyncGroupResponse | PendingReply:
+    def handle_sync_group(self, context: RequestContext, request: SyncGroupRequest) -> object:
         if context.version >= _MANDATORY_PROTOCOL_VERSION and (
             request.protocol_type is None or request.protocol_name is None
         ):
             return SyncGroupResponse(error_code=ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
-        return cast(
-            "SyncGroupResponse | PendingReply",
-            write_to_group(
-                self.coordinator,
-                context,
-                request.group_id,
-                lambda machine, caller, now: machine.membership.sync(request, caller, now),
-            ),
+        return write_to_group(
+            self.coordinator,
+            context,
+            request.group_id,
+            lambda machine, caller, now: machine.membership.sync(request, caller, now),
         )
 
     def handle_heartbeat(self, context: RequestContext, request: HeartbeatRequest) -> HeartbeatResponse:
-
         def beat(machine: GroupMachine, now: Instant) -> ErrorCode:
             membership = machine.membership
             error = membership.heartbeat(
@@ -78,15 +70,10 @@ class ClassicGroupApi:
             error = ErrorCode.NONE if is_loading else failure.code
         return HeartbeatResponse(error_code=error)
 
-    def handle_leave_group(
-        self, context: RequestContext, request: LeaveGroupRequest
-    ) -> LeaveGroupResponse | PendingReply:
-        return cast(
-            "LeaveGroupResponse | PendingReply",
-            write_to_group(
-                self.coordinator,
-                context,
-                request.group_id,
-                lambda machine, caller, now: machine.membership.leave(request, caller, now),
-            ),
+    def handle_leave_group(self, context: RequestContext, request: LeaveGroupRequest) -> object:
+        return write_to_group(
+            self.coordinator,
+            context,
+            request.group_id,
+            lambda machine, caller, now: machine.membership.leave(request, caller, now),
         )
