@@ -185,7 +185,7 @@ class ControllerListeners:
         del self._unauthenticated[caller]
 
     async def _log_in(
-        self, session: _Session, authenticator: SaslAuthenticator, request: RequestFrame, serve: Serve
+        self, session: _Session, authenticator: Authenticator, request: RequestFrame, serve: Serve
     ) -> bytes | None:
         caller = session.caller
 
