@@ -140,11 +140,12 @@ def _offsets_record(key: bytes | None, value: bytes | None) -> Row:
 
 
 def _transaction_record(key: bytes | None, value: bytes | None) -> Row:
+    from ottla.broker.coordinator.core.record_schema import MalformedRecord
     from ottla.broker.transactions.core import records as formats
 
     try:
         decoded = formats.decode(key or b"", value)
-    except formats.MalformedRecord as error:
+    except MalformedRecord as error:
         return text_of("key", key) | text_of("value", value) | {"malformed": str(error)}
     if isinstance(decoded, int):
         return {"kind": decoded} | text_of("key", key) | text_of("value", value)

@@ -11,9 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ottla._native import decode_batches
-from ottla.broker.coordinator.core.record_schema import MalformedRecord as MalformedGroupRecord
+from ottla.broker.coordinator.core.record_schema import MalformedRecord
 from ottla.broker.groups.core import records as group_records
 from ottla.broker.metadata.core import records as metadata_records
+from ottla.broker.share.core.coordinator import records as share_records
 from ottla.broker.transactions.core import records as transaction_records
 from ottla.client._consumer.core.consumer_protocol import MalformedSubscription, decode_assignment, decode_subscription
 
@@ -27,16 +28,12 @@ RECORDS = [
 DECODERS: dict[str, Callable[[bytes, bytes], Any]] = {
     "metadata": lambda _, value: metadata_records.decode_record(value),
     "groups": group_records.decode,
+    "share states": share_records.decode,
     "transactions": transaction_records.decode,
     "subscriptions": lambda _, value: decode_subscription(value),
     "assignments": lambda _, value: decode_assignment(value),
 }
-MALFORMED = (
-    metadata_records.MalformedRecord,
-    MalformedGroupRecord,
-    transaction_records.MalformedRecord,
-    MalformedSubscription,
-)
+MALFORMED = (metadata_records.MalformedRecord, MalformedRecord, MalformedSubscription)
 
 
 @st.composite

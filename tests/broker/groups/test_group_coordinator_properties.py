@@ -348,7 +348,7 @@ class GroupCoordinatorModel(RuleBasedStateMachine):
             assert set(group.static_members.values()) == {m.member_id for m in members if m.is_static}
             assert group.pending_sync <= group.members.keys()
             for member in members:
-                assert member.session.at_ms is not None or member.is_excused, "it would stay for ever"
+                assert member.session.at_ms is not None or member.is_awaiting_response, "it would stay for ever"
             assert (group.state is GroupState.EMPTY) <= (not members)
             if group.state is GroupState.PREPARING_REBALANCE:
                 assert group.join_phase.at_ms is not None, "it would last for ever"

@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from ottla.broker.groups.core.machine import DECIDED_IN_A_TICK
+from ottla.broker.groups.core.machine import DECISIONS_PER_TICK_MAX
 from ottla.errors import ErrorCode
 from tests.broker.groups.consumer.test_group_conversion import rejoin, settled_classic
 from tests.kit.groups.consumers import Consumer, ConsumerContext, settle
@@ -111,4 +111,4 @@ def test_many_that_fall_silent_at_a_restart_are_put_out_a_few_at_a_time(
         group.tick()
         left.append(count_members())
     assert (left[0], left[-1]) == (100, 0)
-    assert max(a - b for a, b in pairwise(left)) <= DECIDED_IN_A_TICK
+    assert max(a - b for a, b in pairwise(left)) <= DECISIONS_PER_TICK_MAX

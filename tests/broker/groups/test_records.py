@@ -6,6 +6,7 @@ import base64
 import dataclasses
 import json
 import uuid
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,19 +14,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ottla.broker.coordinator.core.record_schema import MalformedRecord, RecordKind
+from ottla.broker.coordinator.core.record_schema import MalformedRecord, RecordCodec, RecordKind
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
 from ottla.broker.groups.classic.core.subscription import subscribed_topics
 from ottla.broker.groups.consumer.core import records as consumer_records
-from ottla.broker.groups.consumer.core.records import KEYS, ConsumerKey
 from ottla.broker.groups.core import records
 from ottla.broker.groups.core.records import GroupMetadataKey, GroupMetadataValue, OffsetCommitKey, OffsetCommitValue
 from ottla.broker.groups.share.core import records as share_records
-from ottla.broker.groups.share.core.records import ShareKey
-from ottla.broker.groups.streams.core import records as streams_records
 from tests.kit.groups.context import GroupContext
 
 GOLDEN = json.loads((Path(__file__).parents[2] / "golden/consumer_offsets/kafka-4.3.1.json").read_text())
+decode_group_metadata = partial(records.CODEC.decode_value, GroupMetadataKey)
 
 
 def of_kind(*kinds: RecordKind) -> list[tuple[bytes, bytes | None, Any, Any]]:
@@ -76,7 +75,7 @@ def test_group_metadata_is_kafkas_byte_for_byte(
     if value is None:
         assert records.group_metadata_tombstone(kafka_key["group"])[:2] == (key, None)
         return
-    decoded = records.decode_group_metadata_value(value)
+    decoded = decode_group_metadata(value)
     assert records.group_metadata(kafka_key["group"], decoded)[:2] == (key, value)
     data = kafka_value["data"]
     assert (decoded.protocol_type, decoded.generation, decoded.protocol, decoded.leader) == (
@@ -101,34 +100,26 @@ def test_group_metadata_is_kafkas_byte_for_byte(
             assert subscribed_topics(ours.subscription) == set(kafkas["subscription"]["topics"])
 
 
-@pytest.mark.parametrize("kind", set(RecordKind) - {RecordKind.LEGACY_OFFSET_COMMIT, RecordKind.OFFSET_COMMIT})
-def test_records_of_kinds_that_are_not_served_are_recognised(kind: RecordKind) -> None:
-    served = {RecordKind.GROUP_METADATA, *KEYS, *share_records.KEYS, *streams_records.KEYS}
-    key = kind.to_bytes(2, "big") + b"\0\1g\0\1m"
-    assert isinstance(records.decode_key(key), int) == (kind not in served)
+@pytest.mark.parametrize("kind", range(-1, 30))
+def test_only_records_of_unknown_kinds_stay_undecoded(kind: int) -> None:
+    key = kind.to_bytes(2, "big", signed=True) + b"\0\1g\0\1m\0\0\0\0"
+    assert isinstance(records.decode_key(key), int) == (kind not in list(RecordKind))
 
 
-@pytest.mark.parametrize(("key", "value", "kafka_key", "kafka_value"), of_kind(*map(RecordKind, share_records.KEYS)))
-def test_records_of_share_groups_are_kafkas_byte_for_byte(
-    key: bytes, value: bytes | None, kafka_key: Any, kafka_value: Any
+@pytest.mark.parametrize(
+    ("codec", "key", "value", "kafka_key", "kafka_value"),
+    [
+        (codec, *record)
+        for codec in (consumer_records.CODEC, share_records.CODEC)
+        for record in of_kind(*(RecordKind(each.kind) for each in codec.types))
+    ],
+)
+def test_records_of_consumer_and_share_groups_are_kafkas_byte_for_byte(
+    codec: RecordCodec, key: bytes, value: bytes | None, kafka_key: Any, kafka_value: Any
 ) -> None:
     content = records.decode(key, value)
     assert not isinstance(content, int)
-    assert isinstance(content.key, ShareKey)
-    assert share_records.record(content.key, content.value) == (key, value, content)  # type: ignore[arg-type]
-    assert comparable(content.key) == list(kafka_key.values())
-    if content.value is not None:
-        assert comparable(content.value) == as_kafka_reads(kafka_value["data"])
-
-
-@pytest.mark.parametrize(("key", "value", "kafka_key", "kafka_value"), of_kind(*map(RecordKind, KEYS)))
-def test_records_of_consumer_groups_are_kafkas_byte_for_byte(
-    key: bytes, value: bytes | None, kafka_key: Any, kafka_value: Any
-) -> None:
-    content = records.decode(key, value)
-    assert not isinstance(content, int)
-    assert isinstance(content.key, ConsumerKey)
-    assert consumer_records.record(content.key, content.value) == (key, value, content)  # type: ignore[arg-type]
+    assert codec.record(content.key, content.value) == (key, value, content)
     assert comparable(content.key) == list(kafka_key.values())
     if content.value is not None:
         assert comparable(content.value) == as_kafka_reads(kafka_value["data"])
@@ -166,7 +157,7 @@ def test_values_of_older_kafkas_are_read() -> None:
     assert records.decode_offset_commit_value(version_3) == OffsetCommitValue(7, 2, "m", 9)
     member = b"\0\1m\0\1c\0\1h" + (10).to_bytes(4, "big") + b"\0\0\0\1s\0\0\0\1a"
     group_0 = b"\0\0\0\1t\0\0\0\5\0\1p\0\1m" + b"\0\0\0\1" + member
-    decoded = records.decode_group_metadata_value(group_0)
+    decoded = decode_group_metadata(group_0)
     assert (decoded.generation, decoded.current_state_timestamp_ms) == (5, -1)
     assert (decoded.members[0].rebalance_timeout_ms, decoded.members[0].assignment) == (-1, b"a")
 
@@ -202,7 +193,7 @@ def test_broken_bytes_are_malformed_and_nothing_worse(noise: bytes, golden: Any,
             (lambda key: records.decode(key, value), key),
             (records.decode_key, key),
             (records.decode_offset_commit_value, value),
-            (records.decode_group_metadata_value, value),
+            (decode_group_metadata, value),
         ):
             try:
                 decode(given_bytes)
@@ -229,7 +220,7 @@ def test_a_subscription_that_promises_more_than_it_holds_is_none() -> None:
 def test_an_empty_group_has_no_protocol() -> None:
     value = records.empty_group_metadata("g", wall_ms=5).value
     assert value is not None
-    assert records.decode_group_metadata_value(value) == GroupMetadataValue(
+    assert decode_group_metadata(value) == GroupMetadataValue(
         protocol_type="", generation=0, protocol=None, leader=None, current_state_timestamp_ms=5, members=()
     )
 

@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
+from ottla.broker.coordinator.core.record_schema import MalformedRecord
 from ottla.broker.transactions.core import records
-from ottla.broker.transactions.core.records import MalformedRecord, RecordContent
+from ottla.broker.transactions.core.records import RecordContent
 from ottla.broker.transactions.core.transaction import Transaction
 
 RECORDED = json.loads((Path(__file__).parents[2] / "golden" / "transaction_state" / "kafka-4.3.1.json").read_text())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, Self
 
 from ottla._protocol.messages.consumer_group_describe import DescribedGroup
 from ottla._protocol.messages.consumer_group_heartbeat import (
@@ -13,14 +13,18 @@ from ottla._protocol.messages.consumer_group_heartbeat import (
     ConsumerGroupHeartbeatRequestTopicPartitions,
     ConsumerGroupHeartbeatResponse,
 )
-from ottla.broker.groups.core.config import ConsumerGroupConfig, GroupConfig
+from ottla.broker.coordinator.core.timeline import TimelineDict
+from ottla.broker.groups.core.config import ConsumerGroupConfig, GroupConfig, ShareGroupConfig
 from ottla.broker.groups.core.topic_metadata import Topics
 from ottla.broker.metadata.core.image import BrokerRegistration, MetadataImage, PartitionRegistration, TopicImage
 from ottla.errors import ErrorCode
 from tests.kit.groups.context import GROUP, GroupContext
 from tests.kit.groups.standing import Key
 
-EAGER = GroupConfig(consumer_defaults=ConsumerGroupConfig(assignment_interval_ms=0))
+EAGER = GroupConfig(
+    consumer_defaults=ConsumerGroupConfig(assignment_interval_ms=0),
+    share_defaults=ShareGroupConfig(assignment_interval_ms=0),
+)
 """Targets are computed at every change."""
 Partitions = Mapping[str, Iterable[int]]
 
@@ -67,25 +71,51 @@ def image(
     )
 
 
-class ConsumerContext(GroupContext):
-    """A group coordinator whose cluster has topics."""
+class ModernContext(GroupContext):
+    """A group coordinator whose cluster has topics: the base for consumer, share and streams groups."""
 
     def __init__(self, *args: Any, topics: Mapping[str, int] | None = None, **options: Any) -> None:
         super().__init__(*args, **{"config": EAGER} | options)
+        self.image = MetadataImage()
         self.set_topics({"topic": 4} if topics is None else topics)
 
     def set_topics(self, counts: Mapping[str, int], **options: Any) -> None:
-        """The cluster has these topics from now on."""
-        self.image = image(counts, offset=getattr(self, "image", MetadataImage()).offset + 1, **options)
-        self.machine.follow(Topics(self.image, self.machine.heartbeats.topics))
+        """Replace the cluster's topics."""
+        self.image = image(counts, offset=self.image.offset + 1, **options)
+        self.machine.follow(Topics(self.image, self.machine.table.topics))
         self.standing.withdraw_all()
 
-    def restarted(self) -> ConsumerContext:
-        other = ConsumerContext(self.log[: self.high_watermark], config=self.config)
+    def restarted(self) -> Self:
+        other = type(self)(self.log[: self.high_watermark], config=self.config)
         other.image = self.image
         other.machine.follow(Topics(self.image))
         other.wall_ms = self.wall_ms
         return other
+
+    def assigned(self, response: Any) -> dict[str, tuple[int, ...]] | None:
+        """Return a heartbeat response's partitions of existing topics by name, or None if it has no assignment."""
+        if response.assignment is None:
+            return None
+        return {
+            self.image.topics[t.topic_id].name: t.partitions
+            for t in response.assignment.topic_partitions
+            if t.topic_id in self.image.topics
+        }
+
+    def durable(self) -> Any:
+        """Return the committed state, including every `TimelineDict` of every modern group."""
+        modern = {
+            (group.type_name, group.group_id, name): dict(state.committed_items())
+            for groups in self.machine.table.modern
+            for group in groups.committed()
+            for name, state in vars(group).items()
+            if isinstance(state, TimelineDict)
+        }
+        return *super().durable(), modern
+
+
+class ConsumerContext(ModernContext):
+    """Adds the requests of consumer groups."""
 
     def begin_beat(self, member_id: str, epoch: int, *, version: int = 1, **fields: Any) -> int:
         caller = self.caller(version=version)
@@ -152,32 +182,8 @@ class ConsumerContext(GroupContext):
             for name, partitions in owned.items()
         )
 
-    def assigned(self, response: ConsumerGroupHeartbeatResponse) -> dict[str, tuple[int, ...]] | None:
-        """Partitions by topic, of topics that exist; None: the response does not say."""
-        if response.assignment is None:
-            return None
-        return {
-            self.image.topics[t.topic_id].name: t.partitions
-            for t in response.assignment.topic_partitions
-            if t.topic_id in self.image.topics
-        }
-
     def describe_consumers(self, group_id: str = GROUP) -> DescribedGroup:
         return self.machine.describe_consumers(group_id)
-
-    def durable(self) -> Any:
-        """The committed state, consumer groups included."""
-        consumers = {
-            group.group_id: (
-                dict(group._facts.committed_items()),
-                dict(group.members.committed_items()),
-                dict(group.targets.committed_items()),
-                dict(group.regexes.committed_items()),
-            )
-            for group in self.machine.table.consumers._groups.values()
-            if group.is_committed
-        }
-        return *super().durable(), consumers
 
 
 @dataclass

@@ -8,7 +8,7 @@ import pytest
 
 from ottla._protocol.messages.leave_group import MemberIdentity
 from ottla.broker.groups.core.config import GroupConfig
-from ottla.broker.groups.core.machine import DECIDED_IN_A_TICK
+from ottla.broker.groups.core.machine import DECISIONS_PER_TICK_MAX
 from ottla.errors import ErrorCode
 from tests.kit.groups.context import (
     REBALANCE_MS,
@@ -461,8 +461,8 @@ def test_what_thousands_of_groups_are_due_for_is_carried_out_a_few_at_a_time() -
         return appends
 
     group.jump(SESSION_MS)
-    assert max(appends_by_tick()) <= DECIDED_IN_A_TICK
+    assert max(appends_by_tick()) <= DECISIONS_PER_TICK_MAX
     assert group.list() == dict.fromkeys(names, "Empty")
     group.jump(group.config.offsets_retention_check_interval_ms)
-    assert max(appends_by_tick()) <= DECIDED_IN_A_TICK
+    assert max(appends_by_tick()) <= DECISIONS_PER_TICK_MAX
     assert group.list() == {}

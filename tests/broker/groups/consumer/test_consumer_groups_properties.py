@@ -317,7 +317,7 @@ class ConsumerGroupModel(RuleBasedStateMachine):
         group.rebuild()
         group.checked_at_epoch = checked_at
         assert before == (group.owners, group.static_members, vars_of(group))
-        assert {regex for regex, _ in group.regexes.items()} <= set(group.wishes.regexes)
+        assert {regex for regex, _ in group.regexes.items()} <= set(group.subscriptions.regexes)
 
     @invariant()
     def a_restart_finds_what_is_committed(self) -> None:
@@ -333,7 +333,7 @@ class ConsumerGroupModel(RuleBasedStateMachine):
     def nobody_waits_for_long_when_nothing_is_being_written(self) -> None:
         machine = self.group.machine
         is_written = self.group.high_watermark == self.group.shard.end_offset
-        if is_written and machine.heartbeats.steps.turns.is_under_way(GROUP):
+        if is_written and machine.heartbeats.batches.is_open(GROUP):
             due_ms = machine.next_deadline_ms()
             assert due_ms is not None
             assert due_ms <= self.group.now.now_ms + self.quiet_ms
@@ -381,7 +381,12 @@ class ConsumerGroupModel(RuleBasedStateMachine):
 
 
 def vars_of(group: ConsumerGroup) -> tuple[Any, ...]:
-    return (dict(group.wishes.names), dict(group.wishes.regexes), dict(group.wishes.assignors), group.classic_count)
+    return (
+        dict(group.subscriptions.names),
+        dict(group.subscriptions.regexes),
+        dict(group.subscriptions.assignors),
+        group.classic_count,
+    )
 
 
 def matches(regex: str, name: str) -> bool:

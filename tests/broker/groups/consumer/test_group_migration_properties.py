@@ -283,7 +283,7 @@ class GroupMigrationModel(RuleBasedStateMachine):
         if self.group.holding or group is None:
             return
         for member in group.members.values():
-            assert member.session.at_ms is not None or member.is_excused, "it would stay for ever"
+            assert member.session.at_ms is not None or member.is_awaiting_response, "it would stay for ever"
 
     @invariant()
     def what_stands_is_what_the_machine_would_say(self) -> None:

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from ottla.broker.groups.consumer.core.targets import QUIETS_MAX
+from ottla.broker.groups.consumer.core.targets import QUIET_PERIODS_MAX
 from ottla.errors import ErrorCode
 from tests.kit.groups.consumers import EAGER, Consumer, ConsumerContext, settle
 from tests.kit.groups.context import GROUP
@@ -150,7 +150,7 @@ def test_members_that_start_together_have_their_shares_at_once() -> None:
 def test_nobody_waits_for_ever_for_others_that_come() -> None:
     group = quiet_context()
     (first,) = begin_entering(group, "a")
-    for number in range(QUIETS_MAX * QUIET_MS):
+    for number in range(QUIET_PERIODS_MAX * QUIET_MS):
         assert group.is_parked(first)
         begin_entering(group, f"b{number}")
         group.advance(1)

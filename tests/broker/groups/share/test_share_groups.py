@@ -16,19 +16,11 @@ from ottla._protocol.messages.alter_share_group_offsets import (
     AlterShareGroupOffsetsRequestTopic,
 )
 from ottla.broker.coordinator.core.record_schema import RecordContent
+from ottla.broker.coordinator.core.timeline import Timeline
 from ottla.broker.groups.core import records
-from ottla.broker.groups.share.core import records as share_records
 from ottla.broker.groups.share.core.admin import Forgotten, Moved
-from ottla.broker.groups.share.core.group import NamedSet, ShareMember, StatePartitions, written
-from ottla.broker.groups.share.core.records import (
-    ShareGroupEpochValue,
-    ShareGroupKey,
-    ShareMemberMetadataValue,
-    ShareTargetMemberKey,
-    ShareTargetMemberValue,
-    ShareTargetMetadataKey,
-    ShareTargetMetadataValue,
-)
+from ottla.broker.groups.share.core.group import NamedSet, ShareGroup, ShareMember, StatePartitions
+from ottla.broker.groups.share.core.records import ShareGroupKey, ShareMemberMetadataValue
 from ottla.errors import ErrorCode
 from tests.kit.groups.context import GROUP
 from tests.kit.groups.sharers import ShareContext
@@ -42,21 +34,17 @@ MEMBER: Final = ShareMember(
     previous_member_epoch=2,
     assigned={TOPIC: frozenset({1})},
 )
+BLANK: Final = ShareGroup("g", Timeline())
 EXPECTED: Final = {
-    "member": MEMBER.metadata_record("g"),
-    "epoch": share_records.record(ShareGroupKey(group="g"), ShareGroupEpochValue(epoch=4, metadata_hash=-5)),
-    "target_epoch": share_records.record(
-        ShareTargetMetadataKey(group="g"),
-        ShareTargetMetadataValue(assignment_epoch=4, assignment_timestamp_ms=1_700_000_000_000),
-    ),
-    "target": share_records.record(
-        ShareTargetMemberKey(group="g", member="m"), ShareTargetMemberValue(topic_partitions=written(MEMBER.assigned))
-    ),
-    "assignment": MEMBER.assignment_record("g"),
+    "member": BLANK.metadata_record(MEMBER),
+    "epoch": BLANK.epoch_record(4, -5),
+    "target_epoch": BLANK.target_records({}, 4, 1_700_000_000_000)[0],
+    "target": BLANK.target_record("m", MEMBER.assigned),
+    "assignment": BLANK.assignment_record(MEMBER),
     "states": StatePartitions(
         {TOPIC: NamedSet("a", frozenset({1}))}, {TOPIC: NamedSet("a", frozenset({0}))}, {TOPIC: "b"}
     ).record("g"),
-    "gone": share_records.record(ShareGroupKey(group="g"), None),
+    "gone": BLANK.group_record(ShareGroupKey, None),
 }
 
 

@@ -1,19 +1,26 @@
-"""How records of `__consumer_offsets` are put into bytes: what their codecs have in common.
+"""The codec for the records of all coordinator topics.
 
-A key starts with an int16 that names the kind of record; Kafka calls it the record's type, and formerly the key's
-version. Values start with the int16 of their own version.
+A key starts with an int16 record kind (Kafka calls it the record type, and formerly the key version). A value starts
+with an int16 version. The remaining bytes follow a schema, which is declared as a class in the manner of Kafka's JSON
+schemas. Each coordinator lists its `RecordType`s in a `RecordCodec`.
 """
 
-from dataclasses import field
+import functools
+from collections.abc import Callable
+from dataclasses import field, fields, replace
 from enum import IntEnum
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 
-from ottla._protocol.codec import entity_reader
+from ottla._native import MessageCodec
 from ottla._protocol.errors import MalformedMessage
+from ottla._protocol.schema import StructShape, entity_shape
+from ottla.broker.coordinator.core.shard import CoordinatorRecord
+
+K_co = TypeVar("K_co", covariant=True)
 
 
 class RecordKind(IntEnum):
-    """The int16 that a key starts with."""
+    """The record kinds of `__consumer_offsets`."""
 
     LEGACY_OFFSET_COMMIT = 0
     OFFSET_COMMIT = 1
@@ -40,47 +47,124 @@ class RecordKind(IntEnum):
 
 
 class MalformedRecord(Exception):
-    """Bytes that are no record of the kind and version that they claim."""
+    """The bytes are not a valid record of the kind and version that they declare."""
 
 
 class RecordContent(NamedTuple):
-    """A record decoded: dataclasses of `records` or `consumer_records`. No value: a tombstone."""
+    """A decoded record. The value of a tombstone is None."""
 
-    key: object
-    value: object
-
-
-def required(kafka_type: str, **rest: Any) -> Any:
-    """A field that its maker gives."""
-    return field(metadata={"kafka_type": kafka_type, **rest})
-
-
-def optional(kafka_type: str, default: Any, **rest: Any) -> Any:
-    """A field with a default; with `tag` one that is not written while it has it."""
-    return field(metadata={"kafka_type": kafka_type, **rest}, default=default)
+    key: Any
+    value: Any
 
 
 class Schema:
-    """What the codec wants to know of an entity. The version stands in front of it and is ours to handle."""
+    """Base class of keys, values and their nested structures. Fields are serialized in declaration order."""
 
-    __flexible__: ClassVar[bool] = False
+    __flexible__: ClassVar[bool] = False  # required by `entity_shape`; `RecordType.flexible_since` takes precedence
 
 
-def read(schema: type, data: bytes) -> Any:
-    """Read what stands behind the int16. Bytes that follow are ignored, as Kafka does. Raises: MalformedRecord."""
+def required(kafka_type: str) -> Any:
+    """Declare a field without a default. For an array, `kafka_type` is the type of its elements."""
+    return field(metadata={"kafka_type": kafka_type})
+
+
+def optional(kafka_type: str, default: Any, **options: int) -> Any:
+    """Declare a field with a default.
+
+    Args:
+        options: `tag` declares a tagged field (KIP-482), which is omitted while it has its default. `since` and `until`
+            are the first and last version that have the field; other versions decode to the default.
+    """
+    return field(metadata={"kafka_type": kafka_type, **options}, default=default)
+
+
+class RecordType(NamedTuple, Generic[K_co]):
+    """One kind of record with the schemas of its key and value. Keys never use the flexible encoding."""
+
+    kind: int
+    key: type[K_co]
+    value: type[Any]
+    version_max: int = 0
+    """The value has the versions 0 to `version_max`."""
+    flexible_since: int = 0
+    """The first version of the value with compact types and tagged fields."""
+
+
+class RecordCodec:
+    """Encodes and decodes records of the given types. If two types share a key schema, the last one is written."""
+
+    def __init__(self, *types: RecordType[Any]) -> None:
+        self.types: Final = types
+        self._by_kind = {each.kind: each for each in types}
+        self._by_key = {each.key: each for each in types}
+
+    def record(self, key: object, value: object, *, version: int = 0, content: object = None) -> CoordinatorRecord:
+        """Build a record to append, or a tombstone if `value` is None.
+
+        Args:
+            content: What the state machine replays; by default a `RecordContent` of `key` and `value`.
+        """
+        encoded = None
+        if value is not None:
+            assert type(value) is self._by_key[type(key)].value
+            encoded = self.value_writer(type(key), version)(value, version.to_bytes(2, "big"))
+        return CoordinatorRecord(self.encode_key(key), encoded, content or RecordContent(key, value))
+
+    def encode_key(self, key: object) -> bytes:
+        """Serialize a key, including its kind."""
+        record_type = self._by_key[type(key)]
+        return _codec(record_type.key, 0, False).encode(key, record_type.kind.to_bytes(2, "big"))
+
+    def value_writer(self, key_schema: type, version: int) -> Callable[[Any, bytes], bytes]:
+        """Return `write(value, version_prefix)`, for hot paths that cannot afford the lookups of `record`."""
+        record_type = self._by_key[key_schema]
+        return _codec(record_type.value, version, version >= record_type.flexible_since).encode
+
+    def decode(self, key: bytes, value: bytes | None) -> RecordContent | int:
+        """Decode a record, or return its kind if that is unknown. Raises: MalformedRecord."""
+        decoded = self.decode_key(key)
+        if isinstance(decoded, int):
+            return decoded
+        return RecordContent(decoded, None if value is None else self.decode_value(type(decoded), value))
+
+    def decode_key(self, data: bytes) -> Any:
+        """Decode a key, or return its kind if that is unknown. Raises: MalformedRecord."""
+        kind = _leading_int16(data)
+        record_type = self._by_kind.get(kind)
+        return kind if record_type is None else _read(record_type.key, 0, False, data)
+
+    def decode_value(self, key_schema: type, data: bytes) -> Any:
+        """Decode the value that belongs to a key of `key_schema`. Raises: MalformedRecord."""
+        record_type, version = self._by_key[key_schema], _leading_int16(data)
+        if not 0 <= version <= record_type.version_max:
+            raise MalformedRecord(f"{record_type.value.__name__.strip('_')} of version {version}")
+        return _read(record_type.value, version, version >= record_type.flexible_since, data)
+
+
+@functools.cache
+def _codec(schema: type, version: int, is_flexible: bool) -> MessageCodec:
+    return MessageCodec(_at_version(entity_shape(schema), version, is_flexible), schema.__name__.strip("_"))
+
+
+def _at_version(shape: StructShape, version: int, is_flexible: bool) -> StructShape:
+    """Reduce a shape and its nested shapes to the fields of one version."""
+    present = tuple(
+        each if each.struct is None else replace(each, struct=_at_version(each.struct, version, is_flexible))
+        for each, declared in zip(shape.fields, fields(shape.target), strict=True)
+        if declared.metadata.get("since", 0) <= version <= declared.metadata.get("until", version)
+    )
+    return replace(shape, fields=present, is_flexible=is_flexible)
+
+
+def _read(schema: type, version: int, is_flexible: bool, data: bytes) -> Any:
+    """Decode the bytes after the leading int16. Trailing bytes are ignored, as in Kafka."""
     try:
-        return entity_reader(schema)(data, 2)[0]
+        return _codec(schema, version, is_flexible).decode_at(data, 2)[0]
     except MalformedMessage as error:
         raise MalformedRecord(f"{schema.__name__.strip('_')}: {error}") from error
 
 
-def version_of(data: bytes) -> int:
-    """The int16 in front. Raises: MalformedRecord."""
+def _leading_int16(data: bytes) -> int:
     if len(data) < 2:
         raise MalformedRecord(f"{len(data)} bytes")
     return data[1] if data[0] == 0 else int.from_bytes(data[:2], "big", signed=True)
-
-
-def short_bytes(data: bytes) -> bytes:
-    """Behind their length as an int16."""
-    return len(data).to_bytes(2, "big") + data

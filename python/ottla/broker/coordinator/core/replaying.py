@@ -1,4 +1,4 @@
-"""What of a coordinator's log has to be replayed when it is loaded."""
+"""Converts the record batches of a coordinator's log to what a shard replays when it loads."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ Record: TypeAlias = tuple[int, int, bytes | None, bytes | None, object]
 
 
 class RecordBatch(Protocol):
-    """What must be known of a batch."""
+    """The attributes of a batch that loading needs."""
 
     @property
     def control(self) -> bool: ...
@@ -25,7 +25,7 @@ class RecordBatch(Protocol):
 
 
 def to_replay(batch: RecordBatch) -> Sequence[LoadedRecord | TransactionMarker]:
-    """The records of a batch, or the markers that it brings."""
+    """Return the records of a data batch, or the transaction markers of a control batch."""
     if batch.control:
         # A control record's key: version and type, both int16 (0 abort, 1 commit).
         return [

@@ -1,13 +1,14 @@
-"""The shape of every coordinator: a pure machine, and the shard that commits what it decides.
+"""The core of every coordinator: a sans-I/O state machine, and the shard that commits its decisions.
 
-A coordinator owns the partitions of an internal topic; a *shard* is one partition with its *machine*. The machine
-turns requests into an `Outcome`: replies that may leave at once, and `Write`s, that is records with the replies that
-rest on them. It changes its durable state in `replay` alone, on the active node and while loading alike. The shard
-replays a write at once, at the offsets that its records will have (later requests see them, reads of committed state
-do not), and gathers the records of many requests into one batch. The replies stay parked until the high watermark
-covers them. If a batch is refused or lost, its state is taken back and its replies turn into errors.
+A coordinator owns partitions of an internal topic; a *shard* is one partition with its state machine. The state machine
+turns each request into an `Outcome`: replies that can be sent immediately, and `Write`s, which are records with the
+replies that depend on them. It changes durable state only in `replay`, both while loading and while active.
 
-Nothing here appends, waits or holds a future. The caller (`ottla.broker.coordinator.runtime`) drives it so:
+The shard replays each write immediately, at the offsets that its records will have, so later requests see it but reads
+of committed state do not. It collects the records of many requests into one batch, and parks their replies until the
+high watermark covers them. If a batch is rejected or lost, the state is rolled back and the replies become errors.
+
+This module does no I/O and never waits. The runtime (`ottla.broker.coordinator.runtime`) drives it like this:
 
     replies = shard.submit(machine.join(...), now)
     replies += shard.submit(machine.leave(...), now)
@@ -15,8 +16,8 @@ Nothing here appends, waits or holds a future. The caller (`ottla.broker.coordin
         log.append(batch)                                          # at batch.base_offset, and nowhere else
         shard.on_appended()                                        # or replies += shard.on_append_failed(error, now)
 
-and again after `on_high_watermark`, `on_tick` and `on_rolled_back`, each of which may submit further writes. This is
-Kafka's `CoordinatorRuntime` and `CoordinatorShard` with replies named by token instead of futures.
+It repeats the loop after `on_high_watermark`, `on_tick` and `on_rolled_back`, which may submit further writes. This
+corresponds to Kafka's `CoordinatorRuntime` and `CoordinatorShard`, with tokens in place of futures.
 """
 
 from __future__ import annotations
@@ -30,36 +31,36 @@ from ottla.broker.instant import Instant as Instant  # noqa: PLC0414  # part of 
 from ottla.errors import ErrorCode
 
 RECORDS_PER_BATCH_MAX: Final = 1_000
-"""How many records that need not be atomic go into one batch."""
+"""Maximum number of records in one write of `Outcome.write_each`."""
 BYTES_PER_BATCH_MAX: Final = 1 << 18
-"""How many bytes of keys and values: far below what message.max.bytes allows. A single record may have more."""
+"""Maximum size of the keys and values of a batch, far below `message.max.bytes`. One write may exceed it."""
 BYTES_TO_WAIT_MAX: Final = 1 << 14
-"""What has more is appended by itself, as it could be refused for its size."""
+"""A larger batch is appended without waiting for more writes, because it might be rejected for its size."""
 _TOO_LARGE: Final = (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE)
 
 
 class CoordinatorRecord(NamedTuple):
-    """A record of an internal topic. No value: a tombstone."""
+    """A record of an internal topic. The value of a tombstone is None."""
 
     key: bytes
     value: bytes | None
     content: object | None = None
-    """What the bytes say, where the maker has it at hand, so that replaying need not decode them."""
+    """The decoded form, if the writer has it, so that replay can skip decoding."""
 
 
 class LoadedRecord(NamedTuple):
-    """A record in the log, with what its batch says about it."""
+    """A record with its log offset and, if it is transactional, the producer id of its batch."""
 
     offset: int
     key: bytes
     value: bytes | None
     producer_id: int = -1
     content: object | None = None
-    """As in `CoordinatorRecord`; nothing in records that were read back."""
+    """As in `CoordinatorRecord`. None for records that were read from the log."""
 
 
 class TransactionMarker(NamedTuple):
-    """The end of a producer's transaction in this partition, read back from a control batch."""
+    """The end of a producer's transaction in this partition, as read from a control batch."""
 
     offset: int
     producer_id: int
@@ -67,11 +68,11 @@ class TransactionMarker(NamedTuple):
 
 
 class TransactionEnd(NamedTuple):
-    """What the transaction coordinator wants written into a partition."""
+    """A transaction marker that the transaction coordinator wants appended to a partition."""
 
     producer_id: int
     producer_epoch: int
-    """Under transaction version 2 already the one that follows the transaction's."""
+    """With transaction version 2, this is already the bumped epoch."""
     commit: bool
     coordinator_epoch: int
     transaction_version: int
@@ -83,11 +84,11 @@ class Producer(NamedTuple):
     producer_id: int
     producer_epoch: int
     guard: int | None = None
-    """What the partition gave when the transaction was looked for (`ottla._native.Partition.begin_verification`)."""
+    """The verification guard from `ottla._native.Partition.begin_verification`."""
 
 
 class Reply(NamedTuple):
-    """The answer to the request that `token` names: a response, or an error for the caller to put into one."""
+    """The result of the request identified by `token`: a response, or an error from which the caller builds one."""
 
     token: int
     response: object = None
@@ -96,28 +97,28 @@ class Reply(NamedTuple):
 
 @dataclass(slots=True)
 class Write:
-    """Records to append as one batch, and what rests on them.
+    """Records to append atomically, and the replies that depend on them.
 
-    Without records the replies wait for everything appended before: that is how a read of the latest state is made
-    to wait until the state is committed.
+    Without records, the replies wait for all earlier writes. That is how a read of the latest view waits until the
+    state that it read is committed.
     """
 
     records: Sequence[CoordinatorRecord] = ()
     replies: Sequence[Reply] = ()
     then: object | None = None
-    """Handed to the machine's `on_committed` or `on_failed`."""
+    """An event that is passed to the state machine's `on_committed` or `on_failed`."""
     producer: Producer | None = None
-    """The records are part of its transaction; None: of none."""
+    """Set if the records are part of this producer's transaction."""
     marker: TransactionEnd | None = None
-    """In place of records: the marker that ends a transaction here."""
+    """A transaction marker to append instead of records."""
 
 
 @dataclass(slots=True)
 class Outcome:
-    """What a machine decided."""
+    """The decision of a state machine."""
 
     replies: list[Reply] = field(default_factory=list)
-    """Replies that rest on nothing durable."""
+    """Replies that do not depend on any write."""
     writes: list[Write] = field(default_factory=list)
 
     def reply(self, token: int, response: object) -> Outcome:
@@ -135,7 +136,7 @@ class Outcome:
         return self
 
     def write_each(self, records: Sequence[CoordinatorRecord], *replies: Reply) -> Outcome:
-        """As `write`, for any number of records that need not be appended together: in batches of a bounded size."""
+        """Like `write`, but split records that need not be atomic into writes of bounded size."""
         batch: list[CoordinatorRecord] = []
         size_bytes = 0
         for record in records:
@@ -154,37 +155,37 @@ class Outcome:
 
 
 class Machine(Protocol):
-    """What a coordinator must be able to do to live in a `Shard`. Its requests are methods of its own."""
+    """The interface that a `Shard` requires of a state machine. Each coordinator adds methods for its requests."""
 
     def replay(self, record: LoadedRecord) -> None:
-        """Apply one record to the durable state. The only way that state ever changes."""
+        """Apply one record. Durable state changes only by replay."""
 
     def replay_marker(self, marker: TransactionMarker) -> None:
-        """Keep or drop what the transaction wrote here."""
+        """Commit or discard the records of a transaction."""
 
     def on_loaded(self, now: Instant) -> Outcome:
-        """The whole log was replayed: build what lives in memory alone (sessions, timers)."""
+        """Build the state that is not durable, such as sessions and timers, after the whole log was replayed."""
 
     def load_report(self) -> Mapping[str, object]:
-        """What the log held, in a few words for the operator. Called when loading is over."""
+        """Summarize the loaded log, for the log event at the end of loading."""
 
     def on_committed(self, then: object, now: Instant) -> Outcome:
-        """A write that named `then` is committed."""
+        """Handle the commit of the write that carried `then`."""
 
     def on_failed(self, then: object, error: ErrorCode, now: Instant) -> Outcome:
-        """A write that named `then` was lost, or is not known to be committed in time."""
+        """Handle the loss or timeout of the write that carried `then`."""
 
     def commit(self, high_watermark: int) -> None:
         """Records below `high_watermark` are committed."""
 
     def rollback(self, end_offset: int) -> None:
-        """Records at and above `end_offset` are gone: take back what they did."""
+        """Undo the records at and above `end_offset`, which are no longer in the log."""
 
     def on_tick(self, now: Instant) -> Outcome:
-        """Carry out what is due."""
+        """Handle expired timers."""
 
     def next_deadline_ms(self) -> int | None:
-        """When `on_tick` must run next."""
+        """Return when `on_tick` must run next, or None if no timer is running."""
 
 
 M = TypeVar("M", bound=Machine)
@@ -192,19 +193,19 @@ M = TypeVar("M", bound=Machine)
 
 @dataclass(slots=True)
 class Batch:
-    """What to append together; it was replayed already."""
+    """Records to append together. They have been replayed already."""
 
     base_offset: int
-    """Where the log must end for it to be appended."""
+    """The log end offset that the append requires."""
     wall_ms: int
     """Unix milliseconds, for the records."""
     producer: Producer | None = None
     marker: TransactionEnd | None = None
-    """A marker alone: there are no records."""
+    """If set, the batch is a transaction marker and has no records."""
     size_bytes: int = 0
-    """Of keys and values."""
+    """The size of the keys and values."""
     writes: list[Sequence[CoordinatorRecord]] = field(default_factory=list)
-    """What must stay together."""
+    """The records of each write; a write is never split."""
 
     @property
     def records(self) -> Sequence[CoordinatorRecord]:
@@ -223,20 +224,21 @@ class Shard(Generic[M]):
     """One partition of a coordinator, from loading to unloading."""
 
     def __init__(self, machine: M, *, write_timeout_ms: int) -> None:
-        """
+        """Create a shard that has yet to be loaded.
+
         Args:
-            machine: An empty machine, for records from the start of the log.
-            write_timeout_ms: How long a write may stay uncommitted before its replies say so
-                (Kafka: `offsets.commit.timeout.ms`).
+            machine: An empty state machine.
+            write_timeout_ms: How long a write may stay uncommitted before its replies fail (Kafka:
+                `offsets.commit.timeout.ms`).
         """
         self.machine = machine
         self.loaded = False
         self._write_timeout_ms = write_timeout_ms
         self._batches: deque[Batch] = deque()
-        """What was replayed and is still to be appended."""
+        """Batches that are replayed but not yet appended."""
         self._parked: deque[_Parked] = deque()
         self.has_decided = False
-        """Whether something was decided, or taken back, since this was last set to False."""
+        """Set by every submission and rollback; the runtime resets it."""
         self._end_offset = 0  # one past the last record replayed
         self._high_watermark = 0
 
@@ -250,7 +252,7 @@ class Shard(Generic[M]):
     def load(
         self, records: Iterable[LoadedRecord | TransactionMarker], *, end_offset: int, high_watermark: int
     ) -> None:
-        """Replay records read from the log; `end_offset` follows the last batch read, compacted away or not."""
+        """Replay records from the log. `end_offset` follows the last batch read, even if that was compacted away."""
         assert not self.loaded
         self._high_watermark = max(self._high_watermark, high_watermark)
         self.machine.commit(high_watermark)
@@ -270,9 +272,9 @@ class Shard(Generic[M]):
     # Writing
 
     def submit(self, outcome: Outcome, now: Instant) -> list[Reply]:
-        """Take an outcome, and replay its records; return what may leave at once.
+        """Replay the records of an outcome, and return the replies that can be sent immediately.
 
-        What is to be appended may wait for more, unless `is_due`.
+        The caller may delay the append to collect more writes, unless `is_due`.
         """
         self.has_decided = True
         replies = outcome.replies
@@ -296,7 +298,7 @@ class Shard(Generic[M]):
             return
         size_bytes = sum([len(record.key) + len(record.value or b"") for record in records])
         batch = self._batches[-1] if self._batches else None
-        if batch is None or producer or _is_alone(batch) or batch.size_bytes + size_bytes > BYTES_PER_BATCH_MAX:
+        if batch is None or producer or _is_exclusive(batch) or batch.size_bytes + size_bytes > BYTES_PER_BATCH_MAX:
             batch = Batch(offset, now.wall_ms, producer)
             self._batches.append(batch)
         batch.size_bytes += size_bytes
@@ -308,25 +310,25 @@ class Shard(Generic[M]):
 
     @property
     def is_due(self) -> bool:
-        """Whether to append before anything else is decided: what may be refused for itself, and what is much."""
+        """Whether to append before the next request: the pending batch is large or may be rejected individually."""
         if not self._batches:
             return False
         first = self._batches[0]
-        return len(self._batches) > 1 or first.size_bytes > BYTES_TO_WAIT_MAX or _is_alone(first)
+        return len(self._batches) > 1 or first.size_bytes > BYTES_TO_WAIT_MAX or _is_exclusive(first)
 
     def next_batch(self) -> Batch | None:
-        """What to append next. None: nothing."""
+        """Return the next batch to append, if any."""
         return self._batches[0] if self._batches else None
 
     def on_appended(self) -> None:
-        """What `next_batch` returned is in the log, at its offset."""
+        """Confirm that the batch from `next_batch` was appended at its base offset."""
         self._batches.popleft()
 
     def on_append_failed(self, error: ErrorCode, now: Instant) -> list[Reply]:
-        """What `next_batch` returned was refused: nothing of it is in the log. What was decided since rests on it."""
+        """Handle the rejection of the batch from `next_batch`. All later writes depend on it and fail with it."""
         batch = self._batches[0]
         if error in _TOO_LARGE and len(batch.writes) > 1:
-            # One of them may be, or all of them together.
+            # Retry the writes separately: one of them may be too large, or only their sum.
             self._batches.popleft()
             offset = batch.base_offset + sum(map(len, batch.writes))
             for records in reversed(batch.writes):
@@ -338,14 +340,14 @@ class Shard(Generic[M]):
     # Committing
 
     def on_high_watermark(self, high_watermark: int, now: Instant) -> list[Reply]:
-        """Release what is covered."""
+        """Return the replies of the writes that are now committed."""
         if high_watermark <= self._high_watermark:
             return []
         self._high_watermark = high_watermark
         return self._release(now)
 
     def on_rolled_back(self, end_offset: int, error: ErrorCode, now: Instant) -> list[Reply]:
-        """The log was cut back to `end_offset`: writes at and above it are lost, with what was not appended yet."""
+        """Handle a truncation of the log to `end_offset`. Writes at or above it fail, as do all pending batches."""
         self.has_decided = True
         self._batches.clear()
         lost: list[_Parked] = []
@@ -364,7 +366,7 @@ class Shard(Generic[M]):
     def on_tick(self, now: Instant) -> list[Reply]:
         replies: list[Reply] = []
         while self._parked and self._parked[0].deadline_ms <= now.now_ms:
-            # The write may still be committed later: only the wait for it ends (as in Kafka).
+            # The write may still be committed later; only the wait for it ends, as in Kafka.
             replies += self._fail(self._parked.popleft().write, ErrorCode.REQUEST_TIMED_OUT, now)
         return replies + self.submit(self.machine.on_tick(now), now)
 
@@ -394,8 +396,8 @@ class Shard(Generic[M]):
         return replies
 
 
-def _is_alone(batch: Batch) -> bool:
-    """Whether it may be refused for what its producer has done, and so takes nothing else along."""
+def _is_exclusive(batch: Batch) -> bool:
+    """Whether the batch may be rejected because of its producer's state, and so must not hold other writes."""
     return batch.producer is not None or batch.marker is not None
 
 
@@ -413,7 +415,7 @@ _COORDINATOR_ERRORS = {
 
 
 def coordinator_error(error: ErrorCode) -> ErrorCode:
-    """What a client of the coordinator is told of an error of the partition under it.
+    """Map an error of the underlying partition to the error that the coordinator's client receives.
 
     Source: Kafka's `CoordinatorOperationExceptionHelper`.
     """

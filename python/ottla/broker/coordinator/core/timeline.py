@@ -1,9 +1,9 @@
-"""Dictionaries that remember what is not yet committed.
+"""Dictionaries with a committed view, a latest view and rollback.
 
-A coordinator applies a record to its state as soon as the record has an offset, so that the next write sees it,
-while reads may only see what the high watermark covers, and a lost write must be taken back. `Timeline` is the undo
-log that makes both cheap: one entry a change above the high watermark, none below it (so loading a log costs
-nothing extra). It does the work of Kafka's `SnapshotRegistry` without taking snapshots.
+A coordinator applies a record as soon as it has an offset, so that the next write sees it. But reads may only see state
+below the high watermark, and a lost write must be rolled back. `Timeline` is the undo log that makes both cheap: it has
+one entry per change above the high watermark and none below, so loading a log costs nothing extra. It does the work of
+Kafka's `SnapshotRegistry` without taking snapshots.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _ABSENT: Final[Any] = object()
 
 
 class Timeline:
-    """The undo log of any number of `TimelineDict`s that follow one partition."""
+    """The undo log shared by all `TimelineDict`s of one partition."""
 
     __slots__ = ("_changes", "_high_watermark")
 
@@ -33,14 +33,14 @@ class Timeline:
         return self._high_watermark
 
     def commit(self, high_watermark: int) -> None:
-        """Forget how to undo what lies below `high_watermark`. A lower value than before is ignored."""
+        """Discard the undo entries below `high_watermark`. A lower value than before is ignored."""
         if high_watermark <= self._high_watermark:
             return
         self._high_watermark = high_watermark
         changes = self._changes
         while changes and changes[0][0] < high_watermark:
             _, owner, key = changes.popleft()
-            owner._forget_oldest(key)
+            owner._commit_oldest(key)
 
     def rollback(self, end_offset: int) -> None:
         """Undo every change made by a record at or above `end_offset`, newest first."""
@@ -51,7 +51,7 @@ class Timeline:
             owner._undo_newest(key)
 
     def _record(self, offset: int, owner: TimelineDict[Any, Any], key: Any) -> bool:
-        """Note a change. False when it is committed already and needs no undo."""
+        """Log a change. Returns False if it is already committed and needs no undo entry."""
         if offset < self._high_watermark:
             return False
         assert not self._changes or self._changes[-1][0] <= offset, "records are replayed in order"
@@ -82,17 +82,24 @@ class TimelineDict(Generic[K, V]):
         return iter(self._latest.items())
 
     def put(self, key: K, value: V, *, offset: int) -> None:
-        """Set `key` because of the record at `offset`."""
+        """Set `key` on behalf of the record at `offset`."""
         if self._timeline._record(offset, self, key):
             self._before.setdefault(key, deque()).append(self._latest.get(key, _ABSENT))
         self._latest[key] = value
 
     def remove(self, key: K, *, offset: int) -> None:
-        """Remove `key`, if it is there, because of the record at `offset`."""
+        """Remove `key`, if present, on behalf of the record at `offset`."""
         if key in self._latest:
             if self._timeline._record(offset, self, key):
                 self._before.setdefault(key, deque()).append(self._latest[key])
             del self._latest[key]
+
+    def put_or_remove(self, key: K, value: V | None, *, offset: int) -> None:
+        """Apply a record that may be a tombstone."""
+        if value is None:
+            self.remove(key, offset=offset)
+        else:
+            self.put(key, value, offset=offset)
 
     def get_committed(self, key: K) -> V | None:
         before = self._before.get(key)
@@ -114,7 +121,7 @@ class TimelineDict(Generic[K, V]):
 
     @property
     def is_blank(self) -> bool:
-        """Whether both views are empty and nothing can bring a value back."""
+        """Whether both views are empty, and no rollback can restore a value."""
         return not self._latest and not self._before
 
     @property
@@ -122,7 +129,7 @@ class TimelineDict(Generic[K, V]):
         """Whether the committed view holds anything."""
         return next(self.committed_items(), None) is not None
 
-    def _forget_oldest(self, key: K) -> None:
+    def _commit_oldest(self, key: K) -> None:
         before = self._before[key]
         before.popleft()
         if not before:

@@ -1,8 +1,8 @@
-"""Deadlines by the thousand: moving one later costs an assignment.
+"""Timers that are cheap to postpone, for thousands of sessions.
 
-Nearly every deadline of a coordinator is a session that is renewed long before it ends. A `Deadline` therefore
-keeps its time in itself, and the heap holds at least one entry that is not later than it; an entry that comes up
-early is put back at the true time. Renewing never touches the heap, and cancelling is an assignment too.
+Nearly every deadline of a coordinator is a session that is renewed long before it expires. So a `Deadline` stores its
+own time, and the heap holds at least one entry that is not later. An entry that surfaces early is pushed again with the
+actual time. Renewing and cancelling are plain assignments that do not touch the heap.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ E = TypeVar("E")
 
 @dataclass(slots=True, eq=False)
 class Deadline(Generic[E]):
-    """A moment at which `event` is due. None: not set."""
+    """The time at which `event` is due. `at_ms` is None while the deadline is not scheduled."""
 
     event: E
     at_ms: int | None = None
@@ -24,7 +24,7 @@ class Deadline(Generic[E]):
 
 
 class Timers(Generic[E]):
-    """The deadlines of one machine, in monotonic milliseconds."""
+    """The deadlines of one state machine, in monotonic milliseconds."""
 
     __slots__ = ("_heap", "_sequence")
 
@@ -41,7 +41,7 @@ class Timers(Generic[E]):
 
     @staticmethod
     def extend(deadline: Deadline[E], at_ms: int) -> None:
-        """Move `deadline` to a later time; one that is not set, or is later already, stays."""
+        """Postpone `deadline`. Does nothing if it is not scheduled or is already later."""
         if deadline.at_ms is not None and deadline.at_ms < at_ms:
             deadline.at_ms = at_ms
 
@@ -50,7 +50,7 @@ class Timers(Generic[E]):
         deadline.at_ms = None
 
     def pop_due(self, now_ms: int) -> E | None:
-        """Return one due event, earliest first, and unset its deadline. None: nothing is due."""
+        """Unschedule the earliest deadline that is due and return its event, or None if nothing is due."""
         if not self._settle() or self._heap[0][0] > now_ms:
             return None
         deadline = heapq.heappop(self._heap)[2]
@@ -66,7 +66,7 @@ class Timers(Generic[E]):
         heapq.heappush(self._heap, (at_ms, self._sequence, deadline))
 
     def _settle(self) -> bool:
-        """Bring the earliest true deadline to the top. False: there is none."""
+        """Bring the earliest scheduled deadline to the top of the heap. Returns False if there is none."""
         heap = self._heap
         while heap:
             queued_ms, _, deadline = heap[0]

@@ -1,4 +1,4 @@
-"""Who asks a coordinator, and how the answer finds the way back."""
+"""The client of a request to the group coordinator."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ from typing import NamedTuple
 
 
 class Caller(NamedTuple):
-    """Who asks, and how the reply finds the way back."""
+    """Identifies the client of a request, and the reply that it waits for."""
 
     token: int
-    """Names the reply; unique among the shard's requests."""
+    """Identifies the reply; unique among the shard's requests."""
     api_version: int
     client_id: str
     client_host: str
-    """As Kafka writes it: a slash and the address."""
+    """In Kafka's format: a slash followed by the address."""
     unique_id: str
-    """A fresh UUID in text, which becomes a part of a new member's id."""
+    """A fresh UUID string, from which the id of a new member is built."""
     may_describe: Callable[[str], bool] = lambda _: True
-    """Whether the client may learn of a topic. Regular expressions match only such topics."""
+    """Whether the client is authorized to describe a topic. Regular expressions match only such topics."""

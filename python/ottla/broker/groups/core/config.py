@@ -1,4 +1,4 @@
-"""The settings of the group coordinator, by Kafka's names."""
+"""The settings of the group coordinator, named after Kafka's."""
 
 from __future__ import annotations
 
@@ -30,27 +30,22 @@ class MigrationPolicy(StrEnum):
 
 @frozen
 class ConsumerGroupConfig:
-    """What may be set for one consumer group."""
+    """The settings that can be overridden per consumer group."""
 
     session_timeout_ms: int = 45_000
     heartbeat_interval_ms: int = 5_000
     assignment_interval_ms: int = 1_000
-    """Shortest time between two computations of targets."""
+    """Minimum time between two computations of the target assignment."""
 
 
 @frozen
-class ShareGroupConfig:
-    """What may be set for one share group."""
-
-    session_timeout_ms: int = 45_000
-    heartbeat_interval_ms: int = 5_000
-    assignment_interval_ms: int = 1_000
-    """Shortest time between two computations of targets."""
+class ShareGroupConfig(ConsumerGroupConfig):
+    """The settings that can be overridden per share group: the same as for a consumer group."""
 
 
 @frozen
 class StreamsGroupConfig:
-    """What may be set for one streams group."""
+    """The settings that can be overridden per streams group."""
 
     session_timeout_ms: int = 45_000
     heartbeat_interval_ms: int = 5_000
@@ -59,10 +54,9 @@ class StreamsGroupConfig:
 
 @frozen
 class GroupConfig:
-    """Read by the machine on each use, so that a dynamic change is a new object.
+    """The immutable settings of the state machine. A dynamic change replaces the whole object.
 
-    Defaults are Kafka's, but for the initial delay: Kafka waits 3 s for more members, which a development
-    broker's users only feel as slowness.
+    The defaults are Kafka's, except for the initial rebalance delay: Kafka's 3 s only slow down a development broker.
     """
 
     group_min_session_timeout_ms: int = 6_000
@@ -74,32 +68,33 @@ class GroupConfig:
     """`offsets.retention.minutes`."""
     offsets_retention_check_interval_ms: int = 600_000
     new_member_join_timeout_ms: int = 300_000
-    """How long a first JoinGroup may stay parked; no setting in Kafka either."""
+    """How long the first JoinGroup of a member may stay parked. Not configurable in Kafka either."""
     newcomers_wait_ms: int = 0
-    """How long, after the initial delay, a group's first generation waits at most for clients that were given an id and
-    have not come back with it; no setting in Kafka."""
+    """How long, after the initial delay, a group's first generation waits for clients that received a member id and
+    have not rejoined with it. Kafka has no such setting.
+    """
     consumer_defaults: ConsumerGroupConfig = ConsumerGroupConfig()
-    """`group.consumer.*` of the names there."""
+    """The broker's `group.consumer.*` settings."""
     consumer_overrides: Mapping[str, ConsumerGroupConfig] = field(default_factory=dict)
-    """Of groups that have configs of their own."""
+    """The settings of groups with overrides, by group id."""
     consumer_group_max_size: int = 2**31 - 1
     targets_quiet_ms: int = 0
-    """How long no other member must have come to a consumer group until targets are computed; no setting in Kafka."""
+    """The quiet period before a consumer group computes its target assignment. Kafka has no such setting."""
     consumer_assignors: tuple[str, ...] = ("uniform", "range")
     """The first is the default."""
     consumer_regex_refresh_interval_ms: int = 600_000
     migration_policy: MigrationPolicy = MigrationPolicy.BIDIRECTIONAL
     share_defaults: ShareGroupConfig = ShareGroupConfig()
-    """`group.share.*` of the names there."""
+    """The broker's `group.share.*` settings."""
     share_overrides: Mapping[str, ShareGroupConfig] = field(default_factory=dict)
-    """Of groups that have configs of their own."""
+    """The settings of groups with overrides, by group id."""
     share_group_max_size: int = 200
     share_initialize_retry_interval_ms: int = 30_000
-    """How long the share coordinator may take to begin a state before it is asked again."""
+    """How long to wait for the share coordinator to initialize a partition before retrying."""
     streams_defaults: StreamsGroupConfig = StreamsGroupConfig()
-    """`group.streams.*` of the names there."""
+    """The broker's `group.streams.*` settings."""
     streams_overrides: Mapping[str, StreamsGroupConfig] = field(default_factory=dict)
-    """Of groups that have configs of their own."""
+    """The settings of groups with overrides, by group id."""
     streams_group_max_size: int = 2**31 - 1
     streams_acceptable_recovery_lag: int = 10_000
     streams_task_offset_interval_ms: int = 60_000

@@ -1,17 +1,17 @@
-"""What the machine tells its later self: deadlines that end, and writes that were committed or lost."""
+"""The internal events of the group coordinator: expired timers, and the results of writes."""
 
 from __future__ import annotations
 
 import uuid
 from collections.abc import Mapping
-from typing import NamedTuple, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias
 
 from ottla._protocol.messages.join_group import JoinGroupRequestProtocol
 from ottla.broker.groups.share.core.group import NamedSet
 
 
 class SessionEnds(NamedTuple):
-    """A member, or an id handed out and not yet used, was not heard of in time."""
+    """The session of a member or pending member of a classic group has expired."""
 
     group_id: str
     member_id: str
@@ -26,67 +26,37 @@ class SyncPhaseEnds(NamedTuple):
 
 
 class ExpiryCheckDue(NamedTuple):
-    """Look for offsets and groups past their retention."""
+    """It is time to check for expired offsets and groups."""
 
 
-class ConsumerSessionEnds(NamedTuple):
-    """A member of a consumer group was not heard of in time."""
+TimerKind: TypeAlias = Literal["session", "revocation", "join_or_sync"]
+"""What a member must do in time: send a heartbeat, acknowledge a revocation, or (a classic member of a consumer group)
+send its next JoinGroup or SyncGroup."""
 
+
+class MemberTimeout(NamedTuple):
+    """A timer of a member of a consumer, share or streams group has expired."""
+
+    group_type: str
+    kind: TimerKind
     group_id: str
     member_id: str
-
-
-class RevocationOverdue(NamedTuple):
-    """A member of a consumer group was to give partitions up, and the time for it is over."""
-
-    group_id: str
-    member_id: str
-    member_epoch: int
-    """What it was then. If it has moved on, all is well."""
-
-
-class ClassicStepOverdue(NamedTuple):
-    """A member of a consumer group that speaks the classic protocol was to join again, or to sync."""
-
-    group_id: str
-    member_id: str
-
-
-class ShareSessionEnds(NamedTuple):
-    """A member of a share group was not heard of in time."""
-
-    group_id: str
-    member_id: str
-
-
-class StreamsSessionEnds(NamedTuple):
-    """A member of a streams group was not heard of in time."""
-
-    group_id: str
-    member_id: str
+    member_epoch: int | None
+    """If set, the timeout applies only while the member is still at this epoch."""
 
 
 class TargetsDue(NamedTuple):
-    """Members of a consumer group wait for new targets, and no others have come for a moment."""
+    """The quiet period of a consumer group's deferred heartbeats has ended."""
 
     group_id: str
 
 
-class AdoptionDue(NamedTuple):
-    """Records were taken back a moment ago, or could not be written: look after whom nobody looks after."""
+class RecoveryDue(NamedTuple):
+    """After a rollback or a failed write, restore missing timers and drop superseded classic groups."""
 
 
-MemberOverdue: TypeAlias = ConsumerSessionEnds | RevocationOverdue | ClassicStepOverdue
 TimerEvent: TypeAlias = (
-    SessionEnds
-    | JoinPhaseEnds
-    | SyncPhaseEnds
-    | ExpiryCheckDue
-    | MemberOverdue
-    | ShareSessionEnds
-    | StreamsSessionEnds
-    | TargetsDue
-    | AdoptionDue
+    SessionEnds | JoinPhaseEnds | SyncPhaseEnds | ExpiryCheckDue | MemberTimeout | TargetsDue | RecoveryDue
 )
 
 
@@ -95,7 +65,7 @@ class GroupCreated(NamedTuple):
 
 
 class AssignmentStored(NamedTuple):
-    """The leader's assignment of one generation."""
+    """The leader's assignment for one generation."""
 
     group_id: str
     generation_id: int
@@ -103,7 +73,7 @@ class AssignmentStored(NamedTuple):
 
 
 class StaticMemberReplaced(NamedTuple):
-    """A static member came back under a new id while the group was stable; the rest is to undo it."""
+    """A static member rejoined a stable group under a new member id. The `old_` fields allow undoing that."""
 
     group_id: str
     group_instance_id: str
@@ -114,36 +84,36 @@ class StaticMemberReplaced(NamedTuple):
     old_rebalance_timeout_ms: int
     old_session_timeout_ms: int
     may_skip_assignment: bool
-    """The client knows JoinGroup 9: as leader it can be told that no assignment is wanted of it (KIP-814)."""
+    """Whether the client supports JoinGroup 9, so that a leader can be told to skip the assignment (KIP-814)."""
 
 
 class GroupDowngraded(NamedTuple):
-    """A consumer group whose members all speak the classic protocol has become a classic group."""
+    """A consumer group with only classic members was converted to a classic group."""
 
     group_id: str
 
 
-class MembersPutOut(NamedTuple):
-    """Members of a consumer or share group were taken out, perhaps because they were overdue."""
+class MembersRemoved(NamedTuple):
+    """Members were removed from a consumer, share or streams group."""
 
     group_id: str
 
 
 class TargetsWritten(NamedTuple):
-    """New targets of a consumer group."""
+    """The new target assignment of a consumer group."""
 
     group_id: str
 
 
-class StepPutOff(NamedTuple):
-    """What a heartbeat of a consumer group writes that waits for targets."""
+class HeartbeatDeferred(NamedTuple):
+    """The records of a consumer group heartbeat that waits for the next target assignment."""
 
     group_id: str
     token: int
 
 
 class StatesInitializing(NamedTuple):
-    """It was written that the states of partitions are to begin for a share group."""
+    """A share group recorded that the state of these partitions is to be initialized."""
 
     group_id: str
     state_epoch: int
@@ -151,5 +121,5 @@ class StatesInitializing(NamedTuple):
 
 
 WriteEvent: TypeAlias = GroupCreated | AssignmentStored | StaticMemberReplaced | GroupDowngraded
-Then: TypeAlias = WriteEvent | MembersPutOut | TargetsWritten | StepPutOff | StatesInitializing
-"""What a write may name to be told what became of it."""
+Then: TypeAlias = WriteEvent | MembersRemoved | TargetsWritten | HeartbeatDeferred | StatesInitializing
+"""The events that a write can carry, to learn whether it was committed or failed."""

@@ -7,7 +7,7 @@ Source: Kafka's `GroupMetadataManager` (describeGroups, consumerGroupDescribe, l
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from ottla._protocol.messages.consumer_group_describe import Assignment, TopicPartitions
 from ottla._protocol.messages.consumer_group_describe import DescribedGroup as DescribedConsumerGroup
@@ -17,40 +17,29 @@ from ottla._protocol.messages.describe_groups import DescribedGroup, DescribedGr
 from ottla._protocol.messages.list_groups import ListedGroup
 from ottla.broker.coordinator.core.shard import CoordinatorRecord, Instant, Outcome, Reply
 from ottla.broker.groups.classic.core.group import ClassicGroup, GroupState, Member
-from ottla.broker.groups.classic.core.subscription import CONSUMER_PROTOCOL_TYPE
-from ottla.broker.groups.consumer.core.group import ConsumerMember, tombstones_of
+from ottla.broker.groups.consumer.core.group import ConsumerMember
 from ottla.broker.groups.core import records
 from ottla.broker.groups.core.assignors.model import Target
 from ottla.broker.groups.core.caller import Caller
 from ottla.broker.groups.core.group_store import GroupTable
 from ottla.broker.groups.core.offsets import Offsets
 from ottla.broker.groups.core.topic_metadata import Topics
-from ottla.broker.groups.share.core.group import share_tombstones_of
-from ottla.broker.groups.streams.core.group import StreamsGroup, StreamsGroupState, streams_tombstones_of
+from ottla.broker.groups.share.core.group import ShareGroup
 from ottla.errors import ErrorCode
 
 CLASSIC_TYPE = "classic"
-CONSUMER_TYPE = "consumer"
-SHARE_TYPE = "share"
-SHARE_PROTOCOL_TYPE = "share"
-STREAMS_TYPE = "streams"
-STREAMS_PROTOCOL_TYPE = "streams"
 CLASSIC_MEMBER, CONSUMER_MEMBER = 0, 1
 GROUP_ID_NOT_FOUND_VERSION_MIN = 6
 
 
-class Directory:
-    """Tells of groups and deletes them. Its state is the table's."""
+class GroupAdmin:
+    """Describes, lists, deletes and expires groups."""
 
-    def __init__(
-        self, table: GroupTable, offsets: Offsets, state_of: Callable[[StreamsGroup], StreamsGroupState]
-    ) -> None:
-        """Args: state_of: Of a streams group, which depends on the topics."""
-        self._state_of = state_of
+    def __init__(self, table: GroupTable, offsets: Offsets) -> None:
         self._table = table
         self._offsets = offsets
         self._unchecked: list[str] = []
-        """Groups that this round of `expire` has not come to yet."""
+        """The groups that the current round of `expire` has yet to check."""
 
     def describe(self, group_id: str, *, api_version: int) -> DescribedGroup:
         group = self._table.groups.get(group_id)
@@ -63,7 +52,7 @@ class Directory:
                     error_message=f"Group {group_id} not found.",
                 )
             return DescribedGroup(group_id=group_id, group_state=GroupState.DEAD)
-        # What members brought along is told of a finished generation alone: before, no protocol is chosen.
+        # Only a stable group reports the protocol and member metadata, because a rebalance selects the protocol.
         is_stable = group.state is GroupState.STABLE
         return DescribedGroup(
             group_id=group_id,
@@ -73,13 +62,12 @@ class Directory:
             members=tuple(_described(group, m, in_full=is_stable) for m in group.members.values()),
         )
 
-    def describe_consumers(self, group_id: str, topics: Topics, *, default_assignor: str) -> DescribedConsumerGroup:
-        """Describe a consumer group as it is committed. Topics that are gone are left out."""
-        group = self._table.consumers.get_committed(group_id)
+    def describe_consumers(self, group_id: str, *, default_assignor: str) -> DescribedConsumerGroup:
+        """Describe the committed state of a consumer group. Deleted topics are omitted."""
+        group, topics = self._table.consumers.get_committed(group_id), self._table.topics
         if group is None:
             is_other = group_id in self._table.groups and self._table.is_known(group_id)
-            is_other = is_other or self._table.shares.get_committed(group_id) is not None
-            is_other = is_other or self._table.streams.get_committed(group_id) is not None
+            is_other = is_other or any(groups.get_committed(group_id) for groups in self._table.modern)
             return DescribedConsumerGroup(
                 group_id=group_id,
                 error_code=ErrorCode.GROUP_ID_NOT_FOUND,
@@ -91,16 +79,15 @@ class Directory:
         )
         return DescribedConsumerGroup(
             group_id=group_id,
-            group_state=group.committed_state,
+            group_state=group.committed_state(topics),
             group_epoch=group.committed_epoch,
-            # Nobody is left whose assignment could be behind.
-            assignment_epoch=group.committed_assignment_epoch if members else group.committed_epoch,
+            assignment_epoch=group.described_assignment_epoch,
             assignor_name=group.committed_assignor(default_assignor),
             members=members,
         )
 
     def list(self, states: Collection[str], types: Collection[str]) -> list[ListedGroup]:
-        """Groups in any of `states` and of any of `types`; an empty filter lets all through. Case does not matter."""
+        """List the groups that match both case-insensitive filters. An empty filter matches every group."""
         wanted_states = {s.strip().lower() for s in states}
         wanted_types = {t.lower() for t in types}
         found = [
@@ -114,30 +101,13 @@ class Directory:
         ]
         found += [
             ListedGroup(
-                group_id=consumers.group_id,
-                protocol_type=CONSUMER_PROTOCOL_TYPE,
-                group_state=consumers.committed_state,
-                group_type=CONSUMER_TYPE,
+                group_id=group.group_id,
+                protocol_type=group.type_name,
+                group_state=group.committed_state(self._table.topics),
+                group_type=group.type_name,
             )
-            for consumers in self._table.consumers.committed()
-        ]
-        found += [
-            ListedGroup(
-                group_id=shares.group_id,
-                protocol_type=SHARE_PROTOCOL_TYPE,
-                group_state=shares.committed_state,
-                group_type=SHARE_TYPE,
-            )
-            for shares in self._table.shares.committed()
-        ]
-        found += [
-            ListedGroup(
-                group_id=streams.group_id,
-                protocol_type=STREAMS_PROTOCOL_TYPE,
-                group_state=self._state_of(streams),
-                group_type=STREAMS_TYPE,
-            )
-            for streams in self._table.streams.committed()
+            for groups in self._table.modern
+            for group in groups.committed()
         ]
         return [
             group
@@ -147,27 +117,18 @@ class Directory:
         ]
 
     def delete(self, group_ids: Sequence[str], caller: Caller) -> Outcome:
-        """Delete groups without members, with their offsets. Replies with a list of DeletableGroupResult."""
+        """Delete empty groups and their offsets. Replies with a list of `DeletableGroupResult`."""
         results = []
         tombstones: list[CoordinatorRecord] = []
         for group_id in dict.fromkeys(group_ids):
-            group = self._table.groups.get(group_id)
-            consumers = self._table.consumers.get(group_id)
-            shares = self._table.shares.get(group_id)
-            streams = self._table.streams.get(group_id)
-            if streams is not None:
-                error = ErrorCode.NON_EMPTY_GROUP if len(streams.members) else ErrorCode.NONE
-                if error is ErrorCode.NONE:
-                    tombstones += self._offsets.tombstones_of_group(group_id) + streams_tombstones_of(streams)
-            elif shares is not None:
-                error = ErrorCode.NON_EMPTY_GROUP if len(shares.members) else ErrorCode.NONE
-                if error is ErrorCode.NONE:
-                    tombstones += share_tombstones_of(shares)
-            elif consumers is not None and len(consumers.members):
+            group, modern = self._table.groups.get(group_id), self._table.get_modern(group_id)
+            if modern is not None and len(modern.members):
                 error = ErrorCode.NON_EMPTY_GROUP
-            elif consumers is not None:
+            elif modern is not None:
                 error = ErrorCode.NONE
-                tombstones += self._offsets.tombstones_of_group(group_id) + tombstones_of(consumers)
+                if not isinstance(modern, ShareGroup):  # the share coordinator has the offsets of share groups
+                    tombstones += self._offsets.tombstones_of_group(group_id)
+                tombstones += modern.tombstones()
             elif group is None:
                 error = ErrorCode.GROUP_ID_NOT_FOUND
             elif group.state is not GroupState.EMPTY:
@@ -180,17 +141,17 @@ class Directory:
         return Outcome().write_each(tombstones, Reply(caller.token, results))
 
     def expire(self, now: Instant, out: Outcome, *, writes_max: int) -> bool:
-        """Delete offsets past their retention, and groups of which nothing is left, until `out` has so many writes.
+        """Delete expired offsets, and empty groups that have no offsets left, until `out` has `writes_max` writes.
 
-        Returns: Whether that was all; else the next call goes on.
+        Returns:
+            Whether the round is complete. If not, the next call continues it.
         """
         if not self._unchecked:
             self._table.offsets.sweep()
-            self._table.consumers.sweep()
-            self._table.shares.sweep()
-            self._table.streams.sweep()
-            recorded = [*self._table.consumers, *self._table.streams]
-            self._unchecked = [*self._table.groups, *(group.group_id for group in recorded)]
+            for groups in self._table.modern:
+                groups.sweep()
+            with_offsets = [*self._table.consumers, *self._table.streams]
+            self._unchecked = [*self._table.groups, *(group.group_id for group in with_offsets)]
         while self._unchecked and len(out.writes) < writes_max:
             tombstones = self._expired(self._unchecked.pop(), now)
             if tombstones:
@@ -199,19 +160,15 @@ class Directory:
 
     def _expired(self, group_id: str, now: Instant) -> Sequence[CoordinatorRecord]:
         tombstones: list[CoordinatorRecord] = []
-        group, consumers = self._table.groups.get(group_id), self._table.consumers.get(group_id)
+        group = self._table.groups.get(group_id)
         if group is not None:
             is_all_gone = self._offsets.expire(group, wall_ms=now.wall_ms, tombstones=tombstones)
             if is_all_gone and group.state is GroupState.EMPTY and not group.pending_members:
                 tombstones.append(records.group_metadata_tombstone(group_id))
-        elif consumers is not None:
-            is_all_gone = self._offsets.expire(consumers, wall_ms=now.wall_ms, tombstones=tombstones)
-            if is_all_gone and not len(consumers.members):
-                tombstones += tombstones_of(consumers)
-        elif (streams := self._table.streams.get(group_id)) is not None:
-            is_all_gone = self._offsets.expire(streams, wall_ms=now.wall_ms, tombstones=tombstones)
-            if is_all_gone and not len(streams.members):
-                tombstones += streams_tombstones_of(streams)
+        elif modern := self._table.consumers.get(group_id) or self._table.streams.get(group_id):
+            is_all_gone = self._offsets.expire(modern, wall_ms=now.wall_ms, tombstones=tombstones)
+            if is_all_gone and not len(modern.members):
+                tombstones += modern.tombstones()
         return tombstones
 
 

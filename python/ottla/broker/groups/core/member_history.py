@@ -1,6 +1,6 @@
-"""The latest changes of membership in one shard, with their causes (docs/decisions/member-events.md).
+"""The latest membership changes in one shard, with their causes (docs/decisions/member-events.md).
 
-The history explains rebalances to people. No decision depends on it, and it is not written to the log.
+The history helps operators to explain rebalances. No decision depends on it, and it is not written to the log.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from ottla._protocol.messages.describe_groups import MemberEvent
 from ottla.broker.coordinator.core.shard import Instant
 
 EVENTS_MAX: Final = 1000
-"""For all groups of a shard together."""
+"""The limit for all groups of a shard together."""
 TEXT_LENGTH_MAX: Final = 255
 
 
@@ -39,9 +39,11 @@ class MemberHistory:
         waited_ms: int = 0,
         reason: str | None = None,
     ) -> None:
-        """Args:
-        waited_ms: The timeout that ran out.
-        reason: The client's own words (KIP-800).
+        """Append an event.
+
+        Args:
+            waited_ms: The timeout that expired.
+            reason: The reason that the client gave (KIP-800).
         """
         if len(group_id) > TEXT_LENGTH_MAX:
             return  # ids may have 32 KiB, and the history outlives its groups
@@ -56,11 +58,6 @@ class MemberHistory:
         )
         self._events.append((group_id, event))
 
-    def on_heartbeat(self, group_id: str, member_id: str, member_epoch: int, client: Client, now: Instant) -> None:
-        """A consumer, share or streams group accepted a heartbeat: epoch 0 joins, a negative epoch leaves."""
-        if member_epoch <= 0:
-            self.add(group_id, member_id, client, MemberChange.LEFT if member_epoch else MemberChange.JOINED, now)
-
     def of_group(self, group_id: str) -> tuple[MemberEvent, ...]:
-        """Oldest first."""
+        """Return the events of a group, oldest first."""
         return tuple(event for owner, event in self._events if owner == group_id)

@@ -1,6 +1,6 @@
-"""OffsetCommit, OffsetFetch, OffsetDelete, and offsets that go by themselves.
+"""OffsetCommit, OffsetFetch, OffsetDelete and offset expiry.
 
-Which topics and partitions exist is not known here: the caller answers for those that do not, and passes on the rest.
+This module does not know which topics exist. The caller responds for unknown partitions and passes on the rest.
 
 Source: Kafka's `OffsetMetadataManager`, `ClassicGroup.validateOffsetCommit` and `offsetExpirationCondition`.
 """
@@ -49,7 +49,7 @@ _TIMESTAMP_MS_MAX = 2**63 - 1
 
 
 class Offsets:
-    """Serves offsets. Its state is the table's."""
+    """Handles the offset requests of all groups."""
 
     def __init__(self, table: GroupTable, rebalancing: Rebalancing) -> None:
         self._table = table
@@ -64,15 +64,15 @@ class Offsets:
         now: Instant,
         topics: Sequence[OffsetCommitRequestTopic] | None = None,
     ) -> Outcome:
-        """Commit each partition of the request, or none because of the group's state.
+        """Commit the offsets of a request, or reject all of them if the group does not accept the commit.
 
         Args:
-            topics: In place of the request's, with names and ids; None: those have them.
+            topics: The request's topics with both names and ids resolved; None if the request has both already.
         """
-        asked = request.topics if topics is None else topics
-        error = self._check_commit(request, asked, caller)
+        requested = request.topics if topics is None else topics
+        error = self._check_commit(request, requested, caller)
         if error is not ErrorCode.NONE:
-            return Outcome().reply(caller.token, commit_error(asked, error))
+            return Outcome().reply(caller.token, commit_error(requested, error))
         group = self._table.groups.get(request.group_id)
         if group is not None and group.state in (GroupState.STABLE, GroupState.PREPARING_REBALANCE):
             self._rebalancing.renew_session(group.members[request.member_id], now)
@@ -82,29 +82,29 @@ class Offsets:
             expire_timestamp_ms = min(now.wall_ms + request.retention_time_ms, _TIMESTAMP_MS_MAX)
         group_id, wall_ms = request.group_id, now.wall_ms
         written: list[CoordinatorRecord] = []
-        answered = []
-        for topic in asked:
+        responses = []
+        for topic in requested:
             name, topic_id = topic.name, topic.topic_id
             partitions = []
             for p in topic.partitions:
                 metadata, index = p.committed_metadata, p.partition_index
                 if metadata and utf16_length(metadata) > metadata_max:
-                    partitions.append(_answered(index, ErrorCode.OFFSET_METADATA_TOO_LARGE))
+                    partitions.append(_partition_response(index, ErrorCode.OFFSET_METADATA_TOO_LARGE))
                     continue
                 value = OffsetCommitValue(
                     p.committed_offset, p.committed_leader_epoch, metadata or "", wall_ms, expire_timestamp_ms, topic_id
                 )
                 written.append(records.offset_commit(group_id, name, index, value))
-                partitions.append(_answered(index, ErrorCode.NONE))
-            answered.append(OffsetCommitResponseTopic(name=name, topic_id=topic_id, partitions=tuple(partitions)))
-        reply = Reply(caller.token, OffsetCommitResponse(topics=tuple(answered)))
+                partitions.append(_partition_response(index, ErrorCode.NONE))
+            responses.append(OffsetCommitResponseTopic(name=name, topic_id=topic_id, partitions=tuple(partitions)))
+        reply = Reply(caller.token, OffsetCommitResponse(topics=tuple(responses)))
         return Outcome([], [Write(written, (reply,))])
 
     def _check_commit(
         self, request: OffsetCommitRequest, topics: Sequence[OffsetCommitRequestTopic], caller: Caller
     ) -> ErrorCode:
         if self._table.shares.get(request.group_id) is not None:
-            return ErrorCode.GROUP_ID_NOT_FOUND  # its offsets are the share coordinator's
+            return ErrorCode.GROUP_ID_NOT_FOUND  # the share coordinator has the offsets of share groups
         generation_id = request.generation_id_or_member_epoch
         if (streams := self._table.streams.get(request.group_id)) is not None:
             return check_member(streams, member_id=request.member_id, epoch=generation_id)
@@ -121,7 +121,7 @@ class Offsets:
         group = self._table.groups.get(request.group_id)
         if group is None:
             if generation_id < 0:
-                return ErrorCode.NONE  # a client that only keeps its offsets here
+                return ErrorCode.NONE  # a client that assigns partitions manually
             if caller.api_version >= GROUP_ID_NOT_FOUND_VERSION_MIN:
                 return ErrorCode.GROUP_ID_NOT_FOUND
             return ErrorCode.ILLEGAL_GENERATION
@@ -135,14 +135,14 @@ class Offsets:
         if generation_id != group.generation_id:
             return ErrorCode.ILLEGAL_GENERATION
         if group.state is GroupState.COMPLETING_REBALANCE:
-            # It knows the generation but not yet what is assigned to it: it cannot commit for this generation.
+            # The member knows the generation but not yet its assignment, so it cannot commit for this generation.
             return ErrorCode.REBALANCE_IN_PROGRESS
         return ErrorCode.NONE
 
     # Fetching
 
     def fetch(self, request: OffsetFetchRequestGroup) -> OffsetFetchResponseGroup:
-        """The committed offsets of one group. What it never committed has offset -1 and no error."""
+        """Return the committed offsets of a group. A partition without one has offset -1 and no error."""
         store = self._table.offsets
         error = self._check_fetch(request, self._table.consumers.get_committed(request.group_id), is_committed=True)
         if error is not ErrorCode.NONE:
@@ -169,12 +169,12 @@ class Offsets:
         return OffsetFetchResponseGroup(group_id=request.group_id, topics=tuple(topics))
 
     def fetch_stable(self, request: OffsetFetchRequestGroup, caller: Caller) -> Outcome:
-        """The latest offsets, answered once they are committed; UNSTABLE_OFFSET_COMMIT where a transaction is open."""
+        """Reply with the latest offsets once they are committed. Open transactions yield UNSTABLE_OFFSET_COMMIT."""
         store = self._table.offsets
         error = self._check_fetch(request, self._table.consumers.get(request.group_id), is_committed=False)
         if error is not ErrorCode.NONE:
-            refused = OffsetFetchResponseGroup(group_id=request.group_id, error_code=error)
-            return Outcome().write((), Reply(caller.token, refused))
+            response = OffsetFetchResponseGroup(group_id=request.group_id, error_code=error)
+            return Outcome().write((), Reply(caller.token, response))
         wanted: Iterable[OffsetFetchRequestTopics]
         if request.topics is None:
             found: dict[str, list[int]] = {}
@@ -248,26 +248,27 @@ class Offsets:
     def _check_delete(self, group_id: str) -> ErrorCode:
         if not group_id:
             return ErrorCode.INVALID_GROUP_ID
-        if self._table.is_recorded(group_id):
+        if self._table.is_consumer_or_streams(group_id):
             return ErrorCode.NONE
         group = self._table.groups.get(group_id)
         if group is None:
             return ErrorCode.GROUP_ID_NOT_FOUND
         if group.state is not GroupState.EMPTY and not group.is_consumer_group:
-            return ErrorCode.NON_EMPTY_GROUP  # which topics it uses cannot be known
+            return ErrorCode.NON_EMPTY_GROUP  # its subscriptions are unknown
         return ErrorCode.NONE
 
     def tombstones_of_group(self, group_id: str) -> list[CoordinatorRecord]:
-        """Everything that must go with a deleted group."""
+        """Build the tombstones of all offsets of a group, including pending transactional ones."""
         store = self._table.offsets
         partitions = dict.fromkeys([at for at, _ in store.items(group_id)])
         partitions.update(dict.fromkeys(store.pending_partitions(group_id)))
         return [records.offset_commit_tombstone(group_id, *at) for at in partitions]
 
     def tombstones_of_topics(self, deleted: Mapping[str, uuid.UUID]) -> list[CoordinatorRecord]:
-        """Offsets of topics that do not exist any more, but not those of a new topic of the same name.
+        """Build the tombstones of the offsets of deleted topics, sparing those of a new topic with the same name.
 
-        Those of open transactions included: committed later, they would have a group begin amid a new topic.
+        Pending transactional offsets are included: if they were committed later, the group would start in the middle of
+        the new topic.
         """
         store = self._table.offsets
         committed = ((group_id, *item) for group_id in sorted(store.group_ids()) for item in store.items(group_id))
@@ -281,7 +282,7 @@ class Offsets:
     def expire(
         self, group: ClassicGroup | ConsumerGroup | StreamsGroup, *, wall_ms: int, tombstones: list[CoordinatorRecord]
     ) -> bool:
-        """Add tombstones of what is past its retention; returns whether nothing of the group is left then."""
+        """Append the tombstones of expired offsets. Returns whether the group then has no offsets left."""
         store = self._table.offsets
         items = store.items(group.group_id)
         pending = store.pending_partitions(group.group_id)
@@ -290,7 +291,7 @@ class Offsets:
         counts_from_empty_ms: int | None = None
         if isinstance(group, ClassicGroup) and group.protocol_type is not None:
             if group.state is GroupState.EMPTY:
-                # -1: written by versions that kept no time of the group's last change.
+                # Old record versions have no state timestamp, which reads as -1.
                 counts_from_empty_ms = None if group.state_timestamp_ms == -1 else group.state_timestamp_ms
             elif not (group.is_consumer_group and group.subscribed is not None and group.state is GroupState.STABLE):
                 return False
@@ -309,18 +310,18 @@ class Offsets:
 
 
 @lru_cache(maxsize=10_000)
-def _answered(partition: int, error: ErrorCode) -> OffsetCommitResponsePartition:
+def _partition_response(partition: int, error: ErrorCode) -> OffsetCommitResponsePartition:
     return OffsetCommitResponsePartition(partition_index=partition, error_code=error)
 
 
 def commit_error(topics: Iterable[OffsetCommitRequestTopic], error: ErrorCode) -> OffsetCommitResponse:
-    """The same error for every partition of a request: the response has no other place for it."""
+    """Build a response with the same error for every partition, because there is no top-level error field."""
     return OffsetCommitResponse(
         topics=tuple(
             OffsetCommitResponseTopic(
                 name=t.name,
                 topic_id=t.topic_id,
-                partitions=tuple([_answered(p.partition_index, error) for p in t.partitions]),
+                partitions=tuple([_partition_response(p.partition_index, error) for p in t.partitions]),
             )
             for t in topics
         )
@@ -330,7 +331,7 @@ def commit_error(topics: Iterable[OffsetCommitRequestTopic], error: ErrorCode) -
 def _fetched(
     partition: int, value: OffsetCommitValue | None, topic_id: uuid.UUID | None = None
 ) -> OffsetFetchResponsePartitions:
-    """`topic_id` is that of the topic as it exists now: what was committed for an earlier one does not count."""
+    """`topic_id` is the topic's current id. An offset of an earlier topic with that name is ignored."""
     if value is None or (topic_id is not None and value.topic_id not in (None, topic_id)):
         return OffsetFetchResponsePartitions(partition_index=partition, committed_offset=-1, metadata="")
     return OffsetFetchResponsePartitions(
@@ -342,7 +343,7 @@ def _fetched(
 
 
 def utf16_length(text: str | None) -> int:
-    """The length as Java counts it: the limit is in characters of UTF-16, in spite of its name."""
+    """Return the length in UTF-16 code units, which Kafka compares with `offset.metadata.max.bytes`."""
     if text is None:
         return 0
     return len(text) if text.isascii() else len(text.encode("utf-16-le")) // 2

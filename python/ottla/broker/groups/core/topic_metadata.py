@@ -1,8 +1,8 @@
-"""What groups see of the cluster's topics, and the hash that tells a group that something of theirs has changed.
+"""The groups' view of the cluster's topics, and the hash by which a group detects changes to its topics.
 
-The hash stands in the log, so that a coordinator that takes over does not start a rebalance for topics that are as
-they were (KIP-1101). It is Kafka's: XXH3 of 64 bits, seed 0, over little-endian fields; text as UTF-16 with its length
-behind.
+The hash is stored in the log, so that a new coordinator does not rebalance if the topics are unchanged (KIP-1101). It
+is the same as Kafka's: 64-bit XXH3 with seed 0 over little-endian fields, with strings as UTF-16 followed by their
+length.
 
 Source: Kafka's `Utils.computeTopicHash` and `computeGroupHash`; checked against the records of a running 4.3.1.
 """
@@ -23,20 +23,17 @@ _BIG_LONGS: Final = struct.Struct(">qq")
 
 
 class Topics:
-    """The topics of one metadata image. Kept between images where nothing changed, so that hashes are computed once."""
+    """The topics of one metadata image, with cached hashes."""
 
     def __init__(self, image: MetadataImage = EMPTY_IMAGE, before: Topics | None = None) -> None:
-        """
-        Args:
-            before: What this follows.
-        """
+        """Wrap `image`. The cached hashes of `before`, the view of the previous image, are reused where valid."""
         self.image = image
         self.newest_topics_offset = image.offset
-        """The metadata offset by which all of the topics were there: expressions resolved since then are up to date."""
+        """The metadata offset by which all topics existed. Regular expressions resolved since then are current."""
         self._racks = _racks(image.brokers)
         self._hashes: dict[uuid.UUID, tuple[TopicImage, int]] = {}
         self._last: tuple[frozenset[str], int] = (frozenset(), 0)
-        """What was asked for last: the members of a group come one after the other."""
+        """The last argument and result of `hash_of`: the members of a group tend to arrive consecutively."""
         self._changed: tuple[MetadataImage | None, frozenset[str]] = (None, frozenset())
         """The last result of `changed_since`: every partition of the coordinator makes the same call."""
         if before is not None:
@@ -46,7 +43,7 @@ class Topics:
                 self.newest_topics_offset = before.newest_topics_offset
 
     def changed_since(self, before: Topics) -> frozenset[str]:
-        """Names of topics that came, went, or may have other partitions or racks than before."""
+        """Return the names of topics that were created or deleted, or whose partitions or racks may have changed."""
         now, then = self.image.topics, before.image.topics
         if now is then and self._racks == before._racks:
             return frozenset()
@@ -57,7 +54,7 @@ class Topics:
         return self._changed[1]
 
     def ids_of(self, names: Iterable[str]) -> frozenset[uuid.UUID]:
-        """The ids of those of `names` that exist."""
+        """Return the ids of those `names` that exist."""
         topic_ids = self.image.topic_ids
         return frozenset([topic_ids[name] for name in names if name in topic_ids])
 
@@ -66,27 +63,32 @@ class Topics:
         return None if topic is None else topic.name
 
     def partition_count(self, topic_id: uuid.UUID) -> int:
-        """0 for topics that do not exist."""
+        """Return the number of partitions, or 0 if the topic does not exist."""
         topic = self.image.topics.get(topic_id)
         return 0 if topic is None else len(topic.partitions)
 
+    def partition_count_of(self, name: str) -> int:
+        """Like `partition_count`, by topic name."""
+        topic_id = self.image.topic_ids.get(name)
+        return 0 if topic_id is None else self.partition_count(topic_id)
+
     def racks_of(self, topic_id: uuid.UUID, partition: int) -> frozenset[str]:
-        """The racks in which replicas of a partition are."""
+        """Return the racks that hold replicas of a partition."""
         if not self._racks:
             return frozenset()
         replicas = self.image.topics[topic_id].partitions[partition].replicas
         return frozenset([self._racks[replica] for replica in replicas if replica in self._racks])
 
     def hash_of(self, names: Iterable[str]) -> int:
-        """The hash of those of `names` that exist, as a signed number; 0 if none does."""
-        asked = frozenset(names)
-        if asked == self._last[0]:
+        """Return the signed hash of those `names` that exist, or 0 if none does."""
+        requested = frozenset(names)
+        if requested == self._last[0]:
             return self._last[1]
-        found = sorted((name for name in asked if name in self.image.topic_ids), key=_java_order)
+        found = sorted((name for name in requested if name in self.image.topic_ids), key=_java_order)
         value = 0
         if found:
             value = _hash(b"".join([(self._topic_hash(name) & (2**64 - 1)).to_bytes(8, "little") for name in found]))
-        self._last = (asked, value)
+        self._last = (requested, value)
         return value
 
     def _topic_hash(self, name: str) -> int:
@@ -98,7 +100,7 @@ class Topics:
         parts = [b"\0", _LONGS.pack(*_BIG_LONGS.unpack(topic.topic_id.bytes)), _text(name), _INT.pack(count)]
         for partition in range(count):
             parts.append(_INT.pack(partition))
-            # Not as a set: a rack that has two of the replicas counts twice.
+            # A list, not a set: a rack that holds two replicas counts twice.
             replicas = topic.partitions[partition].replicas
             racks = [self._racks[replica] for replica in replicas if replica in self._racks]
             for rack in sorted(racks, key=_java_order):
@@ -124,5 +126,5 @@ def _text(text: str) -> bytes:
 
 
 def _java_order(text: str) -> bytes:
-    """Java sorts text by its units of UTF-16."""
+    """Return a sort key that orders strings by UTF-16 code units, as Java does."""
     return text.encode("utf-16-be", "surrogatepass")

@@ -1,15 +1,13 @@
-"""TxnOffsetCommit: offsets that become the group's when their producer's transaction is committed.
+"""TxnOffsetCommit: offsets that take effect when the producer's transaction commits.
 
-That the transaction is open is the caller's to find out, before; what is decided here is whether the group lets the
-member commit. Until the marker comes the offsets pend in `OffsetStore`.
+The caller verifies beforehand that the transaction is open. This module checks that the group accepts the commit. The
+offsets stay pending in `OffsetStore` until the transaction marker arrives.
 
 Source: Kafka's `OffsetMetadataManager.commitTransactionalOffset` and `ClassicGroup.validateOffsetCommit` (KIP-447).
 """
 
 from __future__ import annotations
 
-import uuid
-from collections.abc import Callable, Mapping
 from typing import Final
 
 from ottla._protocol.messages.txn_offset_commit import (
@@ -30,29 +28,22 @@ from ottla.broker.groups.core.records import OffsetCommitValue
 from ottla.broker.groups.streams.core.group import check_member
 from ottla.errors import ErrorCode
 
-KNOWN_FROM: Final = 6
-"""The first TxnOffsetCommit whose clients tell a generation of the past from a stale member and from a lost group."""
+NEW_ERRORS_VERSION_MIN: Final = 6
+"""The first version of TxnOffsetCommit whose clients understand STALE_MEMBER_EPOCH and GROUP_ID_NOT_FOUND."""
 
 
 class TransactionalOffsets:
-    """Serves TxnOffsetCommit. Its state is the table's."""
+    """Handles TxnOffsetCommit."""
 
-    def __init__(
-        self, table: GroupTable, rebalancing: Rebalancing, topic_ids: Callable[[], Mapping[str, uuid.UUID]]
-    ) -> None:
-        """
-        Args:
-            topic_ids: Those of the topics that exist now, by name.
-        """
+    def __init__(self, table: GroupTable, rebalancing: Rebalancing) -> None:
         self._table = table
-        self._topic_ids = topic_ids
         self._rebalancing = rebalancing
 
     def commit(self, request: TxnOffsetCommitRequest, caller: Caller, producer: Producer, now: Instant) -> Outcome:
-        """Have each partition of the request pend, or none because of the group's state.
+        """Store the offsets of a request as pending, or reject all of them if the group does not accept the commit.
 
         Args:
-            producer: The one of the request, with what its partition knows of its transaction.
+            producer: The request's producer, with the verification guard of its transaction.
         """
         error = self._check(request, caller.api_version)
         if error is not ErrorCode.NONE:
@@ -81,14 +72,14 @@ class TransactionalOffsets:
         return Outcome().write(writes, reply, producer=producer)
 
     def _check(self, request: TxnOffsetCommitRequest, api_version: int) -> ErrorCode:
-        knows_more = api_version >= KNOWN_FROM
+        has_new_errors = api_version >= NEW_ERRORS_VERSION_MIN
         if not request.group_id:
             return ErrorCode.INVALID_GROUP_ID
         if self._table.shares.get(request.group_id) is not None:
             return ErrorCode.GROUP_ID_NOT_FOUND
         consumers = self._table.consumers.get(request.group_id)
         if consumers is not None:
-            topic_ids = self._topic_ids()
+            topic_ids = self._table.topics.image.topic_ids
             error = check_commit(
                 consumers,
                 [(topic_ids.get(t.name), p.partition_index) for t in request.topics for p in t.partitions],
@@ -98,30 +89,30 @@ class TransactionalOffsets:
                 api_version=None,
             )
             is_stale = error is ErrorCode.STALE_MEMBER_EPOCH
-            return ErrorCode.ILLEGAL_GENERATION if is_stale and not knows_more else error
+            return ErrorCode.ILLEGAL_GENERATION if is_stale and not has_new_errors else error
         if (streams := self._table.streams.get(request.group_id)) is not None:
             error = check_member(streams, member_id=request.member_id, epoch=request.generation_id)
             is_stale = error is ErrorCode.STALE_MEMBER_EPOCH
-            return ErrorCode.ILLEGAL_GENERATION if is_stale and not knows_more else error
+            return ErrorCode.ILLEGAL_GENERATION if is_stale and not has_new_errors else error
         group = self._table.groups.get(request.group_id)
         if group is None:
-            # Without a generation: a client that only keeps its offsets here.
+            # A client without a generation assigns partitions manually.
             if request.generation_id < 0:
                 return ErrorCode.NONE
-            return ErrorCode.GROUP_ID_NOT_FOUND if knows_more else ErrorCode.ILLEGAL_GENERATION
+            return ErrorCode.GROUP_ID_NOT_FOUND if has_new_errors else ErrorCode.ILLEGAL_GENERATION
         if request.generation_id < 0 and group.state is GroupState.EMPTY:
             return ErrorCode.NONE
         if request.generation_id < 0 and not request.member_id and request.group_instance_id is None:
-            return ErrorCode.NONE  # older versions do not say who commits: the producer's epoch is all that fences them
+            return ErrorCode.NONE  # older versions name no member, so only the producer epoch fences them
         error = group.check_member(request.member_id, request.group_instance_id)
         if error is not ErrorCode.NONE:
             return error
-        # Not as for OffsetCommit: a rebalance under way is no reason to refuse, the generation has not ended.
+        # Unlike OffsetCommit, this is accepted during a rebalance, as long as the generation matches.
         return ErrorCode.NONE if request.generation_id == group.generation_id else ErrorCode.ILLEGAL_GENERATION
 
 
 def txn_commit_error(request: TxnOffsetCommitRequest, error: ErrorCode) -> TxnOffsetCommitResponse:
-    """The same error for every partition of a request: the response has no other place for it."""
+    """Build a response with the same error for every partition, because there is no top-level error field."""
     return TxnOffsetCommitResponse(
         topics=tuple(
             TxnOffsetCommitResponseTopic(

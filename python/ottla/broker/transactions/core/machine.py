@@ -17,6 +17,7 @@ from typing import Final, NamedTuple, assert_never
 
 from ottla._protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
 from ottla._protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+from ottla.broker.coordinator.core.record_schema import MalformedRecord
 from ottla.broker.coordinator.core.shard import (
     CoordinatorRecord,
     Instant,
@@ -41,7 +42,7 @@ from ottla.broker.transactions.core.events import (
     WaitTimesOut,
     WriteEvent,
 )
-from ottla.broker.transactions.core.records import MalformedRecord, RecordContent
+from ottla.broker.transactions.core.records import RecordContent
 from ottla.broker.transactions.core.transaction import (
     EPOCH_BUMPS_FROM,
     EPOCH_MAX,

@@ -1,4 +1,4 @@
-"""A classic consumer group in memory: its state, members, votes and waiting requests.
+"""A classic group in memory: its state, members, protocol votes and parked requests.
 
                       member joins or leaves, leader rejoins
         +-------------------------------------------------------------+
@@ -6,12 +6,11 @@
     PreparingRebalance --all joined, or time is up--> CompletingRebalance --assignment stored--> Stable
         |        ^                                                    |                            |
         |        +------------- member joins or leaves ---------------+----------------------------+
-        +--nobody left--> Empty --first member joins--> PreparingRebalance
+        +--no members---> Empty --first member joins--> PreparingRebalance
 
-Only what `GroupMetadataValue` holds is durable: an Empty or a Stable group. Everything else (who is asked to rejoin,
-who waits for which reply, every deadline) is rebuilt or forgotten when the shard is loaded elsewhere; clients
-then find their requests failed and come again. This module changes one group and knows no clock; the phases are
-moved by `rebalance`.
+Only the content of `GroupMetadataValue` is durable: an Empty or a Stable group. Everything else (rebalance progress,
+parked requests, timers) is rebuilt or lost when another broker loads the shard; the requests of clients then fail and
+are retried. This module changes one group and has no clock; `rebalance` drives the phases.
 
 Source: Kafka's `ClassicGroup`, `ClassicGroupMember`.
 """
@@ -33,14 +32,14 @@ from ottla.errors import ErrorCode
 
 
 class GroupState(StrEnum):
-    """Written as the wire spells it."""
+    """The state of a classic group, spelled as in responses."""
 
     EMPTY = "Empty"
     PREPARING_REBALANCE = "PreparingRebalance"
     COMPLETING_REBALANCE = "CompletingRebalance"
     STABLE = "Stable"
     DEAD = "Dead"
-    """Never the state of a group here: what describing an unknown group answers."""
+    """Only reported when an unknown group is described."""
 
 
 _PREVIOUS: Final = {
@@ -66,7 +65,7 @@ class Member:
     session: Deadline[TimerEvent]
     assignment: bytes = b""
     is_new: bool = False
-    """Joined for the first time and not yet answered: it cannot send heartbeats, so its parked request may time out."""
+    """The member's first JoinGroup is still parked. It cannot send heartbeats yet, so that request has a timeout."""
     join_token: int | None = None
     sync_token: int | None = None
 
@@ -75,8 +74,8 @@ class Member:
         return self.group_instance_id is not None
 
     @property
-    def is_excused(self) -> bool:
-        """Whether an ended session is no offence: the member waits for us."""
+    def is_awaiting_response(self) -> bool:
+        """Whether the member waits for a response from the coordinator, so that its session must not expire."""
         return not self.is_new and (self.join_token is not None or self.sync_token is not None)
 
     def metadata(self, protocol_name: str | None) -> bytes:
@@ -92,7 +91,7 @@ class ClassicGroup:
     __slots__ = (
         "_support",
         "awaiting_join",
-        "awaits_newcomers",
+        "awaits_pending",
         "generation_id",
         "group_id",
         "initial_delay_left_ms",
@@ -114,7 +113,7 @@ class ClassicGroup:
     )
 
     def __init__(self, group_id: str, *, state_timestamp_ms: int) -> None:
-        """An empty group that was never anything else. `state_timestamp_ms`: Unix milliseconds."""
+        """Create an empty group. `state_timestamp_ms` is in Unix milliseconds."""
         self.group_id: Final = group_id
         self.state = GroupState.EMPTY
         self.previous_state: GroupState | None = None
@@ -126,25 +125,25 @@ class ClassicGroup:
         self.members: dict[str, Member] = {}
         self.static_members: dict[str, str] = {}
         self.pending_members: dict[str, Deadline[TimerEvent]] = {}
-        """Ids handed out with MEMBER_ID_REQUIRED and not yet used, each with its deadline."""
+        """Member ids issued with MEMBER_ID_REQUIRED and not yet used, each with its deadline."""
         self.awaiting_join = 0
         self.pending_sync: set[str] = set()
-        """Members of this generation that have not yet asked for their assignment."""
+        """Members of this generation that have not sent SyncGroup yet."""
         self.subscribed: frozenset[str] | None = None
-        """Topics that any member subscribes to. None: not known, as these are no consumers or not readable."""
+        """The subscribed topics. None if the members are not consumers or a subscription cannot be parsed."""
         self.member_added = False
-        """A member came during the initial delay, which is therefore to be extended."""
+        """A member joined during the initial delay, which is therefore extended."""
         self.initial_delay_ms: int | None = None
         self.initial_delay_left_ms = 0
-        self.awaits_newcomers = False
-        """The initial delay is over; only clients that were given an id are waited for."""
+        self.awaits_pending = False
+        """The initial delay is over, and the group only waits for pending members."""
         self.join_phase: Deadline[TimerEvent] = Deadline(JoinPhaseEnds(group_id))
         self.sync_phase: Deadline[TimerEvent] = Deadline(SyncPhaseEnds(group_id))
         self._support: Counter[str] = Counter()
 
     @classmethod
     def from_record(cls, group_id: str, value: GroupMetadataValue) -> ClassicGroup:
-        """The group as the log has it: Stable with its members, or Empty."""
+        """Build a group from its record: Stable with its members, or Empty."""
         group = cls(group_id, state_timestamp_ms=value.current_state_timestamp_ms)
         group.state = GroupState.STABLE if value.members else GroupState.EMPTY
         group.generation_id = value.generation
@@ -171,7 +170,7 @@ class ClassicGroup:
         return group
 
     def to_record(self, assignments: Mapping[str, bytes]) -> GroupMetadataValue:
-        """The group as the log shall have it. Members without an assignment get an empty one."""
+        """Build the group's record. Members that are missing from `assignments` get an empty assignment."""
         return GroupMetadataValue(
             protocol_type=self.protocol_type or "",
             generation=self.generation_id,
@@ -210,16 +209,16 @@ class ClassicGroup:
 
     @property
     def all_joined(self) -> bool:
-        """Every member has rejoined, and no handed out id is still unused."""
+        """Whether every member has rejoined and no member is pending."""
         return self.awaiting_join == len(self.members) and not self.pending_members
 
     @property
     def rebalance_timeout_ms(self) -> int:
-        """The longest of the members'."""
+        """The longest rebalance timeout of any member."""
         return max((m.rebalance_timeout_ms for m in self.members.values()), default=0)
 
     def is_subscribed_to(self, topic: str) -> bool:
-        """Whether offsets of `topic` are in use. Of consumers with unreadable subscriptions, all are."""
+        """Whether the offsets of `topic` are in use. If a subscription cannot be parsed, all topics count as used."""
         return self.is_consumer_group if self.subscribed is None else topic in self.subscribed
 
     # Members
@@ -240,7 +239,7 @@ class ClassicGroup:
         self.pending_members.pop(member.member_id, None)
 
     def remove(self, member_id: str) -> None:
-        """Forget a member or a pending id, which may have no request parked."""
+        """Remove a member or pending member. It must have no parked request."""
         member = self.members.pop(member_id, None)
         if member is not None:
             assert member.sync_token is None
@@ -257,7 +256,7 @@ class ClassicGroup:
         self.pending_sync.discard(member_id)
 
     def rename_static_member(self, old_member_id: str, new_member_id: str) -> Member:
-        """Give a static member, which may have no request parked, a new id; everything else stays."""
+        """Give a static member a new member id. It must have no parked request."""
         member = self.members.pop(old_member_id)
         assert member.group_instance_id is not None
         assert member.join_token is None
@@ -290,7 +289,7 @@ class ClassicGroup:
         member.session_timeout_ms = session_timeout_ms
 
     def park_join(self, member: Member, token: int) -> int | None:
-        """Let `token` wait for the join phase; returns the token that it supersedes."""
+        """Park a JoinGroup until the join phase ends. Returns the token of the request that it supersedes."""
         superseded, member.join_token = member.join_token, token
         self.awaiting_join += superseded is None
         return superseded
@@ -301,7 +300,7 @@ class ClassicGroup:
         return token
 
     def check_member(self, member_id: str, group_instance_id: str | None) -> ErrorCode:
-        """NONE, UNKNOWN_MEMBER_ID, or FENCED_INSTANCE_ID where another member now has that instance id."""
+        """Return NONE, UNKNOWN_MEMBER_ID, or FENCED_INSTANCE_ID if another member now has the instance id."""
         if group_instance_id is not None:
             existing = self.static_members.get(group_instance_id)
             if existing is None:
@@ -314,10 +313,10 @@ class ClassicGroup:
         return (m for m in self.members.values() if m.join_token is None)
 
     def elect_joined_leader(self) -> bool:
-        """Make sure that the leader is a member that has joined. False: there is none."""
+        """Make sure that the leader is a member that has rejoined. Returns False if none has."""
         if self.leader_id is None:
             return False
-        # A leader read from the log may be no member: Kafka writes groups whose leader has just been removed.
+        # A leader loaded from the log may not be a member: Kafka writes groups whose leader was just removed.
         leader = self.members.get(self.leader_id)
         if leader is None or leader.join_token is None:
             joined = next((m.member_id for m in self.members.values() if m.join_token is not None), None)
@@ -329,16 +328,16 @@ class ClassicGroup:
     # Protocols
 
     def supports(self, protocol_type: str, protocols: tuple[JoinGroupRequestProtocol, ...]) -> bool:
-        """Whether a member with these protocols can be in the group: of its type, and one protocol common to all."""
+        """Whether a member may join: it needs the group's protocol type, and a protocol that all members support."""
         if self.state is GroupState.EMPTY:
             return bool(protocol_type) and bool(protocols)
         if self.protocol_type != protocol_type:
             return False
-        everyone = len(self.members)
-        return any(self._support.get(protocol.name, 0) == everyone for protocol in protocols)
+        member_count = len(self.members)
+        return any(self._support.get(protocol.name, 0) == member_count for protocol in protocols)
 
     def select_protocol(self) -> str:
-        """The protocol that all support and most prefer; each votes for the first on its list."""
+        """Select the protocol by vote: each member votes for its first protocol that all members support."""
         candidates = {name for name, count in self._support.items() if count == len(self.members)}
         if len(candidates) == 1:
             return candidates.pop()
@@ -346,7 +345,7 @@ class ClassicGroup:
         return max(votes, key=lambda name: votes[name])
 
     def start_generation(self, *, wall_ms: int) -> None:
-        """The join phase is over: on to CompletingRebalance, or to Empty when nobody is left."""
+        """End the join phase: move to CompletingRebalance, or to Empty if no member is left."""
         self.generation_id += 1
         self.protocol_name = self.select_protocol() if self.members else None
         self.subscribed = self.compute_subscribed()
@@ -364,7 +363,7 @@ class ClassicGroup:
         if self.protocol_name is None:
             return None
         topics: set[str] = set()
-        # Most say the same.
+        # Most members have identical metadata, so parse each distinct value once.
         for metadata in {member.metadata(self.protocol_name) for member in self.members.values()}:
             subscribed = subscribed_topics(metadata)
             if subscribed is None:
@@ -373,7 +372,7 @@ class ClassicGroup:
         return frozenset(topics)
 
     def joined_members(self) -> tuple[JoinGroupResponseMember, ...]:
-        """What the leader is told of the others."""
+        """Return the member list for the leader's JoinGroup response."""
         return tuple(
             JoinGroupResponseMember(
                 member_id=m.member_id,

@@ -16,7 +16,6 @@ from ottla.broker.coordinator.core.timers import Deadline, Timers
 from ottla.broker.groups.classic.core.group import ClassicGroup, GroupState, Member
 from ottla.broker.groups.classic.core.rebalance import Rebalancing
 from ottla.broker.groups.consumer.core.classic_members import ClassicMembers
-from ottla.broker.groups.consumer.core.group import tombstones_of
 from ottla.broker.groups.core import records
 from ottla.broker.groups.core.caller import Caller
 from ottla.broker.groups.core.events import (
@@ -29,7 +28,6 @@ from ottla.broker.groups.core.events import (
     WriteEvent,
 )
 from ottla.broker.groups.core.group_store import GroupTable
-from ottla.broker.groups.streams.core.group import streams_tombstones_of
 from ottla.errors import ErrorCode
 
 MEMBER_ID_REQUIRED_VERSION_MIN = 4
@@ -38,7 +36,7 @@ SKIP_ASSIGNMENT_VERSION_MIN = 9
 
 @dataclass(slots=True)
 class _Join:
-    """A JoinGroup while it is served."""
+    """The context of one JoinGroup request."""
 
     group: ClassicGroup
     request: JoinGroupRequest
@@ -46,16 +44,16 @@ class _Join:
     now: Instant
     out: Outcome
 
-    def refuse(self, member_id: str, error: ErrorCode) -> None:
-        self.out.add(_refused(self.caller, member_id, error))
+    def reject(self, member_id: str, error: ErrorCode) -> None:
+        self.out.add(_rejected(self.caller, member_id, error))
 
 
-def _refused(caller: Caller, member_id: str, error: ErrorCode) -> Outcome:
+def _rejected(caller: Caller, member_id: str, error: ErrorCode) -> Outcome:
     return Outcome().reply(caller.token, JoinGroupResponse(error_code=error, member_id=member_id))
 
 
 class Membership:
-    """Serves members. Its state is the table's."""
+    """Handles the membership requests of the classic protocol."""
 
     def __init__(
         self,
@@ -64,10 +62,7 @@ class Membership:
         classic_members: ClassicMembers,
         timers: Timers[TimerEvent],
     ) -> None:
-        """
-        Args:
-            classic_members: Serves those that are in consumer groups.
-        """
+        """`classic_members` handles the requests that address a consumer group."""
         self._table = table
         self._classic_members = classic_members
         self._rebalancing = rebalancing
@@ -76,43 +71,43 @@ class Membership:
     # Joining
 
     def join(self, request: JoinGroupRequest, caller: Caller, now: Instant) -> Outcome:
-        """Answer with an error or the current generation at once, or park the request until the join phase ends."""
+        """Respond immediately with an error or the current generation, or park the request for the join phase."""
         self._table.note_change(request.group_id)
         if caller.api_version == 0:
             request = replace(request, rebalance_timeout_ms=request.session_timeout_ms)
         config = self._rebalancing.config
         if not request.group_id:
-            return _refused(caller, request.member_id, ErrorCode.INVALID_GROUP_ID)
+            return _rejected(caller, request.member_id, ErrorCode.INVALID_GROUP_ID)
         if not config.group_min_session_timeout_ms <= request.session_timeout_ms <= config.group_max_session_timeout_ms:
-            return _refused(caller, request.member_id, ErrorCode.INVALID_SESSION_TIMEOUT)
+            return _rejected(caller, request.member_id, ErrorCode.INVALID_SESSION_TIMEOUT)
         streams = self._table.streams.get(request.group_id)
         if self._table.shares.get(request.group_id) is not None or (streams is not None and len(streams.members)):
-            return _refused(caller, "", ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
-        # An empty streams group makes way for a classic one, and leaves it its offsets.
-        converted: list[CoordinatorRecord] = [] if streams is None else streams_tombstones_of(streams)
+            return _rejected(caller, "", ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+        # An empty streams group is converted to a classic group, which keeps its offsets.
+        converted: list[CoordinatorRecord] = [] if streams is None else streams.tombstones()
         consumers = self._table.consumers.get(request.group_id)
         if consumers is not None:
             if len(consumers.members):
                 return self._classic_members.join(consumers, request, caller, now)
-            # An empty consumer group makes way for a classic one.
-            converted = tombstones_of(consumers)
+            # So is an empty consumer group.
+            converted = consumers.tombstones()
         group = self._table.groups.get(request.group_id)
         is_created = group is None
         if group is None:
             if request.member_id:
-                return _refused(caller, request.member_id, ErrorCode.UNKNOWN_MEMBER_ID)
+                return _rejected(caller, request.member_id, ErrorCode.UNKNOWN_MEMBER_ID)
             group = self._table.create(request.group_id, wall_ms=now.wall_ms)
         out = Outcome()
         join = _Join(group, request, caller, now, out)
-        if not self._has_room(group, request.member_id):
+        if not self._has_capacity(group, request.member_id):
             existing = group.members.get(request.member_id)
             if existing is not None:
                 self._rebalancing.drop(group, existing, out)
-            join.refuse("", ErrorCode.GROUP_MAX_SIZE_REACHED)
-            self._expect_no_more(join)
+            join.reject("", ErrorCode.GROUP_MAX_SIZE_REACHED)
+            self._drop_pending(join)
         elif not group.supports(request.protocol_type, request.protocols):
-            join.refuse(request.member_id, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
-            self._expect_no_more(join)
+            join.reject(request.member_id, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+            self._drop_pending(join)
         elif request.member_id:
             self._join_known(join)
         elif request.group_instance_id is not None:
@@ -120,35 +115,37 @@ class Membership:
         else:
             self._join_dynamic(join)
         if is_created and not out.writes:
-            # The group exists from now on, also for a coordinator that takes over.
+            # Persist the new group, so that it survives a coordinator failover.
             out.write(
                 [records.empty_group_metadata(group.group_id, wall_ms=group.state_timestamp_ms)],
                 then=GroupCreated(group.group_id),
             )
         if converted:
-            # Whoever is answered finds no consumer group any more: who describes groups sees what is committed.
+            # Hold the replies until the conversion is committed, so that a later describe request sees the classic
+            # group.
             first = out.writes[0]
             first.records, first.replies = [*converted, *first.records], [*first.replies, *out.replies]
             out.replies = []
         return out
 
-    def _has_room(self, group: ClassicGroup, member_id: str) -> bool:
-        """Whether group.max.size allows this member. Known members stay, unless the limit was lowered meanwhile."""
+    def _has_capacity(self, group: ClassicGroup, member_id: str) -> bool:
+        """Whether `group.max.size` admits this member. Known members stay, unless the limit was lowered."""
         limit = self._rebalancing.config.group_max_size
         member = group.members.get(member_id)
         match group.state:
             case GroupState.EMPTY:
                 return True
             case GroupState.PREPARING_REBALANCE:
-                # Those who wait count, not the members: so the last to rejoin is turned away from too large a group.
+                # Count the rejoined members only, so that an oversized group rejects the last ones to rejoin.
                 return (member is not None and member.join_token is not None) or group.awaiting_join < limit
             case _:
                 return member is not None or len(group.members) < limit
 
-    def _expect_no_more(self, join: _Join) -> None:
-        """Forget the id that was handed out to a client that is now turned away.
+    def _drop_pending(self, join: _Join) -> None:
+        """Drop the pending member id of a rejected client.
 
-        The others may have waited for this one alone. Kafka lets them wait until its session or the rebalance is over.
+        The others may be waiting only for this client. Kafka lets them wait until its session or the rebalance times
+        out.
         """
         if join.request.member_id in join.group.pending_members:
             join.group.remove(join.request.member_id)
@@ -160,15 +157,15 @@ class Membership:
         if caller.api_version < MEMBER_ID_REQUIRED_VERSION_MIN:
             self._add(join, member_id)
             return
-        # The client has to come back with this id, so that a client that gives up its connection while it waits and
-        # tries again does not become a member twice (KIP-394).
+        # The client must rejoin with this id, so that a client that reconnects and retries while it waits does not
+        # become a member twice (KIP-394).
         session: Deadline[TimerEvent] = Deadline(SessionEnds(group.group_id, member_id))
         group.pending_members[member_id] = session
         self._timers.schedule(session, join.now.now_ms + join.request.session_timeout_ms)
-        join.refuse(member_id, ErrorCode.MEMBER_ID_REQUIRED)
+        join.reject(member_id, ErrorCode.MEMBER_ID_REQUIRED)
 
     def _join_static(self, join: _Join, group_instance_id: str) -> None:
-        """A static member without an id: a new one, or one that was restarted and takes its place back (KIP-345)."""
+        """Join a static member without a member id: a new one, or a restarted one that resumes its place (KIP-345)."""
         group, now, out = join.group, join.now, join.out
         member_id = f"{group_instance_id}-{join.caller.unique_id}"
         old_member_id = group.static_members.get(group_instance_id)
@@ -193,7 +190,7 @@ class Membership:
         self._update(join, member)
         if group.state is GroupState.STABLE:
             if group.select_protocol() == group.protocol_name:
-                # Nothing changes but the id: no rebalance, but the id must be durable before it is used.
+                # Only the id changes, so no rebalance is needed. But the id must be durable before it is used.
                 assignments = {m.member_id: m.assignment for m in group.members.values()}
                 out.write([records.group_metadata(group.group_id, group.to_record(assignments))], then=undo)
             else:
@@ -205,27 +202,27 @@ class Membership:
             self._rebalancing.complete_if_ready(group, now, out)
 
     def _join_known(self, join: _Join) -> None:
-        """A member, or an id that was handed out, joins with its id."""
+        """Join a member or pending member that supplies its member id."""
         group, request = join.group, join.request
         if request.member_id in group.pending_members:
             if request.group_instance_id is not None:
-                # Ids are handed out to dynamic members alone. Kafka trips over this, and answers so.
-                join.refuse("", ErrorCode.UNKNOWN_SERVER_ERROR)
-                self._expect_no_more(join)
+                # Only dynamic members can be pending. Kafka fails with an exception here, hence this error code.
+                join.reject("", ErrorCode.UNKNOWN_SERVER_ERROR)
+                self._drop_pending(join)
             else:
                 self._add(join, request.member_id)
             return
         error = group.check_member(request.member_id, request.group_instance_id)
         if error is not ErrorCode.NONE:
-            join.refuse(request.member_id, error)
+            join.reject(request.member_id, error)
             return
         member = group.members[request.member_id]
         is_unchanged = member.protocols == request.protocols
         if (is_unchanged and group.state is GroupState.COMPLETING_REBALANCE) or (
             is_unchanged and group.state is GroupState.STABLE and group.leader_id != member.member_id
         ):
-            # It missed the reply, or asks needlessly: the generation stands. A stable group's leader however asks
-            # for a rebalance this way, for reasons of its own, such as new partitions.
+            # The member missed the response or rejoins needlessly, so the generation stays. But the leader of a stable
+            # group rejoins to trigger a rebalance, for example because of new partitions.
             join.out.reply(join.caller.token, self._rebalancing.joined(group, member))
             return
         if group.state is GroupState.STABLE:
@@ -259,8 +256,8 @@ class Membership:
         )
         group.add(member)
         self._record(join, member, MemberChange.JOINED)
-        # It cannot send heartbeats before it is answered. But clients that vanish and come again while a long
-        # rebalance goes on must not pile up, so the wait has an end of its own.
+        # The member cannot send heartbeats before it gets a response. A separate timeout keeps clients that disconnect
+        # and retry during a long rebalance from piling up.
         timeout_ms = self._rebalancing.config.new_member_join_timeout_ms
         self._timers.schedule(member.session, join.now.now_ms + timeout_ms)
         self._rebalancing.prepare_or_complete(group, join.now, join.out)
@@ -281,7 +278,7 @@ class Membership:
 
     @staticmethod
     def _fence(group: ClassicGroup, member: Member, out: Outcome) -> None:
-        """Answer whoever still waits in the name of a static member that has a new incarnation."""
+        """Fail the parked requests of a static member that a new incarnation replaces."""
         token = group.unpark_join(member)
         if token is not None:
             out.reply(token, JoinGroupResponse(error_code=ErrorCode.FENCED_INSTANCE_ID, member_id=member.member_id))
@@ -292,7 +289,7 @@ class Membership:
     # Syncing
 
     def sync(self, request: SyncGroupRequest, caller: Caller, now: Instant) -> Outcome:
-        """Answer with the assignment, or park the request until the leader's assignment is committed."""
+        """Respond with the assignment, or park the request until the leader's assignment is committed."""
         self._table.note_change(request.group_id)
         out = Outcome()
         if not request.group_id:
@@ -340,12 +337,12 @@ class Membership:
             return ErrorCode.REBALANCE_IN_PROGRESS
         return ErrorCode.NONE
 
-    # Staying and leaving
+    # Heartbeats and leaving
 
     def heartbeat(
         self, group_id: str, member_id: str, group_instance_id: str | None, generation_id: int, now: Instant
     ) -> ErrorCode:
-        """Renew a member's session. The reply rests on nothing durable and is made by the caller."""
+        """Renew a member's session. The caller builds the response, which does not depend on any write."""
         if not group_id:
             return ErrorCode.INVALID_GROUP_ID
         consumers = self._table.consumers.get(group_id)
@@ -366,20 +363,19 @@ class Membership:
         return ErrorCode.NONE
 
     def is_settled(self, group_id: str) -> bool:
-        """Whether all heartbeats of a group's members that are answered without an error go on to be answered so until
-        something happens to the group."""
+        """Whether successful heartbeat responses stay the same until the group changes, and so may be cached."""
         group = self._table.groups.get(group_id)
         return group is not None and group.state is GroupState.STABLE and self._table.consumers.get(group_id) is None
 
     def on_heard(self, group_id: str, member_id: str, heard_ms: int) -> None:
-        """A member has sent a heartbeat that somebody else answered."""
+        """Extend a session for a heartbeat that the heartbeat cache responded to at `heard_ms`."""
         group = self._table.groups.get(group_id)
         member = None if group is None else group.members.get(member_id)
         if member is not None:
             self._timers.extend(member.session, heard_ms + member.session_timeout_ms)
 
     def leave(self, request: LeaveGroupRequest, caller: Caller, now: Instant) -> Outcome:
-        """Take members out. Versions before 3 name one, in the request itself."""
+        """Remove members. Before version 3, a request names a single member."""
         is_batch = caller.api_version >= 3
         self._table.note_change(request.group_id)
         identities = request.members if is_batch else (MemberIdentity(member_id=request.member_id),)
@@ -436,14 +432,14 @@ class Membership:
         self._rebalancing.drop(group, member, out)
         return ErrorCode.NONE
 
-    # What became of writes
+    # Results of writes
 
     def on_committed(self, event: WriteEvent, now: Instant) -> Outcome:
         out = Outcome()
         group = self._table.groups.get(event.group_id)
         match event:
             case GroupDowngraded() if group is not None:
-                self._take_over(group, now, out)
+                self._on_downgraded(group, now, out)
             case AssignmentStored() if group is not None and self._is_current(group, event):
                 self._rebalancing.propagate(group, event.assignments, ErrorCode.NONE, now, out)
                 group.transition_to(GroupState.STABLE, wall_ms=now.wall_ms)
@@ -465,9 +461,9 @@ class Membership:
             case GroupCreated():
                 is_superseded = self._table.consumers.get(event.group_id) is not None
                 if is_superseded or not self._table.is_durable(event.group_id):
-                    self._table.forget(event.group_id, error, out)
+                    self._table.evict(event.group_id, error, out)
             case GroupDowngraded():
-                self._take_over(group, now, out)
+                self._on_downgraded(group, now, out)
             case AssignmentStored():
                 if self._is_current(group, event):
                     self._rebalancing.propagate(group, {}, error, now, out)
@@ -477,37 +473,37 @@ class Membership:
         return out
 
     def on_rolled_back(self) -> None:
-        """Give static members the ids that the log has, where a write was lost after the wait for it had ended."""
+        """Restore the stored ids of static members whose write was lost after it had already timed out."""
         for group in self._table.groups.values():
             if group.state is not GroupState.STABLE:
                 continue
             for group_instance_id, member_id in list(group.static_members.items()):
                 member = group.members[member_id]
                 stored = self._table.static_member_id(group.group_id, group_instance_id)
-                # Who still waits for the write is about to hear that it failed.
+                # A member that still waits for the write is handled by `on_failed`.
                 if member.join_token is None and stored not in (None, member_id):
                     ends_ms = member.session.at_ms
                     group.rename_static_member(member_id, stored)
                     if ends_ms is not None:
                         self._timers.schedule(member.session, ends_ms)
 
-    def _take_over(self, group: ClassicGroup, now: Instant, out: Outcome) -> None:
-        """A consumer group has become a classic one: its members have to join again."""
-        self._watch(group, now)
+    def _on_downgraded(self, group: ClassicGroup, now: Instant, out: Outcome) -> None:
+        """Make the members of a downgraded consumer group rejoin."""
+        self._restore_sessions(group, now)
         if group.state is GroupState.STABLE:
             self._rebalancing.prepare(group, now, out)
 
     def after_rollback(self, now: Instant, out: Outcome) -> None:
-        """Look after groups that have another kind than a moment ago."""
+        """Handle groups whose type a rollback has changed."""
         for group_id in self._table.superseded():
-            self._table.forget(group_id, ErrorCode.NOT_COORDINATOR, out)
+            self._table.evict(group_id, ErrorCode.NOT_COORDINATOR, out)
         for group in self._table.groups.values():
-            self._watch(group, now)
+            self._restore_sessions(group, now)
 
-    def _watch(self, group: ClassicGroup, now: Instant) -> None:
-        """Give a session to every member that has none and needs one."""
+    def _restore_sessions(self, group: ClassicGroup, now: Instant) -> None:
+        """Start a session for every member that needs one and has none."""
         for member in group.members.values():
-            if member.session.at_ms is None and not member.is_excused:
+            if member.session.at_ms is None and not member.is_awaiting_response:
                 self._rebalancing.renew_session(member, now)
 
     @staticmethod
@@ -518,19 +514,19 @@ class Membership:
         response = self._rebalancing.joined(group, member)
         if event.may_skip_assignment:
             return replace(response, skip_assignment=group.leader_id == member.member_id)
-        # Older clients that see themselves as leader would assign. So the leader's former id is named as leader.
+        # An older client that sees itself as leader would compute an assignment, so report the former leader id.
         return replace(response, leader=event.old_leader_id or "", members=())
 
     def _restore_static(
         self, group: ClassicGroup, event: StaticMemberReplaced, error: ErrorCode, now: Instant, out: Outcome
     ) -> None:
-        """The new id is not known to be stored: the newcomer is told so, and the id that is in the log stays."""
+        """Handle the failed write of a new member id: fail the JoinGroup, and keep the id that the log has."""
         if group.static_members.get(event.group_instance_id) != event.member_id:
             return
         member = group.members[event.member_id]
         token = group.unpark_join(member)
         if token is None:
-            return  # a rebalance went over it in the meantime: the new id is a member in its own right
+            return  # a rebalance has completed the request in the meantime, so the new id stays
         out.reply(
             token,
             JoinGroupResponse(
@@ -541,8 +537,8 @@ class Membership:
                 leader=event.old_leader_id or "",
             ),
         )
-        # Not simply the former id: its write may have been lost together with this one. And a write that only takes
-        # long is in the log still.
+        # The log may not have the former id either, if both writes were lost. And a write that merely timed out is
+        # still in the log.
         member_id = self._table.static_member_id(event.group_id, event.group_instance_id) or event.old_member_id
         if member_id != event.member_id:
             group.update(

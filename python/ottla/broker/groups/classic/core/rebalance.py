@@ -1,4 +1,4 @@
-"""The phases of a rebalance: gather the members, let the leader assign, hand out the assignment.
+"""The phases of a classic rebalance: collect the members, let the leader assign, distribute the assignment.
 
 Source: Kafka's `GroupMetadataManager` (prepareRebalance, completeClassicGroupJoin, expirePendingSync,
 tryCompleteInitialRebalanceElseSchedule and what they call).
@@ -25,7 +25,7 @@ FIRST_GENERATION: Final = 1
 
 
 class Rebalancing:
-    """Moves groups through the phases. It also holds what all group protocols share: settings and history."""
+    """Moves classic groups through the phases. Also holds the settings and member history of all group types."""
 
     def __init__(self, timers: Timers[TimerEvent], config: GroupConfig) -> None:
         self._timers = timers
@@ -36,7 +36,7 @@ class Rebalancing:
         self._timers.schedule(member.session, now.now_ms + member.session_timeout_ms)
 
     def prepare_or_complete(self, group: ClassicGroup, now: Instant, out: Outcome) -> None:
-        """Something about the members changed: start a rebalance, or see whether the running one is ready."""
+        """After a membership change, start a rebalance, or complete the join phase of the running one if possible."""
         if group.can_rebalance:
             self.prepare(group, now, out)
         else:
@@ -46,11 +46,11 @@ class Rebalancing:
         """Start the join phase."""
         if group.state is GroupState.COMPLETING_REBALANCE:
             self.propagate(group, {}, ErrorCode.REBALANCE_IN_PROGRESS, now, out)
-        self.forget_sync_phase(group)
+        self.cancel_sync_phase(group)
         is_initial = group.state is GroupState.EMPTY
         group.transition_to(GroupState.PREPARING_REBALANCE, wall_ms=now.wall_ms)
         if is_initial:
-            # The group is new: more members are likely to come at once, and a rebalance for each would be a waste.
+            # More members are likely to join a new group right away. The delay avoids a rebalance for each of them.
             delay_ms = self.config.group_initial_rebalance_delay_ms
             group.initial_delay_ms = delay_ms
             group.initial_delay_left_ms = max(group.rebalance_timeout_ms - delay_ms, 0)
@@ -61,10 +61,10 @@ class Rebalancing:
             self._timers.schedule(group.join_phase, now.now_ms + group.rebalance_timeout_ms)
 
     def complete_if_ready(self, group: ClassicGroup, now: Instant, out: Outcome) -> None:
-        """End the join phase if all have joined; the initial one not before its delay is over."""
+        """End the join phase if all members have joined. An initial join phase first waits for its delay."""
         if (
             group.state is GroupState.PREPARING_REBALANCE
-            and (group.previous_state is not GroupState.EMPTY or group.awaits_newcomers)
+            and (group.previous_state is not GroupState.EMPTY or group.awaits_pending)
             and group.all_joined
         ):
             self.complete_join(group, now, out)
@@ -72,7 +72,7 @@ class Rebalancing:
     def on_join_phase_ends(self, group: ClassicGroup, now: Instant, out: Outcome) -> None:
         assert group.state is GroupState.PREPARING_REBALANCE
         delay_ms, wait_ms = group.initial_delay_ms, min(self.config.newcomers_wait_ms, group.initial_delay_left_ms)
-        if delay_ms is None or group.awaits_newcomers:
+        if delay_ms is None or group.awaits_pending:
             self.complete_join(group, now, out)
         elif group.member_added and group.initial_delay_left_ms:
             group.member_added = False
@@ -81,22 +81,22 @@ class Rebalancing:
             group.initial_delay_ms = next_delay_ms
             self._timers.schedule(group.join_phase, now.now_ms + next_delay_ms)
         elif group.pending_members and wait_ms:
-            # Members that start together would else begin with a generation of the first few, and all join twice.
-            group.awaits_newcomers = True
+            # Otherwise members that start together would form a generation of the first few, and all join twice.
+            group.awaits_pending = True
             self._timers.schedule(group.join_phase, now.now_ms + wait_ms)
         else:
             self.complete_join(group, now, out)
 
     def complete_join(self, group: ClassicGroup, now: Instant, out: Outcome) -> None:
-        """End the join phase. Dynamic members that have not rejoined are out; static ones keep their place."""
+        """End the join phase. Dynamic members that have not rejoined are removed; static members stay."""
         self._timers.cancel(group.join_phase)
         group.initial_delay_ms = None
-        group.member_added = group.awaits_newcomers = False
+        group.member_added = group.awaits_pending = False
         for member in [m for m in group.not_rejoined() if not m.is_static]:
             self._record_late(group, member, now)
             group.remove(member.member_id)
         if group.members and not group.elect_joined_leader():
-            # Only silent static members are left: wait on, until their sessions end or one of them rejoins.
+            # Only static members that have not rejoined are left. Wait until one rejoins or their sessions expire.
             self._timers.schedule(group.join_phase, now.now_ms + group.rebalance_timeout_ms)
             return
         group.start_generation(wall_ms=now.wall_ms)
@@ -112,7 +112,7 @@ class Rebalancing:
             member.is_new = False
             group.pending_sync.add(member.member_id)
         if group.generation_id == FIRST_GENERATION and replies:
-            # Who is told to be in a group may ask about it: so it has to be committed that there is one.
+            # A member may describe its group right after joining, so the group's creation must be committed first.
             out.write((), *replies)
         else:
             out.replies += replies
@@ -120,7 +120,7 @@ class Rebalancing:
 
     @staticmethod
     def joined(group: ClassicGroup, member: Member) -> JoinGroupResponse:
-        """The reply to a member of the current generation; the leader's lists everybody."""
+        """Build the JoinGroup response for the current generation. The leader's response lists all members."""
         return JoinGroupResponse(
             generation_id=group.generation_id,
             protocol_type=group.protocol_type,
@@ -133,7 +133,7 @@ class Rebalancing:
     def propagate(
         self, group: ClassicGroup, assignments: Mapping[str, bytes], error: ErrorCode, now: Instant, out: Outcome
     ) -> None:
-        """Set everybody's assignment, and answer everybody who waits for it."""
+        """Set every member's assignment, and complete the parked SyncGroup requests."""
         assert group.state is GroupState.COMPLETING_REBALANCE
         is_stored = error is ErrorCode.NONE
         for member in group.members.values():
@@ -149,21 +149,21 @@ class Rebalancing:
                         assignment=member.assignment,
                     ),
                 )
-                # A session that ended while the member waited was excused, and nothing else renews it.
+                # The session may have expired without effect while the member waited, and nothing else renews it.
                 self.renew_session(member, now)
 
     def synced(self, group: ClassicGroup, member: Member) -> None:
-        """A member asked for its assignment: once all have, the sync phase cannot time out any more."""
+        """Note a member's SyncGroup. Once all members have synced, the sync phase can no longer time out."""
         group.pending_sync.discard(member.member_id)
         if not group.pending_sync:
             self._timers.cancel(group.sync_phase)
 
-    def forget_sync_phase(self, group: ClassicGroup) -> None:
+    def cancel_sync_phase(self, group: ClassicGroup) -> None:
         group.pending_sync.clear()
         self._timers.cancel(group.sync_phase)
 
     def on_sync_phase_ends(self, group: ClassicGroup, now: Instant, out: Outcome) -> None:
-        """Members that did not ask for their assignment within the rebalance timeout are out."""
+        """Remove the members that sent no SyncGroup within the rebalance timeout."""
         assert group.state in (GroupState.COMPLETING_REBALANCE, GroupState.STABLE)
         for member_id in list(group.pending_sync):
             self._record_late(group, group.members[member_id], now)
@@ -176,7 +176,7 @@ class Rebalancing:
             self.complete_if_ready(group, now, out)
             return
         member = group.members[member_id]
-        if not member.is_excused:
+        if not member.is_awaiting_response:
             waited_ms = self.config.new_member_join_timeout_ms if member.is_new else member.session_timeout_ms
             self.history.add(group.group_id, member_id, member, MemberChange.SESSION_TIMEOUT, now, waited_ms=waited_ms)
             self.remove(group, member, now, out)
@@ -186,16 +186,16 @@ class Rebalancing:
         self.history.add(group.group_id, member.member_id, member, change, now, waited_ms=group.rebalance_timeout_ms)
 
     def remove(self, group: ClassicGroup, member: Member, now: Instant, out: Outcome) -> None:
-        """Take a member out and go on without it."""
+        """Remove a member and rebalance without it."""
         self.drop(group, member, out)
         self.prepare_or_complete(group, now, out)
 
     @staticmethod
     def drop(group: ClassicGroup, member: Member, out: Outcome) -> None:
-        """Take a member out, answering what it has parked."""
+        """Remove a member and fail its parked requests."""
         token = group.unpark_join(member)
         if token is not None:
-            # The client, if it is still there, comes again.
+            # A client that is still alive rejoins after this error.
             out.reply(token, JoinGroupResponse(error_code=ErrorCode.UNKNOWN_MEMBER_ID))
         token, member.sync_token = member.sync_token, None
         if token is not None:

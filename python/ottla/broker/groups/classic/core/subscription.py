@@ -1,8 +1,8 @@
-"""What the coordinator reads of a consumer's own protocol, which classic groups carry as bytes.
+"""The embedded consumer protocol, which classic groups carry as opaque bytes.
 
-Assignors' data is opaque to the coordinator of a classic group but for the topics of subscriptions: their offsets
-neither expire nor may be deleted. Where members of both protocols are in one group (KIP-848), it reads all that is not
-an assignor's own, and writes the assignments of members that speak the classic protocol.
+For a classic group, the coordinator reads only the subscribed topics, whose offsets must not expire or be deleted. For
+a consumer group with classic members (KIP-848), it reads everything except the assignor's user data, and encodes the
+assignments of those members.
 
 Source: Kafka's `ConsumerProtocolSubscription` and `ConsumerProtocolAssignment`, versions 0 to 3.
 """
@@ -17,7 +17,7 @@ CONSUMER_PROTOCOL_TYPE = "consumer"
 
 
 def subscribed_topics(metadata: bytes) -> frozenset[str] | None:
-    """The topics of one member's subscription. None: these bytes are no subscription."""
+    """Return the topics of a subscription, or None if it is malformed."""
     if len(metadata) < 6 or metadata[0] & 0x80:  # a negative version
         return None
     count = int.from_bytes(metadata[2:6], "big", signed=True)
@@ -41,7 +41,7 @@ class Subscription(NamedTuple):
     version: int
     topics: tuple[str, ...]
     owned: Mapping[str, tuple[int, ...]]
-    """Partitions that it has, by topic. None of them in version 0."""
+    """The owned partitions by topic. Empty in version 0."""
     rack_id: str | None
 
 
@@ -50,11 +50,11 @@ class Assigned(NamedTuple):
 
     partitions: Mapping[str, tuple[int, ...]]
     has_user_data: bool
-    """An assignor of the client's own has put something of its own in."""
+    """Whether a custom client-side assignor has added user data."""
 
 
 class _Cursor:
-    """Reads fields one after another. Raises ValueError or struct.error where the bytes end too early."""
+    """Reads consecutive fields. Raises ValueError or struct.error if the data is truncated."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -72,7 +72,7 @@ class _Cursor:
         return count
 
     def take(self, size: int) -> bytes | None:
-        """None for a negative size."""
+        """Read `size` bytes. A negative size means null."""
         if size < 0:
             return None
         end = self._at + size
@@ -89,7 +89,7 @@ class _Cursor:
 
 
 def parse_subscription(metadata: bytes) -> Subscription | None:
-    """A whole subscription. None: these bytes are no subscription."""
+    """Parse a whole subscription, or return None if it is malformed."""
     cursor = _Cursor(metadata)
     try:
         version = cursor.integer(">h")
@@ -105,7 +105,7 @@ def parse_subscription(metadata: bytes) -> Subscription | None:
 
 
 def parse_assignment(assignment: bytes) -> Assigned | None:
-    """None: these bytes are no assignment. A member that has none yet has no bytes."""
+    """Parse an assignment, or return None if it is malformed. Empty bytes mean that there is no assignment yet."""
     if not assignment:
         return Assigned({}, has_user_data=False)
     cursor = _Cursor(assignment)
@@ -119,7 +119,7 @@ def parse_assignment(assignment: bytes) -> Assigned | None:
 
 
 def encode_assignment(partitions: Mapping[str, Iterable[int]], *, version: int) -> bytes:
-    """An assignment as a client of that version of the protocol reads it."""
+    """Encode an assignment in the given version of the consumer protocol."""
     parts = [struct.pack(">hi", version, len(partitions))]
     for topic, numbers in partitions.items():
         name, listed = topic.encode(), sorted(numbers)

@@ -1,7 +1,7 @@
-"""Members of a consumer group that speak the classic protocol (KIP-848: groups in migration).
+"""Members of a consumer group that use the classic protocol, during a migration (KIP-848).
 
-To them a member epoch is a generation: JoinGroup is a heartbeat that says everything anew, SyncGroup hands out what the
-member has, and Heartbeat tells it to join again whenever there is a step to take.
+They see their member epoch as the generation. JoinGroup acts as a full heartbeat, SyncGroup returns the current
+assignment, and Heartbeat makes the member rejoin whenever reconciliation can make progress.
 
 Source: Kafka's `GroupMetadataManager` (classicGroupJoinToConsumerGroup, -Sync-, -Heartbeat-, -Leave-).
 """
@@ -18,32 +18,34 @@ from ottla._protocol.messages.sync_group import SyncGroupRequest, SyncGroupRespo
 from ottla.broker.coordinator.core.shard import CoordinatorRecord, Instant, Outcome, Reply
 from ottla.broker.groups.classic.core.rebalance import Rebalancing
 from ottla.broker.groups.classic.core.subscription import CONSUMER_PROTOCOL_TYPE, encode_assignment, parse_subscription
-from ottla.broker.groups.consumer.core.group import ConsumerGroup, ConsumerMember, MemberState, Refused
+from ottla.broker.groups.consumer.core.group import ConsumerGroup, ConsumerMember, MemberState
 from ottla.broker.groups.consumer.core.heartbeats import ConsumerHeartbeats
 from ottla.broker.groups.consumer.core.records import ClassicMemberMetadata, ClassicProtocol
-from ottla.broker.groups.consumer.core.sessions import ConsumerSessions
-from ottla.broker.groups.consumer.core.steps import Step
+from ottla.broker.groups.consumer.core.steps import Step, replace_static
 from ottla.broker.groups.core.caller import Caller
 from ottla.broker.groups.core.config import MigrationPolicy
+from ottla.broker.groups.core.group_store import GroupTable
+from ottla.broker.groups.core.modern_group import Rejected
 from ottla.errors import ErrorCode
 
 MEMBER_ID_REQUIRED_VERSION_MIN = 4
 
 
 class ClassicMembers:
-    """Serves classic requests to consumer groups that have members."""
+    """Handles JoinGroup, SyncGroup, Heartbeat and LeaveGroup for consumer groups."""
 
-    def __init__(self, heartbeats: ConsumerHeartbeats, rebalancing: Rebalancing, sessions: ConsumerSessions) -> None:
+    def __init__(self, table: GroupTable, heartbeats: ConsumerHeartbeats, rebalancing: Rebalancing) -> None:
+        self._table = table
         self._heartbeats = heartbeats
         self._rebalancing = rebalancing
-        self._sessions = sessions
+        self._timers = heartbeats.timers
 
     def join(self, group: ConsumerGroup, request: JoinGroupRequest, caller: Caller, now: Instant) -> Outcome:
         written: list[CoordinatorRecord] = []
         try:
             response = self._join(group, request, caller, now, written)
-        except Refused as refused:
-            return Outcome().reply(caller.token, JoinGroupResponse(error_code=refused.code))
+        except Rejected as error:
+            return Outcome().reply(caller.token, JoinGroupResponse(error_code=error.code))
         return Outcome().write(written, Reply(caller.token, response))
 
     def _join(
@@ -55,9 +57,9 @@ class ClassicMembers:
         written: list[CoordinatorRecord],
     ) -> JoinGroupResponse:
         if self._rebalancing.config.migration_policy is MigrationPolicy.DISABLED:
-            raise Refused(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "Groups may not be of both kinds.")
+            raise Rejected(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "Groups may not be of both kinds.")
         member_id = request.member_id or caller.unique_id
-        self._heartbeats.check_room(group, member_id)
+        group.check_capacity(member_id, self._rebalancing.config.consumer_group_max_size)
         _check_protocols(group, request.protocol_type, request.protocols)
         instance_id = request.group_instance_id
         is_new = not request.member_id
@@ -65,8 +67,13 @@ class ClassicMembers:
             return JoinGroupResponse(error_code=ErrorCode.MEMBER_ID_REQUIRED, member_id=member_id)
         subscription = parse_subscription(request.protocols[0].metadata)
         if subscription is None:
-            raise Refused(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "The subscription cannot be read.")
-        step = self._identify(group, member_id, instance_id, now, written, is_new=is_new)
+            raise Rejected(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "The subscription cannot be read.")
+        if instance_id is not None and is_new and (previous := group.static_member(instance_id)) is not None:
+            step = replace_static(group, previous, member_id, now, written)
+        elif instance_id is not None and not is_new:
+            step = Step(group=group, old=group.find_static_member(member_id, instance_id), now=now, records=written)
+        else:
+            step = Step(group=group, old=group.find_member(member_id, create=True), now=now, records=written)
         before = step.old.metadata
         metadata = replace(
             before,
@@ -82,12 +89,13 @@ class ClassicMembers:
                 supported_protocols=tuple(ClassicProtocol(name=p.name, metadata=p.metadata) for p in request.protocols),
             ),
         )
-        step.new = step.old.described(metadata)
-        topic_ids = self._heartbeats.topics.image.topic_ids
+        step.new = step.old.with_metadata(metadata)
+        topic_ids = self._table.topics.image.topic_ids
         owned = {topic_ids[name]: parts for name, parts in subscription.owned.items() if name in topic_ids}
         self._heartbeats.steps.take(step, owned, caller)
-        self._sessions.renew(group.group_id, member_id, now, timeout_ms=request.session_timeout_ms)
-        self._sessions.await_classic_step(group.group_id, step.new, now, is_new=True)
+        self._renew_session(group, step.new, now)
+        self._timers.cancel("join_or_sync", group.group_id, member_id)
+        self._await_join_or_sync(group, step.new, now)
         return JoinGroupResponse(
             member_id=member_id,
             generation_id=step.new.member_epoch,
@@ -95,25 +103,15 @@ class ClassicMembers:
             protocol_name=request.protocols[0].name,
         )
 
-    def _identify(
-        self,
-        group: ConsumerGroup,
-        member_id: str,
-        instance_id: str | None,
-        now: Instant,
-        written: list[CoordinatorRecord],
-        *,
-        is_new: bool,
-    ) -> Step:
-        if instance_id is None:
-            member = group.members.get(member_id)
-        else:
-            member = group.static_member(instance_id)
-            if not is_new:
-                self._heartbeats.check_static(member, member_id, instance_id)
-            elif member is not None:
-                return self._heartbeats.replace_static(group, member, member_id, now, written)
-        return Step(group=group, old=member or ConsumerMember(member_id=member_id), now=now, records=written)
+    def _renew_session(self, group: ConsumerGroup, member: ConsumerMember, now: Instant) -> None:
+        at_ms = now.now_ms + _classic(member).session_timeout_ms
+        self._timers.schedule("session", group.group_id, member.member_id, at_ms)
+
+    def _await_join_or_sync(self, group: ConsumerGroup, member: ConsumerMember, now: Instant) -> None:
+        """Give the member its rebalance timeout to send the next JoinGroup or SyncGroup, unless that timer runs."""
+        if self._timers.get("join_or_sync", group.group_id, member.member_id) is None:
+            at_ms = now.now_ms + member.metadata.rebalance_timeout_ms
+            self._timers.schedule("join_or_sync", group.group_id, member.member_id, at_ms)
 
     def sync(self, group: ConsumerGroup, request: SyncGroupRequest, caller: Caller, now: Instant) -> Outcome:
         try:
@@ -122,16 +120,16 @@ class ClassicMembers:
             if request.protocol_type not in (None, CONSUMER_PROTOCOL_TYPE) or (
                 request.protocol_name not in (None, protocol.name)
             ):
-                raise Refused(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "That is not the protocol of the group.")
+                raise Rejected(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "That is not the protocol of the group.")
             if group.assignment_epoch > member.member_epoch and member.state is not MemberState.UNREVOKED_PARTITIONS:
-                self._sessions.await_classic_step(group.group_id, member, now, is_new=False)
-                raise Refused(ErrorCode.REBALANCE_IN_PROGRESS, "There is a new assignment to join for.")
-        except Refused as refused:
-            return Outcome().reply(caller.token, SyncGroupResponse(error_code=refused.code))
-        self._sessions.forget_classic_step(group.group_id, member.member_id)
-        self._sessions.renew(group.group_id, member.member_id, now, timeout_ms=_classic(member).session_timeout_ms)
+                self._await_join_or_sync(group, member, now)
+                raise Rejected(ErrorCode.REBALANCE_IN_PROGRESS, "There is a new assignment to join for.")
+        except Rejected as error:
+            return Outcome().reply(caller.token, SyncGroupResponse(error_code=error.code))
+        self._timers.cancel("join_or_sync", group.group_id, member.member_id)
+        self._renew_session(group, member, now)
         subscription = parse_subscription(protocol.metadata)
-        topics = self._heartbeats.topics
+        topics = self._table.topics
         partitions = {name: p for t, p in member.assigned.items() if (name := topics.name_of(t)) is not None}
         response = SyncGroupResponse(
             protocol_type=request.protocol_type,
@@ -145,22 +143,22 @@ class ClassicMembers:
     ) -> ErrorCode:
         try:
             member = self._classic_member(group, member_id, instance_id, generation_id)
-        except Refused as refused:
-            return refused.code
-        self._sessions.renew(group.group_id, member_id, now, timeout_ms=_classic(member).session_timeout_ms)
+        except Rejected as error:
+            return error.code
+        self._renew_session(group, member, now)
         if (
             member.member_epoch < group.assignment_epoch
             or member.state is MemberState.UNREVOKED_PARTITIONS
             or (member.state is MemberState.UNRELEASED_PARTITIONS and not group.is_waiting(member))
         ):
-            self._sessions.await_classic_step(group.group_id, member, now, is_new=False)
+            self._await_join_or_sync(group, member, now)
             return ErrorCode.REBALANCE_IN_PROGRESS
         return ErrorCode.NONE
 
     def leave(
         self, group: ConsumerGroup, identities: tuple[MemberIdentity, ...], now: Instant
     ) -> tuple[list[ErrorCode], Outcome]:
-        """Take members out, of either protocol: administrators do so with static ones. Returns an error for each."""
+        """Remove members of either protocol (admin clients remove static ones this way). Returns an error for each."""
         leaving: dict[str, ConsumerMember] = {}
         errors = []
         for identity in identities:
@@ -178,22 +176,20 @@ class ClassicMembers:
                 )
         out = Outcome()
         if leaving:
-            self._heartbeats.put_out(group, leaving.values(), now, out)
+            self._heartbeats.remove_members(group, leaving.values(), now, out)
         return errors, out
 
     def _classic_member(
         self, group: ConsumerGroup, member_id: str, instance_id: str | None, generation_id: int
     ) -> ConsumerMember:
-        """Raises: Refused."""
-        if instance_id is None:
-            member = group.members.get(member_id)
-        else:
-            member = group.static_member(instance_id)
-            self._heartbeats.check_static(member, member_id, instance_id)
+        """Return the classic member that a request names, after validating its generation. Raises: Rejected."""
+        member = (
+            group.members.get(member_id) if instance_id is None else group.find_static_member(member_id, instance_id)
+        )
         if member is None or not member.is_classic:
-            raise Refused(ErrorCode.UNKNOWN_MEMBER_ID, f"{member_id} is no member by the classic protocol.")
+            raise Rejected(ErrorCode.UNKNOWN_MEMBER_ID, f"{member_id} is no member by the classic protocol.")
         if generation_id != member.member_epoch:
-            raise Refused(ErrorCode.ILLEGAL_GENERATION, f"The member is at {member.member_epoch}.")
+            raise Rejected(ErrorCode.ILLEGAL_GENERATION, f"The member is at {member.member_epoch}.")
         return member
 
 
@@ -203,9 +199,9 @@ def _classic(member: ConsumerMember) -> ClassicMemberMetadata:
 
 
 def _check_protocols(group: ConsumerGroup, protocol_type: str, protocols: tuple[JoinGroupRequestProtocol, ...]) -> None:
-    """One protocol has to be common to all members that speak the classic one."""
+    """Require a protocol that the joining member shares with all classic members. Raises: Rejected."""
     named: list[Mapping[str, None]] = [
         {p.name: None for p in _classic(m).supported_protocols} for _, m in group.members.items() if m.is_classic
     ]
     if protocol_type != CONSUMER_PROTOCOL_TYPE or not any(all(p.name in n for n in named) for p in protocols):
-        raise Refused(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "No protocol is common to all members.")
+        raise Rejected(ErrorCode.INCONSISTENT_GROUP_PROTOCOL, "No protocol is common to all members.")

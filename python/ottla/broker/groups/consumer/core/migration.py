@@ -1,5 +1,5 @@
-"""A group in use that changes its protocol (KIP-848): what a classic group becomes when a consumer of the other kind
-joins, and what is left when the last of these has gone.
+"""Online migration (KIP-848): a classic group is upgraded when a member with the consumer protocol joins it, and
+downgraded when the last such member leaves.
 
 Source: Kafka's `ConsumerGroup.fromClassicGroup`, `ClassicGroup.fromConsumerGroup` and their callers in
 `GroupMetadataManager`.
@@ -19,34 +19,24 @@ from ottla.broker.groups.classic.core.subscription import (
     parse_assignment,
     parse_subscription,
 )
-from ottla.broker.groups.consumer.core import records as consumer_records
-from ottla.broker.groups.consumer.core.group import ConsumerGroup, ConsumerMember, Refused, target_value
-from ottla.broker.groups.consumer.core.records import (
-    ClassicMemberMetadata,
-    ClassicProtocol,
-    ConsumerGroupKey,
-    ConsumerKey,
-    ConsumerValue,
-    GroupEpochValue,
-    MemberMetadataValue,
-    TargetMemberKey,
-    TargetMetadataKey,
-    TargetMetadataValue,
-)
+from ottla.broker.groups.consumer.core.group import ConsumerGroup, ConsumerMember
+from ottla.broker.groups.consumer.core.records import ClassicMemberMetadata, ClassicProtocol, MemberMetadataValue
 from ottla.broker.groups.core import records
+from ottla.broker.groups.core.modern_group import Rejected
 from ottla.broker.groups.core.records import GroupMetadataValue, MemberMetadata
 from ottla.broker.groups.core.topic_metadata import Topics
 from ottla.errors import ErrorCode
 
 
 def upgrade(classic: ClassicGroup, topics: Topics) -> list[CoordinatorRecord]:
-    """The records that make a consumer group of a classic one, with the assignment that it has.
+    """Build the records that convert a classic group to a consumer group with the same assignment.
 
-    Raises: Refused (GROUP_ID_NOT_FOUND: it is no group of consumers, or its members' bytes mean nothing here).
+    Raises:
+        Rejected: GROUP_ID_NOT_FOUND if the members are not consumers, or their metadata cannot be interpreted.
     """
     group_id = classic.group_id
     if classic.protocol_type != CONSUMER_PROTOCOL_TYPE:
-        raise Refused(ErrorCode.GROUP_ID_NOT_FOUND, f"{group_id} is not a group of consumers.")
+        raise Rejected(ErrorCode.GROUP_ID_NOT_FOUND, f"{group_id} is not a group of consumers.")
     protocol = classic.protocol_name or classic.select_protocol()
     epoch = classic.generation_id
     members = []
@@ -54,9 +44,9 @@ def upgrade(classic: ClassicGroup, topics: Topics) -> list[CoordinatorRecord]:
         subscription = parse_subscription(member.metadata(protocol))
         assigned = parse_assignment(member.assignment)
         if subscription is None or assigned is None:
-            raise Refused(ErrorCode.GROUP_ID_NOT_FOUND, f"What {group_id} has of {member.member_id} cannot be read.")
+            raise Rejected(ErrorCode.GROUP_ID_NOT_FOUND, f"What {group_id} has of {member.member_id} cannot be read.")
         if assigned.has_user_data:
-            raise Refused(ErrorCode.GROUP_ID_NOT_FOUND, f"{group_id} uses an assignor of its own.")
+            raise Rejected(ErrorCode.GROUP_ID_NOT_FOUND, f"{group_id} uses an assignor of its own.")
         topic_ids = topics.image.topic_ids
         members.append(
             ConsumerMember(
@@ -87,33 +77,29 @@ def upgrade(classic: ClassicGroup, topics: Topics) -> list[CoordinatorRecord]:
             )
         )
     names = {name for member in members for name in member.metadata.subscribed_topic_names}
-    content: list[tuple[ConsumerKey, ConsumerValue]] = [member.metadata_record(group_id) for member in members]
-    content.append(
-        (ConsumerGroupKey(group=group_id), GroupEpochValue(epoch=epoch, metadata_hash=topics.hash_of(names)))
-    )
-    for made in members:
-        target = {topic_id: frozenset(epochs) for topic_id, epochs in made.assigned.items()}
-        content.append((TargetMemberKey(group=group_id, member=made.member_id), target_value(target)))
-    content.append((TargetMetadataKey(group=group_id), TargetMetadataValue(assignment_epoch=epoch)))
-    content += [member.assignment_record(group_id) for member in members]
+    targets = {m.member_id: {t: frozenset(epochs) for t, epochs in m.assigned.items()} for m in members}
+    group = ConsumerGroup(group_id, Timeline())
     return [
         records.group_metadata_tombstone(group_id),
-        *[consumer_records.record(key, value) for key, value in content],
+        *map(group.metadata_record, members),
+        group.epoch_record(epoch, topics.hash_of(names)),
+        *group.target_records(targets, epoch, wall_ms=0),
+        *map(group.assignment_record, members),
     ]
 
 
 def as_replayed(group_id: str, written: Collection[CoordinatorRecord]) -> ConsumerGroup:
-    """The group that records make, aside from the one in the table: to decide on before they are written."""
+    """Replay records into a scratch group outside the table, to base decisions on them before they are written."""
     group = ConsumerGroup(group_id, Timeline())
     for offset, record in enumerate(written):
         content = record.content
-        if isinstance(content, RecordContent) and isinstance(content.key, ConsumerKey):
-            group.replay(content.key, content.value, offset=offset)  # type: ignore[arg-type]
+        if isinstance(content, RecordContent) and not isinstance(content.key, records.GroupMetadataKey):
+            group.replay(content.key, content.value, offset=offset)
     return group
 
 
 def downgrade(group: ConsumerGroup, leaving: Collection[str], topics: Topics, *, wall_ms: int) -> GroupMetadataValue:
-    """The classic group that is left when `leaving` are gone; all others speak the classic protocol."""
+    """Build the classic group that remains without the `leaving` members. All others must be classic members."""
     stay = [m for _, m in group.members.items() if m.member_id not in leaving]
     supported = [
         {p.name: p.metadata for p in m.metadata.classic_member_metadata.supported_protocols}

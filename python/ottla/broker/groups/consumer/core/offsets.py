@@ -1,7 +1,6 @@
-"""Who may commit and read offsets of a consumer group (KIP-848, KIP-1251).
+"""Validation of offset commits and fetches for a consumer group (KIP-848, KIP-1251).
 
-A member commits with its epoch. One that has not yet heard of its new epoch may still commit for a partition that it
-has had since the old one.
+A member commits with its member epoch. An older epoch is accepted for partitions that the member has owned since then.
 
 Source: Kafka's `ConsumerGroup` (validateOffsetCommit, validateOffsetFetch).
 """
@@ -16,7 +15,7 @@ from ottla.broker.groups.consumer.core.group import ConsumerGroup
 from ottla.errors import ErrorCode
 
 MEMBER_EPOCH_VERSION_MIN = 9
-"""The first OffsetCommit that members of consumer groups may use."""
+"""The first version of OffsetCommit that members of consumer groups may use."""
 
 Partition: TypeAlias = tuple[uuid.UUID | None, int]
 
@@ -30,10 +29,10 @@ def check_commit(
     epoch: int,
     api_version: int | None,
 ) -> ErrorCode:
-    """Whether a member may commit for `partitions`.
+    """Check whether a member may commit offsets for `partitions`.
 
     Args:
-        api_version: Of OffsetCommit; None: it is TxnOffsetCommit, which need not name a member.
+        api_version: The version of OffsetCommit, or None for TxnOffsetCommit, which need not name a member.
     """
     if epoch < 0 and not len(group.members):
         return ErrorCode.NONE  # an administrator, or a consumer without a group
@@ -54,10 +53,10 @@ def check_commit(
 
 
 def check_fetch(group: ConsumerGroup, *, member_id: str | None, epoch: int, is_committed: bool) -> ErrorCode:
-    """Whether a member may read offsets; those who do not say that they are one may.
+    """Check whether a member may fetch offsets. A request that names no member always may.
 
     Args:
-        is_committed: Go by what is committed of the group.
+        is_committed: Check against the committed view of the group instead of the latest.
     """
     if member_id is None and epoch < 0:
         return ErrorCode.NONE

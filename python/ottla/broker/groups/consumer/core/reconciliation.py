@@ -1,11 +1,11 @@
-"""How a member moves from what it has towards its target.
+"""Reconciliation: how a member's current assignment converges on its target assignment.
 
-    STABLE --new target--> gives up what is not in it --UNREVOKED_PARTITIONS--> until it says that it has not any more;
-    then it takes the new epoch with all that is free --UNRELEASED_PARTITIONS--> while others still have the rest
-    --> STABLE
+1. STABLE: a new target arrives.
+2. UNREVOKED_PARTITIONS: the member revokes the partitions that are not in the target, and acknowledges that.
+3. UNRELEASED_PARTITIONS: it moves to the new epoch with the free partitions, and waits for the rest.
+4. STABLE again.
 
-A partition changes hands only through a heartbeat of its old owner that does not list it any more, so that no two
-members ever have it.
+A partition moves only after a heartbeat of its previous owner no longer lists it, so it never has two owners.
 
 Source: Kafka's `CurrentAssignmentBuilder`.
 """
@@ -17,33 +17,34 @@ from collections.abc import Callable, Collection, Mapping
 from typing import TypeAlias
 
 from ottla._common.frozen import frozen
-from ottla.broker.groups.consumer.core.group import Assignment, ConsumerMember, MemberState, Refused
+from ottla.broker.groups.consumer.core.group import Assignment, ConsumerMember, MemberState
 from ottla.broker.groups.core.assignors.model import Target
+from ottla.broker.groups.core.modern_group import Rejected
 from ottla.errors import ErrorCode
 
 Owned: TypeAlias = Mapping[uuid.UUID, Collection[int]]
-"""What a member says that it has, by topic id."""
+"""The partitions that a member reports to own, by topic id."""
 
 
 @frozen
 class Goal:
-    """What is known at a heartbeat."""
+    """The input of one reconciliation step."""
 
     epoch: int
-    """Of the target."""
+    """The assignment epoch of `target`."""
     target: Target
     subscribed: frozenset[uuid.UUID]
-    """Topics that the member subscribes to and that exist. What is in the target beyond them does not count."""
+    """The existing topics that the member subscribes to. Other topics in `target` are ignored."""
     subscription_changed: bool
-    """The member has just changed its subscription, which the target may not know of yet."""
+    """Whether this heartbeat changed the subscription, which `target` may not reflect yet."""
     owned: Owned | None
-    """None: the member does not say, and so still has whatever it had."""
+    """None if the request omits them, which means that they are unchanged."""
     is_taken: Callable[[uuid.UUID, int], bool]
-    """Whether another member has a partition."""
+    """Whether another member owns a partition."""
 
 
 def reconcile(member: ConsumerMember, goal: Goal) -> ConsumerMember:
-    """The member after one step; the same one if there is none to take. Raises: Refused (FENCED_MEMBER_EPOCH)."""
+    """Return the member after one step, or unchanged if none is possible. Raises: Rejected (FENCED_MEMBER_EPOCH)."""
     match member.state:
         case MemberState.STABLE:
             if member.member_epoch != goal.epoch:
@@ -54,9 +55,9 @@ def reconcile(member: ConsumerMember, goal: Goal) -> ConsumerMember:
         case MemberState.UNREVOKED_PARTITIONS | MemberState.UNRELEASED_PARTITIONS:
             return _advance(member, goal, member.member_epoch)
         case MemberState.UNKNOWN:
-            # A state of a later version: only a member that has nothing can be brought to a known one.
+            # A newer version wrote this state. Only a member without partitions can safely move to a known one.
             if goal.owned is None or goal.owned:
-                raise Refused(
+                raise Rejected(
                     ErrorCode.FENCED_MEMBER_EPOCH, "The member's state is not known. It has to start over with nothing."
                 )
             return _advance(member, goal, goal.epoch)
@@ -69,7 +70,7 @@ def _still_owns(owned: Owned | None, revoking: Assignment) -> bool:
 
 
 def _drop_unsubscribed(member: ConsumerMember, goal: Goal) -> ConsumerMember:
-    """Take away what the member does not subscribe to any more; a new target will see to the rest."""
+    """Revoke the topics that the member no longer subscribes to. The next target assignment handles the rest."""
     dropped = {t: epochs for t, epochs in member.assigned.items() if t not in goal.subscribed}
     if not dropped:
         return member
@@ -79,7 +80,7 @@ def _drop_unsubscribed(member: ConsumerMember, goal: Goal) -> ConsumerMember:
         revoking.setdefault(topic_id, {}).update(epochs)
     if _still_owns(goal.owned, revoking):
         return _moved(member, member.member_epoch, MemberState.UNREVOKED_PARTITIONS, assigned, revoking)
-    # It has given them up by itself.
+    # The member has already released them.
     return _moved(member, member.member_epoch, member.state, assigned, member.revoking)
 
 
@@ -91,7 +92,7 @@ def _advance(member: ConsumerMember, goal: Goal, member_epoch: int) -> ConsumerM
     for topic_id in dict.fromkeys([*member.assigned, *goal.target]):
         target = goal.target.get(topic_id, frozenset()) if topic_id in goal.subscribed else frozenset()
         had = member.assigned.get(topic_id, {})
-        # What it is giving up is its own still, and may come back to it.
+        # The member still owns the partitions pending revocation, so they may be assigned to it again.
         giving = member.revoking.get(topic_id, ())
         keeps = {p: epoch for p, epoch in had.items() if p in target}
         if keeps:

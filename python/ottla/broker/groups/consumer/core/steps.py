@@ -1,230 +1,195 @@
-"""What a heartbeat does to a consumer group: its epoch, its targets, and one step of the member towards its target.
+"""The steps of a consumer group heartbeat: update the group epoch and the target assignment, then reconcile.
 
-Source: Kafka's `GroupMetadataManager` (consumerGroupHeartbeat and what it calls).
+Both ConsumerGroupHeartbeat and the JoinGroup of a classic member go through them.
+
+Source: Kafka's `GroupMetadataManager` (consumerGroupHeartbeat and what it calls) and `TargetAssignmentBuilder`.
 """
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from ottla.broker.coordinator.core.shard import CoordinatorRecord, Instant
-from ottla.broker.coordinator.core.timers import Timers
 from ottla.broker.groups.classic.core.rebalance import Rebalancing
 from ottla.broker.groups.consumer.core import expressions
-from ottla.broker.groups.consumer.core import records as consumer_records
-from ottla.broker.groups.consumer.core.group import ConsumerGroup, ConsumerMember, Wishes, target_value
+from ottla.broker.groups.consumer.core.group import ConsumerGroup, ConsumerMember, MemberState, Subscriptions
 from ottla.broker.groups.consumer.core.reconciliation import Goal, Owned, reconcile
-from ottla.broker.groups.consumer.core.records import (
-    ConsumerGroupKey,
-    ConsumerKey,
-    ConsumerValue,
-    GroupEpochValue,
-    PartitionMetadataKey,
-    RegularExpressionKey,
-    RegularExpressionValue,
-    TargetMemberKey,
-    TargetMetadataKey,
-    TargetMetadataValue,
-)
-from ottla.broker.groups.consumer.core.sessions import ConsumerSessions
-from ottla.broker.groups.consumer.core.targets import Turns, compute
-from ottla.broker.groups.core.assignors.model import Target
+from ottla.broker.groups.consumer.core.records import PartitionMetadataKey, RegularExpressionValue
+from ottla.broker.groups.consumer.core.targets import TargetBatches
+from ottla.broker.groups.core.assignors import ASSIGNORS
+from ottla.broker.groups.core.assignors.model import MemberSpec, Target
 from ottla.broker.groups.core.caller import Caller
-from ottla.broker.groups.core.events import TimerEvent
 from ottla.broker.groups.core.group_store import GroupTable
-from ottla.broker.groups.core.topic_metadata import Topics
+from ottla.broker.groups.core.modern_heartbeats import MemberTimers
 
 
 @dataclass(slots=True, kw_only=True)
 class Step:
-    """A heartbeat while it is served."""
+    """The working state of one heartbeat. Its records are not replayed yet, so `group` does not reflect them."""
 
     group: ConsumerGroup
     old: ConsumerMember
-    """The member before; a blank one if it is new."""
+    """The member before the heartbeat; a blank one if it is new."""
     now: Instant
     records: list[CoordinatorRecord]
     new: ConsumerMember = field(init=False)
     replaced: ConsumerMember | None = None
-    """The static member that had the instance id, if it was another one."""
-    wishes: Wishes = field(init=False)
-    """What members want, this one included."""
+    """The static member that this member replaces."""
+    subscriptions: Subscriptions = field(init=False)
+    """The group's subscriptions after this heartbeat."""
     resolved: dict[str, tuple[str, ...]] = field(default_factory=dict)
-    """Topics of expressions that have just been looked for."""
+    """The regular expressions that this heartbeat resolved, with their topics."""
     subscription_changed: bool = False
-    may_wait: bool = False
-    """Whether it can be left to somebody else to compute targets, and to take the step towards them."""
-    waits: bool = False
-    """It is left to somebody else."""
+    may_defer: bool = False
+    """Whether the target assignment and the reconciliation may be deferred to a batch (see `targets`)."""
+    is_deferred: bool = False
     has_targets: bool = False
-    """New targets are among the records."""
+    """Whether `records` contains a new target assignment."""
 
     @property
     def awaits_topics(self) -> bool:
-        """Whether the member has nothing to do until somebody looks for the topics of its expression."""
+        """Whether the member is idle until its regular expression is resolved."""
         regex = self.new.regex
         if regex is None or self.new.assigned:
             return False
         return regex not in self.resolved and self.group.regexes.get(regex) is None
 
-    def put(self, key: ConsumerKey, value: ConsumerValue | None) -> None:
-        self.records.append(consumer_records.record(key, value))
-
     def topics_of(self, regex: str | None) -> tuple[str, ...]:
-        if regex is None:
-            return ()
-        found = self.resolved.get(regex)
-        return self.group.topics_of(regex) if found is None else found
+        return self.resolved[regex] if regex in self.resolved else self.group.topics_of(regex)
 
-    def subscribed(self) -> set[str]:
-        names = set(self.wishes.names)
-        for regex in self.wishes.regexes:
-            names.update(self.topics_of(regex))
-        return names
+
+def replace_static(
+    group: ConsumerGroup, previous: ConsumerMember, member_id: str, now: Instant, written: list[CoordinatorRecord]
+) -> Step:
+    """Start the step of a static member that rejoins under a new member id and inherits the state of `previous`."""
+    member = replace(previous, member_id=member_id, member_epoch=0, previous_member_epoch=0)
+    written += group.member_tombstones([previous.member_id])
+    target = group.target_record(member_id, group.target_of(previous.member_id))
+    written += [group.metadata_record(member), target, group.assignment_record(member)]
+    return Step(group=group, old=member, now=now, records=written, replaced=previous)
 
 
 class Steps:
-    """Takes members of consumer groups on. Its state is the table's, and whose targets are being written."""
+    """Runs the steps of a heartbeat."""
 
     def __init__(
-        self, table: GroupTable, rebalancing: Rebalancing, sessions: ConsumerSessions, timers: Timers[TimerEvent]
+        self, table: GroupTable, rebalancing: Rebalancing, timers: MemberTimers, batches: TargetBatches
     ) -> None:
         self._table = table
         self._rebalancing = rebalancing
-        self._sessions = sessions
-        self.turns = Turns(timers)
-        self.topics = Topics()
-
-    def follow(self, topics: Topics) -> None:
-        """The cluster's topics are these from now on."""
-        changed = topics.changed_since(self.topics)
-        self.topics = topics
-        if changed:
-            for group in self._table.consumers:
-                if any(group.is_subscribed_to(topic) for topic in changed):
-                    group.checked_at_epoch = None
+        self._timers = timers
+        self._batches = batches
 
     def take(self, step: Step, owned: Owned | None, caller: Caller) -> None:
-        """Carry out a heartbeat of `step.new`, as the member describes itself now."""
-        group = step.group
+        """Run all steps for `step.new`, which has the member's updated metadata."""
+        group, config = step.group, self._rebalancing.config
         if step.new is step.old and step.replaced is None:
-            step.wishes = group.wishes
+            step.subscriptions = group.subscriptions
         else:
-            step.wishes = group.wishes.copy().count(step.replaced or step.old, -1).count(step.new, 1)
+            step.subscriptions = group.subscriptions.copy().count(step.replaced or step.old, -1).count(step.new, 1)
             if step.new.metadata != step.old.metadata:
-                step.put(*step.new.metadata_record(group.group_id))
+                step.records.append(group.metadata_record(step.new))
         regex_changed = self._resolve(step, caller)
         names_changed = step.new.metadata.subscribed_topic_names != step.old.metadata.subscribed_topic_names
         step.subscription_changed = names_changed or step.new.regex != step.old.regex
-        epoch = self._next_epoch(step, is_due=names_changed or regex_changed)
-        target_epoch, target = self._targets(step, epoch)
-        if not step.waits:
-            self.reconcile(step, target_epoch, target, owned)
+        epoch = self._update_epoch(step, force=names_changed or regex_changed)
+        interval_ms = config.consumer_group(group.group_id).assignment_interval_ms
+        stored_id = (step.replaced or step.new).member_id
+        if not group.needs_targets(epoch, interval_ms=interval_ms, wall_ms=step.now.wall_ms):
+            self.reconcile(step, group.assignment_epoch, group.target_of(stored_id), owned)
+        elif step.may_defer and (config.targets_quiet_ms or self._batches.is_open(group.group_id)):
+            step.is_deferred = True
+        else:
+            members = dict(group.members.items())
+            if step.replaced is not None:
+                members.pop(stored_id, None)
+            members[step.new.member_id] = step.new
+            self.reconcile(step, epoch, self.compute_targets(step, members.values(), epoch)[step.new.member_id], owned)
 
     def _resolve(self, step: Step, caller: Caller) -> bool:
-        """Find the topics of expressions that need it; returns whether the subscriptions changed thereby."""
+        """Resolve the regular expressions that are due; return whether the subscribed topics changed."""
         group, old, new = step.group, step.old.regex, step.new.regex
         if old != new:
-            if old is not None and old not in step.wishes.regexes:
-                step.put(RegularExpressionKey(group=group.group_id, regular_expression=old), None)
+            if old is not None and old not in step.subscriptions.regexes:
+                step.records.append(group.regex_record(old, None))
             if new is None or group.regexes.get(new) is not None:
                 return True
             expressions.check(new)
             return False
-        if not step.wishes.regexes:
+        if not step.subscriptions.regexes:
             return False
+        image = self._table.topics.image
         wanted = expressions.due(
-            {regex: group.regexes.get(regex) for regex in step.wishes.regexes},
-            self.topics,
+            {regex: group.regexes.get(regex) for regex in step.subscriptions.regexes},
+            self._table.topics,
             wall_ms=step.now.wall_ms,
             refresh_interval_ms=self._rebalancing.config.consumer_regex_refresh_interval_ms,
         )
         is_changed = False
-        for regex, matching in expressions.resolve(wanted, self.topics.image.topic_ids).items():
-            topics = tuple(filter(caller.may_describe, matching))
+        for regex, matching in expressions.resolve(wanted, image.topic_ids).items():
+            topics = step.resolved[regex] = tuple(filter(caller.may_describe, matching))
             is_changed = is_changed or topics != group.topics_of(regex)
-            step.resolved[regex] = topics
-            step.put(
-                RegularExpressionKey(group=group.group_id, regular_expression=regex),
-                RegularExpressionValue(topics=topics, version=self.topics.image.offset, timestamp_ms=step.now.wall_ms),
-            )
+            value = RegularExpressionValue(topics=topics, version=image.offset, timestamp_ms=step.now.wall_ms)
+            step.records.append(group.regex_record(regex, value))
         return is_changed
 
-    def _next_epoch(self, step: Step, *, is_due: bool) -> int:
-        """The group's epoch: a new one if subscriptions changed (`is_due`) or the topics did."""
+    def _update_epoch(self, step: Step, *, force: bool) -> int:
+        """Return the group epoch, bumped if the subscriptions (`force`) or the topics have changed."""
         group = step.group
-        epoch = group.epoch
-        if not is_due and group.checked_at_epoch is not None and epoch >= group.checked_at_epoch:
-            return epoch
-        metadata_hash = self.topics.hash_of(step.subscribed())
-        if is_due or metadata_hash != group.metadata_hash:
-            epoch += 1
-            step.put(ConsumerGroupKey(group=group.group_id), GroupEpochValue(epoch=epoch, metadata_hash=metadata_hash))
-        # Should the record be lost, the group's epoch is below this one, and the next heartbeat looks again.
-        group.checked_at_epoch = epoch
+        if not force and not group.needs_topic_check:
+            return group.epoch
+        subscribed = set(step.subscriptions.names).union(*map(step.topics_of, step.subscriptions.regexes))
+        epoch = group.update_epoch(self._table.topics.hash_of(subscribed), step.records, force=force)
         if group.has_legacy_metadata:
-            step.put(PartitionMetadataKey(group=group.group_id), None)
+            step.records.append(group.group_record(PartitionMetadataKey, None))
         return epoch
 
-    def _targets(self, step: Step, epoch: int) -> tuple[int, Target]:
-        """The epoch of the targets and the member's, computed anew for a new group epoch."""
-        group, new, now = step.group, step.new, step.now
-        inherits = step.replaced.member_id if step.replaced is not None else new.member_id
-        interval_ms = self._rebalancing.config.consumer_group(group.group_id).assignment_interval_ms
-        earliest_ms = group.assigned_wall_ms + interval_ms if group.assigned_wall_ms and interval_ms else now.wall_ms
-        if group.assignment_epoch >= epoch or now.wall_ms < earliest_ms:
-            return group.assignment_epoch, group.target_of(inherits)
-        if step.may_wait and (self._rebalancing.config.targets_quiet_ms or self.turns.is_under_way(group.group_id)):
-            step.waits = True
-            return group.assignment_epoch, group.target_of(inherits)
-        members = dict(group.members.items())
-        if step.replaced is not None:
-            members.pop(step.replaced.member_id, None)
-        members[new.member_id] = new
-        found = self.compute_targets(step, members.values(), epoch, inherits)
-        return epoch, found[new.member_id]
-
-    def compute_targets(
-        self, step: Step, members: Iterable[ConsumerMember], epoch: int, inherits: str | None = None
-    ) -> Mapping[str, Target]:
-        """New targets for all, put into the step's records.
-
-        Args:
-            inherits: Whose target counts as the one that `step.new` was given last; None: everybody has their own.
-        """
-        group = step.group
-
-        def target_of(member_id: str) -> Target:
-            return group.target_of(inherits if inherits is not None and member_id == step.new.member_id else member_id)
-
-        assignor = step.wishes.assignor(self._rebalancing.config.consumer_assignors[0])
-        found = compute(members, self.topics, assignor=assignor, topics_of=step.topics_of, target_of=target_of)
-        for member_id, target in found.items():
-            if group.targets.get(member_id) != target:
-                step.put(TargetMemberKey(group=group.group_id, member=member_id), target_value(target))
-        step.put(
-            TargetMetadataKey(group=group.group_id),
-            TargetMetadataValue(assignment_epoch=epoch, assignment_timestamp_ms=step.now.wall_ms),
-        )
+    def compute_targets(self, step: Step, members: Iterable[ConsumerMember], epoch: int) -> Mapping[str, Target]:
+        """Compute the target assignment of `members` for `epoch`, and add its records to the step."""
+        group, topics = step.group, self._table.topics
+        inherits = {} if step.replaced is None else {step.new.member_id: step.replaced.member_id}
+        topic_ids: dict[tuple[tuple[str, ...], str | None], frozenset[uuid.UUID]] = {}
+        specs = {}
+        for member in members:
+            member_id, metadata = member.member_id, member.metadata
+            subscription = metadata.subscribed_topic_names, member.regex
+            subscribed = topic_ids.get(subscription)
+            if subscribed is None:
+                subscribed = topic_ids[subscription] = topics.ids_of({*subscription[0], *step.topics_of(member.regex)})
+            current = group.target_of(inherits.get(member_id, member_id))
+            specs[member_id] = MemberSpec(
+                subscribed=subscribed, current=current, instance_id=metadata.instance_id, rack_id=metadata.rack_id
+            )
+        assignor = step.subscriptions.assignor(self._rebalancing.config.consumer_assignors[0])
+        targets = ASSIGNORS[assignor](specs, topics)
+        step.records += group.target_records(targets, epoch, step.now.wall_ms)
         step.has_targets = True
-        return found
+        return targets
 
     def reconcile(self, step: Step, target_epoch: int, target: Target, owned: Owned | None) -> None:
-        """Take the member a step towards its target."""
-        before, group = step.new, step.group
+        """Move the member's current assignment one step towards its target."""
+        before, group, topics = step.new, step.group, self._table.topics
         if not step.subscription_changed and before.is_reconciled(target_epoch):
             return
         mine = {None, before.member_id, None if step.replaced is None else step.replaced.member_id}
         goal = Goal(
             epoch=target_epoch,
             target=target,
-            subscribed=self.topics.ids_of({*before.metadata.subscribed_topic_names, *step.topics_of(before.regex)}),
+            subscribed=topics.ids_of({*before.metadata.subscribed_topic_names, *step.topics_of(before.regex)}),
             subscription_changed=step.subscription_changed,
             owned=owned,
             is_taken=lambda topic_id, partition: group.owners.get((topic_id, partition)) not in mine,
         )
         step.new = reconcile(before, goal)
         if step.new != before:
-            step.put(*step.new.assignment_record(group.group_id))
-            self._sessions.await_revocation(group.group_id, step.new, step.now)
+            step.records.append(group.assignment_record(step.new))
+            self.reset_revocation_timer(group.group_id, step.new, step.now)
+
+    def reset_revocation_timer(self, group_id: str, member: ConsumerMember, now: Instant) -> None:
+        """Give a member that must revoke partitions its rebalance timeout to do so; otherwise cancel the timer."""
+        self._timers.cancel("revocation", group_id, member.member_id)
+        if member.state is MemberState.UNREVOKED_PARTITIONS and not member.is_classic:
+            at_ms = now.now_ms + member.metadata.rebalance_timeout_ms
+            self._timers.schedule("revocation", group_id, member.member_id, at_ms, member.member_epoch)

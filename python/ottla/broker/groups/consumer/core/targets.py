@@ -1,37 +1,31 @@
-"""New targets for the members of a consumer group, and who waits until it is time for them.
+"""Batches the target assignment computations of a consumer group.
 
-Members that start together come within milliseconds of each other. So who would have new targets computed waits for a
-moment, and as long as others come; one computation serves all of them, and all get what they keep, where a computation
-for each of them would give partitions to the first that the last have to wait for. Targets that are being written are
-not replaced either: who comes meanwhile waits until the write is committed, and then is served with the others.
+Members that start together join within milliseconds of each other. Computing the assignment for each join would give
+the first member partitions that it must revoke for the later ones. So a heartbeat that needs a new target assignment is
+deferred until no other has arrived for a short quiet period, and one computation serves all of them. Heartbeats that
+arrive while a target assignment is being written are deferred until that write is committed.
 
-Source: Kafka's `TargetAssignmentBuilder`; it computes targets for each heartbeat, or once in an interval.
+Kafka differs: it computes the assignment in each heartbeat, or at most once per interval.
 """
 
 from __future__ import annotations
 
-import uuid
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from ottla._common.frozen import frozen
 from ottla.broker.coordinator.core.shard import Instant
 from ottla.broker.coordinator.core.timers import Deadline, Timers
-from ottla.broker.groups.consumer.core.group import Assignment, ConsumerMember
+from ottla.broker.groups.consumer.core.group import Assignment
 from ottla.broker.groups.consumer.core.reconciliation import Owned
-from ottla.broker.groups.core.assignors import ASSIGNORS
-from ottla.broker.groups.core.assignors.model import MemberSpec, Target
 from ottla.broker.groups.core.events import TargetsDue, TimerEvent
-from ottla.broker.groups.core.topic_metadata import Topics
 
-QUIETS_MAX: Final = 10
-"""How many times as long as it would be for one that comes alone targets may be put off while others come."""
+QUIET_PERIODS_MAX: Final = 10
+"""A batch closes after this many quiet periods, even if heartbeats keep arriving."""
 
 
 @frozen
-class Waiting:
-    """A heartbeat of which everything is written but the step towards the target that is to come."""
+class DeferredHeartbeat:
+    """A heartbeat that is processed up to the group epoch, and waits for the next target assignment."""
 
     token: int
     member_id: str
@@ -39,93 +33,56 @@ class Waiting:
     """As in `reconciliation.Goal`."""
     subscription_changed: bool
     assigned: Assignment
-    """What the member had before."""
-    wants_all: bool
-    """The answer tells the whole assignment, whether it has changed or not."""
+    """The member's assignment before the heartbeat."""
+    is_full_request: bool
+    """Whether the response must carry the assignment even if it is unchanged."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Open:
+class _QuietTimer(NamedTuple):
     due: Deadline[TimerEvent]
     quiet_ms: int
-    closes_ms: int
-    """When it is over, whoever may still come."""
+    latest_ms: int
 
 
-class Turns:
-    """For which groups targets are about to be computed or being written, and who waits. Lives in memory alone.
+class TargetBatches:
+    """The deferred heartbeats of each group. Not durable.
 
-    A group's turn begins with the first that waits and lasts until nobody has come for a moment (`TargetsDue`), or
-    begins when targets are handed out and lasts until they are written (`TargetsWritten`); `end` ends both.
+    A batch opens either with the first deferred heartbeat and closes after the quiet period (`TargetsDue`), or with the
+    write of a target assignment and closes when that is committed or has failed (`TargetsWritten`).
     """
 
     def __init__(self, timers: Timers[TimerEvent]) -> None:
         self._timers = timers
-        self._waiting: dict[str, list[Waiting]] = {}
-        self._open: dict[str, _Open] = {}
+        self._deferred: dict[str, list[DeferredHeartbeat]] = {}
+        self._quiet: dict[str, _QuietTimer] = {}
 
-    def is_under_way(self, group_id: str) -> bool:
-        """Whether a step that needs new targets is to wait for others."""
-        return group_id in self._waiting
+    def is_open(self, group_id: str) -> bool:
+        return group_id in self._deferred
 
-    def begin(self, group_id: str) -> None:
-        """Targets were handed out to be written. `end` follows, whatever becomes of them."""
-        assert group_id not in self._waiting
-        self._waiting[group_id] = []
+    def open(self, group_id: str) -> None:
+        """Open a batch. The caller must make sure that `close` follows."""
+        assert group_id not in self._deferred
+        self._deferred[group_id] = []
 
-    def wait(self, group_id: str, waiting: Waiting, now: Instant, *, quiet_ms: int) -> None:
-        """Have a step wait for the end of the turn, and open one if there is none: it ends once nobody has come for
-        `quiet_ms`."""
-        if group_id not in self._waiting:
-            self.begin(group_id)
-            closes_ms = now.now_ms + QUIETS_MAX * quiet_ms
-            self._open[group_id] = _Open(Deadline(TargetsDue(group_id)), quiet_ms, closes_ms)
-        self._waiting[group_id].append(waiting)
-        turn = self._open.get(group_id)
-        if turn is not None:
-            self._timers.schedule(turn.due, min(now.now_ms + turn.quiet_ms, turn.closes_ms))
+    def defer(self, group_id: str, heartbeat: DeferredHeartbeat, now: Instant, *, quiet_ms: int) -> None:
+        """Add a heartbeat to the open batch, or open one that closes after `quiet_ms` without further arrivals."""
+        if group_id not in self._deferred:
+            self.open(group_id)
+            latest_ms = now.now_ms + QUIET_PERIODS_MAX * quiet_ms
+            self._quiet[group_id] = _QuietTimer(Deadline(TargetsDue(group_id)), quiet_ms, latest_ms)
+        self._deferred[group_id].append(heartbeat)
+        timer = self._quiet.get(group_id)
+        if timer is not None:
+            self._timers.schedule(timer.due, min(now.now_ms + timer.quiet_ms, timer.latest_ms))
 
-    def give_up(self, group_id: str, token: int) -> bool:
-        """Wait no longer in the name of a token; returns whether it did."""
-        waiting = self._waiting.get(group_id, [])
-        kept = [each for each in waiting if each.token != token]
-        if len(kept) == len(waiting):
-            return False
-        waiting[:] = kept
-        return True
+    def discard(self, group_id: str, token: int) -> bool:
+        """Remove a heartbeat from the open batch; return whether it was there."""
+        deferred = self._deferred.get(group_id, [])
+        count = len(deferred)
+        deferred[:] = [each for each in deferred if each.token != token]
+        return len(deferred) < count
 
-    def end(self, group_id: str) -> list[Waiting]:
-        """The turn is over; returns who waited, in the order in which they came."""
-        self._open.pop(group_id, None)
-        return self._waiting.pop(group_id)
-
-
-def compute(
-    members: Iterable[ConsumerMember],
-    topics: Topics,
-    *,
-    assignor: str,
-    topics_of: Callable[[str | None], Iterable[str]],
-    target_of: Callable[[str], Target],
-) -> Mapping[str, Target]:
-    """The targets of all members.
-
-    Args:
-        topics_of: What an expression means.
-        target_of: What a member was given last.
-    """
-    subscriptions: dict[tuple[tuple[str, ...], str | None], frozenset[uuid.UUID]] = {}
-    specs = {}
-    for member in members:
-        metadata = member.metadata
-        wish = metadata.subscribed_topic_names, member.regex
-        subscribed = subscriptions.get(wish)
-        if subscribed is None:
-            subscribed = subscriptions[wish] = topics.ids_of({*wish[0], *topics_of(wish[1])})
-        specs[member.member_id] = MemberSpec(
-            subscribed=subscribed,
-            current=target_of(member.member_id),
-            instance_id=metadata.instance_id,
-            rack_id=metadata.rack_id,
-        )
-    return ASSIGNORS[assignor](specs, topics)
+    def close(self, group_id: str) -> list[DeferredHeartbeat]:
+        """Close the batch and return its heartbeats in order of arrival."""
+        self._quiet.pop(group_id, None)
+        return self._deferred.pop(group_id)

@@ -12,4 +12,4 @@ from ottla.broker.groups.core.assignors.uniform import assign_uniform
 Assignor = Callable[[Mapping[str, MemberSpec], TopicDescriber], dict[str, Target]]
 
 ASSIGNORS: Final[Mapping[str, Assignor]] = {"uniform": assign_uniform, "range": assign_range}
-"""By the names that clients know them by."""
+"""The assignors by the names that clients use."""

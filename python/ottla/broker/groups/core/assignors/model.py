@@ -1,4 +1,4 @@
-"""What an assignor is given."""
+"""The input and output types of assignors."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Protocol, TypeAlias
 from ottla._common.frozen import frozen
 
 Target: TypeAlias = Mapping[uuid.UUID, frozenset[int]]
-"""Partitions by topic id; no topic without one."""
+"""Partitions by topic id. No topic is empty."""
 
 
 @frozen
@@ -18,18 +18,18 @@ class MemberSpec:
     """A member as an assignor sees it."""
 
     subscribed: frozenset[uuid.UUID]
-    """Topics that exist."""
+    """The subscribed topics that exist."""
     current: Target = field(default_factory=dict)
-    """What it was given last. May name topics and partitions that are gone."""
+    """The previous target assignment. It may contain deleted topics and partitions."""
     instance_id: str | None = None
     rack_id: str | None = None
 
 
 class TopicDescriber(Protocol):
-    """What an assignor asks of topics (`topic_metadata.Topics`)."""
+    """The topic metadata that an assignor needs (implemented by `topic_metadata.Topics`)."""
 
     def partition_count(self, topic_id: uuid.UUID) -> int:
-        """How many partitions a topic has, from 0 on."""
+        """Return the number of partitions of a topic."""
 
     def racks_of(self, topic_id: uuid.UUID, partition: int) -> frozenset[str]:
-        """The racks in which replicas of a partition are; none where racks are not known."""
+        """Return the racks that hold replicas of a partition; empty if racks are not configured."""

@@ -1,10 +1,10 @@
-"""The range assignor: each topic's partitions in ranges, in the same order of members for every topic.
+"""The range assignor: splits each topic into ranges, with the same order of members for every topic.
 
-Members with the same subscriptions get the same numbers of all topics that have as many partitions, so that records
-with one key in two topics meet in one member. Balance is a topic's alone, and nothing is done to keep partitions where
-they are but the order of members: static ones first, by instance id, so that a restart changes nothing.
+Members with the same subscriptions get the same partition numbers of all topics with equal partition counts, so records
+with the same key in two topics reach the same member. Each topic is balanced separately. The only stickiness comes from
+the order of members: static members come first, sorted by instance id, so a restart changes nothing.
 
-Source: Kafka's `RangeAssignor` (of 4.0 and later, in which racks play no part).
+Source: Kafka's `RangeAssignor` (4.0 and later, which ignores racks).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from ottla.broker.groups.core.assignors.model import MemberSpec, Target, TopicDe
 
 
 def assign_range(members: Mapping[str, MemberSpec], topics: TopicDescriber) -> dict[str, Target]:
-    """Give each subscribed topic's partitions to its subscribers."""
+    """Assign the partitions of each subscribed topic to its subscribers."""
 
     def order(member_id: str) -> tuple[bool, str]:
         instance_id = members[member_id].instance_id

@@ -1,8 +1,7 @@
-"""The simple assignor of share groups: every partition to at least one member, and to as many as it takes that each
-member has one.
+"""The simple assignor of share groups: every partition gets a member, and every member a partition.
 
-Where there are more members than partitions, partitions are shared; otherwise each has one member. Members keep what
-they have as far as that is even. With differing subscriptions each topic is spread by itself.
+Partitions are shared only if there are more members than partitions. Members keep their partitions as far as balance
+allows. If subscriptions differ, each topic is balanced separately.
 
 Source: Kafka's `SimpleAssignor`.
 """
@@ -24,7 +23,7 @@ def assign_simple(
     """Spread partitions over the members that subscribe to their topics.
 
     Args:
-        assignable: The partitions that may be given out, by topic id.
+        assignable: The partitions that may be assigned, by topic id.
     """
     subscriptions = {member.subscribed for member in members.values()}
     topics = sorted(frozenset().union(*subscriptions) & assignable.keys())
@@ -48,7 +47,7 @@ def _spread(
     if not partitions:
         return
     sharing = -(-len(member_ids) // len(partitions))
-    """How many members a partition has."""
+    """The number of members per partition."""
     places = sharing * len(partitions)
     ends = [-(-places * (i + 1) // len(member_ids)) for i in range(len(member_ids))]
     quotas = {member_id: end - start for member_id, start, end in zip(member_ids, [0, *ends], ends, strict=False)}

@@ -1,13 +1,12 @@
-"""The uniform assignor: members have as equal numbers of partitions as subscriptions allow, and keep what they can.
+"""The uniform assignor: balances partition counts as far as subscriptions allow, and is sticky.
 
-Balance comes first, then stickiness, then racks: a partition that must find a new member goes, among those with room,
-to one in a rack of its replicas. With equal subscriptions the numbers differ by one at most. With different ones no
-partition can be handed on, from member to member along any chain of subscriptions, so that the first of the chain
-still has as many as the last: that is the least sum of squares there is (a semi-matching without a cost-reducing path,
-Harvey et al. 2006).
+Balance comes first, then stickiness, then racks: a partition that must move goes to a member with free capacity,
+preferably in a rack of its replicas. With equal subscriptions, the counts differ by at most one. Otherwise no chain of
+moves from member to member can improve the balance, so the sum of the squared counts is minimal (a semi-matching
+without a cost-reducing path, Harvey et al. 2006).
 
-Kafka's `UniformAssignor` has the same first two aims; since 4.0 it does not look at racks, and with different
-subscriptions it settles for what single moves reach.
+Kafka's `UniformAssignor` has the same first two goals. Since 4.0 it ignores racks, and with different subscriptions it
+tries only single moves.
 """
 
 from __future__ import annotations
@@ -21,47 +20,47 @@ from typing import Final, TypeAlias
 from ottla.broker.groups.core.assignors.model import MemberSpec, Target, TopicDescriber
 
 Partition: TypeAlias = tuple[int, int]
-"""The place of a topic in `_Subscribed`, and the number of the partition."""
+"""The index of a topic in `_Subscribed`, and the partition number."""
 
 NEAR_CANDIDATES: Final = 16
-"""Among how many members with equally few partitions one in the right rack is looked for."""
+"""How many equally loaded members are searched for one in a matching rack."""
 
 
 class _Subscribed:
-    """All topics that anybody subscribes to, by their place in the order of their ids.
+    """All subscribed topics, indexed in the order of their ids.
 
-    Partitions are looked up by the thousand, and the hash of a UUID costs more than all else that is done with one.
+    Indexes replace topic ids because hashing a UUID would dominate the thousands of partition lookups.
     """
 
     def __init__(self, members: Mapping[str, MemberSpec], topics: TopicDescriber) -> None:
         distinct = {id(spec.subscribed): spec.subscribed for spec in members.values()}
         self.ids = sorted(set().union(*distinct.values()))
         self.counts = [topics.partition_count(topic_id) for topic_id in self.ids]
-        """Partitions of each topic."""
+        """The partition count of each topic."""
         self.are_equal = len(set(distinct.values())) == 1
-        """Whether all members subscribe to the same."""
+        """Whether all members have the same subscription."""
         self._topics = topics
-        self.place_of = {topic_id: place for place, topic_id in enumerate(self.ids)}
-        self._places = {
-            key: frozenset(self.place_of[topic_id] for topic_id in subscribed) for key, subscribed in distinct.items()
+        self.index_of = {topic_id: index for index, topic_id in enumerate(self.ids)}
+        self._indexes = {
+            key: frozenset(self.index_of[topic_id] for topic_id in subscribed) for key, subscribed in distinct.items()
         }
 
-    def places(self, spec: MemberSpec) -> frozenset[int]:
-        """The topics of one member."""
-        return self._places[id(spec.subscribed)]
+    def indexes(self, spec: MemberSpec) -> frozenset[int]:
+        """Return the indexes of a member's topics."""
+        return self._indexes[id(spec.subscribed)]
 
     def racks_of(self, at: Partition) -> frozenset[str]:
         return self._topics.racks_of(self.ids[at[0]], at[1])
 
     def as_target(self, partitions: Iterable[Partition]) -> Target:
         found: dict[int, list[int]] = {}
-        for place, partition in partitions:
-            found.setdefault(place, []).append(partition)
-        return {self.ids[place]: frozenset(numbers) for place, numbers in found.items()}
+        for index, partition in partitions:
+            found.setdefault(index, []).append(partition)
+        return {self.ids[index]: frozenset(numbers) for index, numbers in found.items()}
 
 
 def assign_uniform(members: Mapping[str, MemberSpec], topics: TopicDescriber) -> dict[str, Target]:
-    """Give all partitions of the subscribed topics to their subscribers."""
+    """Assign all partitions of the subscribed topics to their subscribers."""
     if not members:
         return {}
     subscribed = _Subscribed(members, topics)
@@ -76,26 +75,26 @@ def assign_uniform(members: Mapping[str, MemberSpec], topics: TopicDescriber) ->
 def _keep(
     members: Mapping[str, MemberSpec], topics: _Subscribed
 ) -> tuple[dict[str, dict[Partition, None]], list[Partition]]:
-    """What members have and may keep, in a stable order, and what is left, topic by topic."""
+    """Return the partitions that each member may keep, in a stable order, and the free ones, ordered by topic."""
     owned: dict[str, dict[Partition, None]] = {}
     taken: set[Partition] = set()
     for member_id, spec in members.items():
         mine = owned[member_id] = {}
-        places = topics.places(spec)
+        indexes = topics.indexes(spec)
         for topic_id, partitions in spec.current.items():
-            place = topics.place_of.get(topic_id)
-            if place is None or place not in places:
+            index = topics.index_of.get(topic_id)
+            if index is None or index not in indexes:
                 continue
-            count = topics.counts[place]
+            count = topics.counts[index]
             for partition in sorted(partitions):
-                at = (place, partition)
+                at = (index, partition)
                 if partition < count and at not in taken:
                     taken.add(at)
                     mine[at] = None
     free = [
         at
-        for place, count in enumerate(topics.counts)
-        for at in zip(itertools.repeat(place), range(count), strict=False)
+        for index, count in enumerate(topics.counts)
+        for at in zip(itertools.repeat(index), range(count), strict=False)
         if at not in taken
     ]
     return owned, free
@@ -107,25 +106,25 @@ def _fill_equally(
     owned: dict[str, dict[Partition, None]],
     free: list[Partition],
 ) -> None:
-    """All subscribe to the same: everybody gets the quota, and those who have most get the extra ones."""
+    """Balance equal subscriptions: every member gets the quota, and those that own the most get the remainder."""
     quota, extra = divmod(len(free) + sum(map(len, owned.values())), len(members))
-    room: dict[str, int] = {}
+    capacity: dict[str, int] = {}
     for i, member_id in enumerate(sorted(members, key=lambda m: -len(owned[m]))):
         mine = owned[member_id]
         allowed = quota + (i < extra)
         while len(mine) > allowed:
             free.append(mine.popitem()[0])
         if len(mine) < allowed:
-            room[member_id] = allowed - len(mine)
+            capacity[member_id] = allowed - len(mine)
 
     def give(member_id: str, at: Partition) -> None:
         owned[member_id][at] = None
-        room[member_id] -= 1
-        if not room[member_id]:
-            del room[member_id]
+        capacity[member_id] -= 1
+        if not capacity[member_id]:
+            del capacity[member_id]
 
     by_rack: dict[str, list[str]] = {}
-    for member_id in room:
+    for member_id in capacity:
         rack = members[member_id].rack_id
         if rack is not None:
             by_rack.setdefault(rack, []).append(member_id)
@@ -133,14 +132,14 @@ def _fill_equally(
     for at in free:
         near = None
         if by_rack:
-            candidates = [m for rack in topics.racks_of(at) for m in by_rack.get(rack, ()) if m in room]
-            near = max(candidates, key=lambda m: (room[m], m), default=None)
+            candidates = [m for rack in topics.racks_of(at) for m in by_rack.get(rack, ()) if m in capacity]
+            near = max(candidates, key=lambda m: (capacity[m], m), default=None)
         if near is None:
             far.append(at)
         else:
             give(near, at)
     for at in far:
-        give(next(iter(room)), at)
+        give(next(iter(capacity)), at)
 
 
 def _fill_by_subscription(
@@ -151,12 +150,12 @@ def _fill_by_subscription(
 ) -> None:
     subscribers: dict[int, list[str]] = {}
     for member_id, spec in members.items():
-        for place in topics.places(spec):
-            subscribers.setdefault(place, []).append(member_id)
-    # Topics with few subscribers first: the others' partitions can still be put where room is left.
+        for index in topics.indexes(spec):
+            subscribers.setdefault(index, []).append(member_id)
+    # Assign topics with few subscribers first, because the others can still fill the remaining capacity.
     free.sort(key=lambda at: (len(subscribers[at[0]]), at))
-    for place, partitions in itertools.groupby(free, key=lambda at: at[0]):
-        heap = [(len(owned[m]), i, m) for i, m in enumerate(subscribers[place])]
+    for index, partitions in itertools.groupby(free, key=lambda at: at[0]):
+        heap = [(len(owned[m]), i, m) for i, m in enumerate(subscribers[index])]
         heapq.heapify(heap)
         for at in partitions:
             load, i, taker = _pop_near(heap, members, topics.racks_of(at))
@@ -167,14 +166,14 @@ def _fill_by_subscription(
         changed = False
         least = min(map(len, owned.values()))
         for member_id in sorted(members, key=lambda m: -len(owned[m])):
-            while len(owned[member_id]) > least + 1 and _hand_on(member_id, subscribers, owned):
+            while len(owned[member_id]) > least + 1 and _move_along_chain(member_id, subscribers, owned):
                 changed = True
 
 
 def _pop_near(
     heap: list[tuple[int, int, str]], members: Mapping[str, MemberSpec], racks: frozenset[str]
 ) -> tuple[int, int, str]:
-    """Take one of the members with the least; of the first few of these, one in `racks` if there is one."""
+    """Pop a least loaded member, preferring one in `racks` among the first few."""
     candidates = [heapq.heappop(heap)]
     if not racks:
         return candidates[0]
@@ -187,12 +186,12 @@ def _pop_near(
     return chosen
 
 
-def _hand_on(
+def _move_along_chain(
     first: str,
     subscribers: Mapping[int, list[str]],
     owned: dict[str, dict[Partition, None]],
 ) -> bool:
-    """Find the shortest chain from `first` to a member with at least two fewer, and pass one partition along it."""
+    """Move one partition along the shortest chain from `first` to a member with at least two fewer, if any."""
     limit = len(owned[first]) - 2
     came_by: dict[str, tuple[str, Partition]] = {}
     seen_topics: set[int] = set()

@@ -1,7 +1,8 @@
-"""What administrators do to share groups: describe them, move or forget where they are, and delete them.
+"""Admin operations on share groups: describe a group, alter or delete its offsets, and delete it.
 
-The states themselves are the share coordinator's. A request that changes them is a decision here (which partitions),
-a request to the share coordinator by whoever runs the machine, and a second decision when that is done.
+The share coordinator owns the state of each partition, so a change has three phases. This module selects the partitions
+and records the intent, the runtime sends the request to the share coordinator, and the group coordinator then records
+the result.
 
 Source: Kafka's `GroupMetadataManager` (alterShareGroupOffsets, sharePartitionsEligibleForOffsetDeletion,
 shareGroupBuildPartitionDeleteRequest, maybeCleanupShareGroupState) and `ShareGroup.asDescribedGroup`.
@@ -23,10 +24,10 @@ from ottla._protocol.messages.alter_share_group_offsets import (
 from ottla._protocol.messages.delete_share_group_offsets import DeleteShareGroupOffsetsResponseTopic
 from ottla._protocol.messages.share_group_describe import Assignment, DescribedGroup, Member, TopicPartitions
 from ottla.broker.coordinator.core.shard import CoordinatorRecord, Outcome, Reply
-from ottla.broker.groups.consumer.core.group import Refused
 from ottla.broker.groups.core.assignors.model import Target
 from ottla.broker.groups.core.caller import Caller
 from ottla.broker.groups.core.group_store import GroupTable
+from ottla.broker.groups.core.modern_group import Rejected
 from ottla.broker.groups.core.topic_metadata import Topics
 from ottla.broker.groups.share.core.group import NamedSet, StatePartitions
 from ottla.broker.groups.share.core.heartbeats import ShareHeartbeats
@@ -36,18 +37,18 @@ ASSIGNOR: Final = "simple"
 
 
 class Moved(NamedTuple):
-    """Where a group is to begin: for the share coordinator, and the answer for when it has done so."""
+    """New start offsets for the share coordinator, and the response to send once it has stored them."""
 
     response: AlterShareGroupOffsetsResponse
     state_epoch: int
     offsets: Mapping[uuid.UUID, Mapping[int, int]]
     """Start offsets by topic id and partition."""
     topics: Mapping[uuid.UUID, NamedSet]
-    """The same partitions."""
+    """The same partitions, with topic names."""
 
 
 class Forgotten(NamedTuple):
-    """Partitions whose states the share coordinator is to forget, and what was found wrong before that."""
+    """The partitions whose state the share coordinator must delete, and the errors found beforehand."""
 
     error: ErrorCode = ErrorCode.NONE
     message: str | None = None
@@ -56,7 +57,7 @@ class Forgotten(NamedTuple):
 
 
 class ShareStates:
-    """Its state is the table's."""
+    """Handles the admin requests of share groups."""
 
     def __init__(self, table: GroupTable, heartbeats: ShareHeartbeats) -> None:
         self._table = table
@@ -64,10 +65,10 @@ class ShareStates:
 
     @property
     def _topics(self) -> Topics:
-        return self._heartbeats.topics
+        return self._table.topics
 
     def describe(self, group_id: str) -> DescribedGroup:
-        """Describe a share group as it is committed. Topics that are gone are left out."""
+        """Describe the committed state of a share group. Deleted topics are omitted."""
         group = self._table.shares.get_committed(group_id)
         if group is None:
             is_other = self._table.consumers.get_committed(group_id) is not None or self._table.is_known(group_id)
@@ -76,13 +77,11 @@ class ShareStates:
                 error_code=ErrorCode.GROUP_ID_NOT_FOUND,
                 error_message=f"Group {group_id} is {'not a share group' if is_other else 'not found'}.",
             )
-        has_members = any(True for _ in group.members.committed_items())
         return DescribedGroup(
             group_id=group_id,
-            group_state=group.committed_state,
+            group_state=group.committed_state(self._topics),
             group_epoch=group.committed_epoch,
-            # Nobody is left whose assignment could be behind.
-            assignment_epoch=group.committed_assignment_epoch if has_members else group.committed_epoch,
+            assignment_epoch=group.described_assignment_epoch,
             assignor_name=ASSIGNOR,
             members=tuple(
                 Member(
@@ -99,56 +98,56 @@ class ShareStates:
         )
 
     def initialized(self, group_id: str) -> Mapping[uuid.UUID, NamedSet]:
-        """The partitions of which there are states, of topics that exist: of what is committed."""
+        """Return the initialized partitions of existing topics, from the committed view."""
         group = self._table.shares.get_committed(group_id)
         states = None if group is None else group.committed_states
         found = {} if states is None else states.initialized
         return {topic_id: topic for topic_id, topic in found.items() if topic_id in self._topics.image.topics}
 
-    # Moving
+    # Altering offsets
 
     def alter(self, request: AlterShareGroupOffsetsRequest, caller: Caller) -> Outcome:
-        """Let a group without members, that may be a new one, begin elsewhere. Replies with `Moved`."""
+        """Set the start offsets of an empty or new group. Replies with `Moved`."""
         try:
-            group = self._heartbeats.group_to_begin(request.group_id)
+            group = self._heartbeats.find_or_create_group(request.group_id)
             if len(group.members):
-                raise Refused(ErrorCode.NON_EMPTY_GROUP, "The group has members.")
-        except Refused as refused:
-            response = AlterShareGroupOffsetsResponse(error_code=refused.code, error_message=refused.message)
+                raise Rejected(ErrorCode.NON_EMPTY_GROUP, "The group has members.")
+        except Rejected as error:
+            response = AlterShareGroupOffsetsResponse(error_code=error.code, error_message=error.message)
             return Outcome().reply(caller.token, Moved(response, 0, {}, {}))
-        answers = []
+        responses = []
         offsets: dict[uuid.UUID, dict[int, int]] = {}
         topics: dict[uuid.UUID, NamedSet] = {}
-        for asked in request.topics:
-            topic_id = self._topics.image.topic_ids.get(asked.topic_name)
+        for requested in request.topics:
+            topic_id = self._topics.image.topic_ids.get(requested.topic_name)
             count = 0 if topic_id is None else self._topics.partition_count(topic_id)
-            moved = {p.partition_index: p.start_offset for p in asked.partitions if p.partition_index < count}
+            moved = {p.partition_index: p.start_offset for p in requested.partitions if p.partition_index < count}
             if topic_id is not None and moved:
                 offsets.setdefault(topic_id, {}).update(moved)
-                topics[topic_id] = NamedSet(asked.topic_name, frozenset(offsets[topic_id]))
-            answers.append(_altered(asked, topic_id, count))
+                topics[topic_id] = NamedSet(requested.topic_name, frozenset(offsets[topic_id]))
+            responses.append(_altered(requested, topic_id, count))
         records = []
         if topics:
             states = group.states or StatePartitions()
             records.append(states.with_initializing(topics).record(group.group_id))
-        response = AlterShareGroupOffsetsResponse(responses=tuple(answers))
+        response = AlterShareGroupOffsetsResponse(responses=tuple(responses))
         return Outcome().write(records, Reply(caller.token, Moved(response, group.epoch, offsets, topics)))
 
-    # Forgetting
+    # Deleting offsets
 
     def begin_forgetting(self, group_id: str, names: Sequence[str], caller: Caller) -> Outcome:
-        """Note that the states of topics are about to be forgotten. Replies with `Forgotten`."""
+        """Record that the state of these topics is about to be deleted. Replies with `Forgotten`."""
         try:
-            group = self._heartbeats.known_group(group_id)
+            group = self._heartbeats.find_group(group_id)
             if len(group.members):
-                raise Refused(ErrorCode.NON_EMPTY_GROUP, "The group has members.")
-        except Refused as refused:
-            return Outcome().reply(caller.token, Forgotten(refused.code, refused.message))
+                raise Rejected(ErrorCode.NON_EMPTY_GROUP, "The group has members.")
+        except Rejected as error:
+            return Outcome().reply(caller.token, Forgotten(error.code, error.message))
         states = group.states
         if states is None:
             return Outcome().write((), Reply(caller.token, Forgotten()))
         gone: dict[uuid.UUID, NamedSet] = {}
-        refusals = []
+        rejected = []
         for name in names:
             topic_id = self._topics.image.topic_ids.get(name)
             if topic_id is not None and topic_id in states.initialized:
@@ -158,18 +157,18 @@ class ShareStates:
             else:
                 missing = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                 message = "There is no such topic." if topic_id is None else "There is no offset to delete."
-                refusals.append(
+                rejected.append(
                     DeleteShareGroupOffsetsResponseTopic(topic_name=name, error_code=missing, error_message=message)
                 )
         left = states._replace(
             initialized={i: topic for i, topic in states.initialized.items() if i not in gone},
             deleting={**states.deleting, **{i: topic.name for i, topic in gone.items()}},
         )
-        forgotten = Forgotten(topics=gone, refused=tuple(refusals))
+        forgotten = Forgotten(topics=gone, refused=tuple(rejected))
         return Outcome().write([left.record(group_id)], Reply(caller.token, forgotten))
 
     def end_forgetting(self, group_id: str, topic_ids: Collection[uuid.UUID], caller: Caller) -> Outcome:
-        """The share coordinator has forgotten the states of these topics. The reply has no content."""
+        """Record that the share coordinator has deleted the state of these topics. The reply is empty."""
         group = self._table.shares.get(group_id)
         states = None if group is None else group.states
         if states is None or not topic_ids:
@@ -178,7 +177,7 @@ class ShareStates:
         return Outcome().write([states._replace(deleting=left).record(group_id)], Reply(caller.token))
 
     def begin_deletion(self, group_id: str, caller: Caller) -> Outcome:
-        """Note that a group is about to be deleted, if it is a share group. Replies with `Forgotten`."""
+        """If this is a share group, record that its state is about to be deleted. Replies with `Forgotten`."""
         group = self._table.shares.get(group_id)
         if group is None:
             return Outcome().reply(caller.token, Forgotten())
@@ -191,13 +190,13 @@ class ShareStates:
         for topic_id, name in states.deleting.items():
             if topic_id in self._topics.image.topics:
                 gone[topic_id] = NamedSet(name, frozenset(range(self._topics.partition_count(topic_id))))
-        # A topic that is no more has no states: the share coordinator has forgotten them by itself.
+        # The share coordinator drops the state of deleted topics by itself.
         there = {topic_id: topic for topic_id, topic in gone.items() if topic_id in self._topics.image.topics}
         left = StatePartitions(deleting={topic_id: topic.name for topic_id, topic in there.items()})
         return Outcome().write([left.record(group_id)], Reply(caller.token, Forgotten(topics=there)))
 
     def on_topics_deleted(self, topic_ids: Collection[uuid.UUID]) -> list[CoordinatorRecord]:
-        """Topics are no more: the share coordinator forgets their states by itself, the groups here."""
+        """Remove deleted topics from all groups. The share coordinator drops their state by itself."""
         return [
             states.without_topics(topic_ids).record(group.group_id)
             for group in self._table.shares
@@ -210,11 +209,11 @@ def _names_any(states: StatePartitions, topic_ids: Collection[uuid.UUID]) -> boo
 
 
 def _altered(
-    asked: AlterShareGroupOffsetsRequestTopic, topic_id: uuid.UUID | None, count: int
+    requested: AlterShareGroupOffsetsRequestTopic, topic_id: uuid.UUID | None, count: int
 ) -> AlterShareGroupOffsetsResponseTopic:
     unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     return AlterShareGroupOffsetsResponseTopic(
-        topic_name=asked.topic_name,
+        topic_name=requested.topic_name,
         topic_id=topic_id,
         partitions=tuple(
             AlterShareGroupOffsetsResponsePartition(partition_index=p.partition_index)
@@ -222,7 +221,7 @@ def _altered(
             else AlterShareGroupOffsetsResponsePartition(
                 partition_index=p.partition_index, error_code=unknown, error_message=unknown.name
             )
-            for p in asked.partitions
+            for p in requested.partitions
         ),
     )
 

@@ -1,56 +1,37 @@
-"""A share group of KIP-932: what its records say, and what follows from it.
+"""The state of a share group (KIP-932).
 
-Its members share partitions, so nothing is taken from one before another gets it: a member has its whole target as
-soon as it hears of it. Which partitions may be given out the share coordinator's states decide: only those that have
-one (`StatePartitions`).
+Members share partitions, so nothing has to be revoked: a member takes its whole target assignment at once. Only
+partitions whose state the share coordinator has initialized can be assigned (`StatePartitions`).
 
-Source: Kafka's `ShareGroup`, `ModernGroup` and `ShareGroupMember`.
+Source: Kafka's `ShareGroup` and `ShareGroupMember`.
 """
 
 from __future__ import annotations
 
 import uuid
 from collections import Counter
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Collection, Container, Iterable, Mapping
 from dataclasses import field, replace
-from enum import StrEnum
 from typing import Final, NamedTuple
 
 from ottla._common.frozen import frozen
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
-from ottla.broker.coordinator.core.timeline import Timeline, TimelineDict
+from ottla.broker.coordinator.core.timeline import Timeline
 from ottla.broker.groups.core.assignors.model import Target
-from ottla.broker.groups.share.core import records as share_records
+from ottla.broker.groups.core.modern_group import ModernGroupState, ModernMember, PartitionGroup, add_counts
+from ottla.broker.groups.core.modern_records import read_partitions, write_partitions
+from ottla.broker.groups.core.topic_metadata import Topics
 from ottla.broker.groups.share.core.records import (
+    CODEC,
     NamedPartitions,
     NamedTopic,
-    ShareCurrentAssignmentKey,
     ShareCurrentAssignmentValue,
-    ShareGroupEpochValue,
-    ShareGroupKey,
-    ShareKey,
-    ShareMemberMetadataKey,
     ShareMemberMetadataValue,
-    SharePartitions,
     ShareStatePartitionsKey,
     ShareStatePartitionsValue,
-    ShareTargetMemberKey,
-    ShareTargetMemberValue,
-    ShareTargetMetadataKey,
-    ShareTargetMetadataValue,
-    ShareValue,
 )
 
-STABLE: Final = 0
-"""The only state of a member on its way to its target: it is there at once."""
-_NOBODY: Final = ShareMemberMetadataValue(rack_id=None, client_id="", client_host="", subscribed_topic_names=())
-
-
-class ShareGroupState(StrEnum):
-    """Written as the wire spells it."""
-
-    EMPTY = "Empty"
-    STABLE = "Stable"
+_NO_METADATA: Final = ShareMemberMetadataValue(rack_id=None, client_id="", client_host="", subscribed_topic_names=())
 
 
 class NamedSet(NamedTuple):
@@ -61,12 +42,12 @@ class NamedSet(NamedTuple):
 
 
 class StatePartitions(NamedTuple):
-    """Which partitions the share coordinator keeps states of, by topic id."""
+    """The partitions that have state in the share coordinator, by topic id."""
 
     initializing: Mapping[uuid.UUID, NamedSet] = {}
     initialized: Mapping[uuid.UUID, NamedSet] = {}
     deleting: Mapping[uuid.UUID, str] = {}
-    """Names."""
+    """Topic names by id."""
 
     def record(self, group_id: str) -> CoordinatorRecord:
         value = ShareStatePartitionsValue(
@@ -74,10 +55,10 @@ class StatePartitions(NamedTuple):
             initialized_topics=_named(self.initialized),
             deleting_topics=tuple(NamedTopic(topic_id=i, topic_name=name) for i, name in self.deleting.items()),
         )
-        return share_records.record(ShareStatePartitionsKey(group=group_id), value)
+        return CODEC.record(ShareStatePartitionsKey(group=group_id), value)
 
     def known(self) -> Mapping[uuid.UUID, NamedSet]:
-        """Those that have a state, or may."""
+        """Return the partitions that have state or may have it."""
         return union(self.initializing, self.initialized)
 
     def without_topics(self, topic_ids: Iterable[uuid.UUID]) -> StatePartitions:
@@ -89,7 +70,7 @@ class StatePartitions(NamedTuple):
         )
 
     def with_initializing(self, topics: Mapping[uuid.UUID, NamedSet]) -> StatePartitions:
-        """Their states are about to begin; what was about to be forgotten of them is not any more."""
+        """Mark partitions as initializing, and cancel a pending deletion of their topics."""
         return self._replace(
             initializing=union(self.initializing, topics),
             deleting={i: name for i, name in self.deleting.items() if i not in topics},
@@ -128,121 +109,71 @@ def _read_named(topics: Iterable[NamedPartitions]) -> dict[uuid.UUID, NamedSet]:
 
 
 @frozen
-class ShareMember:
-    """A member as of its latest records."""
+class ShareMember(ModernMember):
+    """A member of a share group. Its reconciliation state is always stable."""
 
-    member_id: str
-    metadata: ShareMemberMetadataValue = _NOBODY
-    member_epoch: int = 0
-    previous_member_epoch: int = -1
+    metadata: ShareMemberMetadataValue = _NO_METADATA
     assigned: Target = field(default_factory=dict)
 
     @property
     def topics(self) -> tuple[str, ...]:
-        """Names that it subscribes to."""
+        """The subscribed topic names."""
         return self.metadata.subscribed_topic_names
 
-    def metadata_record(self, group_id: str) -> CoordinatorRecord:
-        return share_records.record(ShareMemberMetadataKey(group=group_id, member=self.member_id), self.metadata)
+    def with_assignment(self, value: ShareCurrentAssignmentValue | None) -> ShareMember:
+        if value is None:
+            return replace(self, member_epoch=-1, previous_member_epoch=-1, assigned={})
+        epoch, assigned = value.member_epoch, read_partitions(value.assigned_partitions)
+        return replace(self, member_epoch=epoch, previous_member_epoch=value.previous_member_epoch, assigned=assigned)
 
-    def assignment_record(self, group_id: str) -> CoordinatorRecord:
-        value = ShareCurrentAssignmentValue(
+    def assignment_value(self) -> ShareCurrentAssignmentValue:
+        return ShareCurrentAssignmentValue(
             member_epoch=self.member_epoch,
             previous_member_epoch=self.previous_member_epoch,
-            state=STABLE,
-            assigned_partitions=written(self.assigned),
+            state=self.state,
+            assigned_partitions=write_partitions(self.assigned),
         )
-        return share_records.record(ShareCurrentAssignmentKey(group=group_id, member=self.member_id), value)
 
 
-def written(target: Target) -> tuple[SharePartitions, ...]:
-    """Partitions as records have them."""
-    return tuple(
-        SharePartitions(topic_id=topic_id, partitions=tuple(sorted(partitions)))
-        for topic_id, partitions in target.items()
-    )
+class ShareGroup(PartitionGroup[ShareMember]):
+    """A share group. A `StatePartitions` record alone also makes it exist."""
 
-
-def _read(partitions: Iterable[SharePartitions]) -> Target:
-    return {t.topic_id: frozenset(t.partitions) for t in partitions if t.partitions}
-
-
-class ShareGroup:
-    """One group. It exists as long as there is a record of its epoch, of a member or of states."""
+    type_name = "share"
+    codec = CODEC
+    member_type = ShareMember
 
     def __init__(self, group_id: str, timeline: Timeline) -> None:
-        self.group_id: Final = group_id
-        self._facts: TimelineDict[type[ShareKey], ShareValue] = TimelineDict(timeline)
-        self.members: TimelineDict[str, ShareMember] = TimelineDict(timeline)
-        self.targets: TimelineDict[str, Target] = TimelineDict(timeline)
+        super().__init__(group_id, timeline)
         self.subscribers: Counter[str] = Counter()
-        """How many members subscribe to a topic, by name."""
-        self.checked_at_epoch: int | None = None
-        """The group epoch that followed the last look at the topics; None: they may have changed since."""
-        self.asked_ms: dict[uuid.UUID, int] = {}
-        """When the share coordinator was asked to begin the states of a topic, in monotonic milliseconds."""
+        """The number of subscribed members by topic name."""
+        self.requested_ms: dict[uuid.UUID, int] = {}
+        """When the initialization of each topic's state was last requested, in monotonic milliseconds."""
 
     @property
     def exists(self) -> bool:
-        return ShareGroupKey in self._facts or ShareStatePartitionsKey in self._facts or len(self.members) > 0
+        return super().exists or ShareStatePartitionsKey in self._values
 
     @property
     def is_committed(self) -> bool:
-        committed = self._facts.get_committed
-        has_fact = committed(ShareGroupKey) is not None or committed(ShareStatePartitionsKey) is not None
-        return has_fact or self.members.has_committed
-
-    @property
-    def is_blank(self) -> bool:
-        """Whether nothing is left of it and nothing can come back."""
-        return all(d.is_blank for d in (self._facts, self.members, self.targets))
-
-    @property
-    def epoch(self) -> int:
-        return _epoch(self._facts.get(ShareGroupKey))
-
-    @property
-    def committed_epoch(self) -> int:
-        return _epoch(self._facts.get_committed(ShareGroupKey))
-
-    @property
-    def metadata_hash(self) -> int:
-        value = self._facts.get(ShareGroupKey)
-        return value.metadata_hash if isinstance(value, ShareGroupEpochValue) else 0
-
-    @property
-    def assignment_epoch(self) -> int:
-        """The group epoch for which the targets were computed."""
-        return _assignment_epoch(self._facts.get(ShareTargetMetadataKey))
-
-    @property
-    def committed_assignment_epoch(self) -> int:
-        return _assignment_epoch(self._facts.get_committed(ShareTargetMetadataKey))
-
-    @property
-    def assigned_wall_ms(self) -> int:
-        """Unix milliseconds at which the targets were computed; 0: not known."""
-        value = self._facts.get(ShareTargetMetadataKey)
-        return value.assignment_timestamp_ms if isinstance(value, ShareTargetMetadataValue) else 0
+        return super().is_committed or self._values.get_committed(ShareStatePartitionsKey) is not None
 
     @property
     def states(self) -> StatePartitions | None:
-        """None: no partition has, or is to have, a state."""
-        return _states(self._facts.get(ShareStatePartitionsKey))
+        """None until the first initialization is requested."""
+        return _states(self._values.get(ShareStatePartitionsKey))
 
     @property
     def committed_states(self) -> StatePartitions | None:
-        return _states(self._facts.get_committed(ShareStatePartitionsKey))
+        return _states(self._values.get_committed(ShareStatePartitionsKey))
 
-    @property
-    def committed_state(self) -> ShareGroupState:
-        return ShareGroupState.STABLE if self.members.has_committed else ShareGroupState.EMPTY
+    def committed_state(self, topics: Topics) -> ModernGroupState:
+        return ModernGroupState.STABLE if self.members.has_committed else ModernGroupState.EMPTY
 
-    def target_of(self, member_id: str) -> Target:
-        return self.targets.get(member_id) or {}
+    def is_subscribed_to(self, topic: str) -> bool:
+        return topic in self.subscribers
 
     def has_unassigned(self, existing: Container[uuid.UUID]) -> bool:
-        """Whether members subscribe to partitions of existing topics that have states and are in nobody's target."""
+        """Whether the assigned partitions of an existing, subscribed topic differ from its initialized ones."""
         states = self.states
         if states is None or not len(self.members) or not self.subscribers:
             return False
@@ -255,94 +186,22 @@ class ShareGroup:
             for topic_id, found in states.initialized.items()
         )
 
-    # What records change
+    def _records_after_removal(self, members: Collection[ShareMember], topics: Topics) -> list[CoordinatorRecord]:
+        left = self.subscribers - Counter(name for member in members for name in member.topics)
+        return [self.epoch_record(self.epoch + 1, topics.hash_of(left))]
 
-    def replay(self, key: ShareKey, value: ShareValue | None, *, offset: int) -> None:
-        if isinstance(key, ShareTargetMemberKey):
-            if isinstance(value, ShareTargetMemberValue):
-                self.targets.put(key.member, _read(value.topic_partitions), offset=offset)
-            else:
-                self.targets.remove(key.member, offset=offset)
-        elif isinstance(key, ShareCurrentAssignmentKey):
-            assert value is None or isinstance(value, ShareCurrentAssignmentValue)
-            self._replay_assignment(key.member, value, offset)
-        elif isinstance(key, ShareMemberMetadataKey):
-            assert value is None or isinstance(value, ShareMemberMetadataValue)
-            self._replay_member(key.member, value, offset)
-        elif value is None:
-            self._facts.remove(type(key), offset=offset)
-        else:
-            self._facts.put(type(key), value, offset=offset)
-
-    def _replay_member(self, member_id: str, value: ShareMemberMetadataValue | None, offset: int) -> None:
-        old = self.members.get(member_id)
-        if value is None:
-            self.members.remove(member_id, offset=offset)
-            new = None
-        else:
-            new = replace(old or ShareMember(member_id=member_id), metadata=value)
-            self.members.put(member_id, new, offset=offset)
-        self._follow(old, new)
-
-    def _replay_assignment(self, member_id: str, value: ShareCurrentAssignmentValue | None, offset: int) -> None:
-        old = self.members.get(member_id)
-        if value is None and old is None:
-            return
-        new = old or ShareMember(member_id=member_id)
-        if value is None:
-            new = replace(new, member_epoch=-1, previous_member_epoch=-1, assigned={})
-        else:
-            new = replace(
-                new,
-                member_epoch=value.member_epoch,
-                previous_member_epoch=value.previous_member_epoch,
-                assigned=_read(value.assigned_partitions),
-            )
-        self.members.put(member_id, new, offset=offset)
-        self._follow(old, new)
-
-    def _follow(self, old: ShareMember | None, new: ShareMember | None) -> None:
-        for member, change in ((old, -1), (new, 1)):
-            for name in () if member is None else member.topics:
-                self.subscribers[name] += change
-                if not self.subscribers[name]:
-                    del self.subscribers[name]
+    def _update_indexes(self, old: ShareMember | None, new: ShareMember | None) -> None:
+        add_counts(self.subscribers, () if old is None else old.topics, -1)
+        add_counts(self.subscribers, () if new is None else new.topics, 1)
 
     def rebuild(self) -> None:
-        """Records were taken back: derive everything again."""
         self.subscribers.clear()
-        for _, member in self.members.items():
-            self._follow(None, member)
-        self.checked_at_epoch = None
-        self.asked_ms.clear()
+        self.requested_ms.clear()
+        super().rebuild()
 
 
-def member_tombstones(group_id: str, member_id: str) -> list[CoordinatorRecord]:
-    """What takes a member away."""
-    return [
-        share_records.record(kind(group=group_id, member=member_id), None)
-        for kind in (ShareCurrentAssignmentKey, ShareTargetMemberKey, ShareMemberMetadataKey)
-    ]
-
-
-def share_tombstones_of(group: ShareGroup) -> list[CoordinatorRecord]:
-    """What takes a whole group away."""
-    found = [r for member_id, _ in group.members.items() for r in member_tombstones(group.group_id, member_id)]
-    kinds = (ShareTargetMetadataKey, ShareStatePartitionsKey, ShareGroupKey)
-    return found + [share_records.record(kind(group=group.group_id), None) for kind in kinds]
-
-
-def _epoch(value: ShareValue | None) -> int:
-    """Groups begin at 1, so that their first member makes it 2."""
-    return value.epoch if isinstance(value, ShareGroupEpochValue) else 1
-
-
-def _assignment_epoch(value: ShareValue | None) -> int:
-    return value.assignment_epoch if isinstance(value, ShareTargetMetadataValue) else 1
-
-
-def _states(value: ShareValue | None) -> StatePartitions | None:
-    if not isinstance(value, ShareStatePartitionsValue):
+def _states(value: ShareStatePartitionsValue | None) -> StatePartitions | None:
+    if value is None:
         return None
     return StatePartitions(
         _read_named(value.initializing_topics),

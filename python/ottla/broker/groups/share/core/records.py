@@ -4,72 +4,60 @@ Source: Apache Kafka's `ShareGroup*Key/Value` schemas and `GroupCoordinatorRecor
 """
 
 import uuid
-from dataclasses import field
-from typing import Any, ClassVar, Final, TypeAlias
+from typing import Final
 
 from ottla._common.frozen import frozen
-from ottla._protocol.codec import entity_writer
-from ottla.broker.coordinator.core.record_schema import (
-    MalformedRecord,
-    RecordContent,
-    RecordKind,
-    Schema,
-    optional,
-    read,
-    required,
-    version_of,
+from ottla.broker.coordinator.core.record_schema import RecordKind, RecordType, Schema, required
+from ottla.broker.groups.core.modern_records import (
+    AssignmentValue,
+    GroupKey,
+    MemberKey,
+    ModernCodec,
+    TargetMemberValue,
+    TargetMetadataValue,
+    TargetPartitions,
 )
-from ottla.broker.coordinator.core.shard import CoordinatorRecord
 
 
 @frozen
-class ShareGroupKey(Schema):
-    """The group's epoch (kind 11)."""
-
-    group: str = required("string")
+class ShareGroupKey(GroupKey):
+    """Key of the group epoch."""
 
 
 @frozen
-class ShareTargetMetadataKey(ShareGroupKey):
-    """The epoch for which targets were computed (kind 12)."""
+class ShareTargetMetadataKey(GroupKey):
+    """Key of the assignment epoch."""
 
 
 @frozen
-class ShareStatePartitionsKey(ShareGroupKey):
-    """Which partitions have a state with the share coordinator (kind 15)."""
+class ShareStatePartitionsKey(GroupKey):
+    """Key of the list of partitions that have state in the share coordinator."""
 
 
 @frozen
-class ShareMemberMetadataKey(Schema):
-    """What a member said of itself (kind 10)."""
-
-    group: str = required("string")
-    member: str = required("string")
+class ShareMemberMetadataKey(MemberKey):
+    """Key of a member's metadata."""
 
 
 @frozen
-class ShareTargetMemberKey(ShareMemberMetadataKey):
-    """What a member shall have (kind 13)."""
+class ShareTargetMemberKey(MemberKey):
+    """Key of a member's target assignment."""
 
 
 @frozen
-class ShareCurrentAssignmentKey(ShareMemberMetadataKey):
-    """What a member has, and its epoch (kind 14)."""
-
-
-class _Flexible(Schema):
-    __flexible__: ClassVar[bool] = True
+class ShareCurrentAssignmentKey(MemberKey):
+    """Key of a member's current assignment."""
 
 
 @frozen
-class ShareGroupEpochValue(_Flexible):
+class ShareGroupEpochValue(Schema):
     epoch: int = required("int32")
     metadata_hash: int = required("int64")
-    """See `topic_metadata`. Signed, as Java has it."""
+    """See `topic_metadata`. Signed, as in Java."""
 
 
 @frozen
-class ShareMemberMetadataValue(_Flexible):
+class ShareMemberMetadataValue(Schema):
     rack_id: str | None = required("string")
     client_id: str = required("string")
     client_host: str = required("string")
@@ -78,104 +66,39 @@ class ShareMemberMetadataValue(_Flexible):
 
 
 @frozen
-class ShareTargetMetadataValue(_Flexible):
-    assignment_epoch: int = required("int32")
-    assignment_timestamp_ms: int = optional("int64", 0, tag=0)
-    """Unix milliseconds at which the assignment was computed; 0: not known."""
+class ShareCurrentAssignmentValue(AssignmentValue):
+    assigned_partitions: tuple[TargetPartitions, ...]
 
 
 @frozen
-class SharePartitions(_Flexible):
-    topic_id: uuid.UUID = field(metadata={"kafka_type": "uuid"})
-    partitions: tuple[int, ...] = required("int32")
-
-
-@frozen
-class ShareTargetMemberValue(_Flexible):
-    topic_partitions: tuple[SharePartitions, ...] = field()
-
-
-@frozen
-class ShareCurrentAssignmentValue(_Flexible):
-    member_epoch: int = required("int32")
-    previous_member_epoch: int = required("int32")
-    state: int = required("int8")
-    assigned_partitions: tuple[SharePartitions, ...] = field()
-
-
-@frozen
-class NamedPartitions(_Flexible):
-    topic_id: uuid.UUID = field(metadata={"kafka_type": "uuid"})
-    topic_name: str = required("string")
-    partitions: tuple[int, ...] = required("int32")
-
-
-@frozen
-class NamedTopic(_Flexible):
-    topic_id: uuid.UUID = field(metadata={"kafka_type": "uuid"})
+class NamedTopic(Schema):
+    topic_id: uuid.UUID = required("uuid")
     topic_name: str = required("string")
 
 
 @frozen
-class ShareStatePartitionsValue(_Flexible):
-    initializing_topics: tuple[NamedPartitions, ...] = field(default=())
-    """The share coordinator was, or is to be, asked to begin their states."""
-    initialized_topics: tuple[NamedPartitions, ...] = field(default=())
-    deleting_topics: tuple[NamedTopic, ...] = field(default=())
-    """The share coordinator was, or is to be, asked to forget their states."""
+class NamedPartitions(NamedTopic):
+    partitions: tuple[int, ...] = required("int32")
 
 
-ShareKey: TypeAlias = ShareGroupKey | ShareMemberMetadataKey
-ShareValue: TypeAlias = (
-    ShareGroupEpochValue
-    | ShareMemberMetadataValue
-    | ShareTargetMetadataValue
-    | ShareTargetMemberValue
-    | ShareCurrentAssignmentValue
-    | ShareStatePartitionsValue
+@frozen
+class ShareStatePartitionsValue(Schema):
+    initializing_topics: tuple[NamedPartitions, ...] = ()
+    """Their initialization in the share coordinator is pending."""
+    initialized_topics: tuple[NamedPartitions, ...] = ()
+    deleting_topics: tuple[NamedTopic, ...] = ()
+    """Their deletion in the share coordinator is pending."""
+
+
+CODEC: Final = ModernCodec(
+    RecordType(RecordKind.SHARE_GROUP_STATE_PARTITION_METADATA, ShareStatePartitionsKey, ShareStatePartitionsValue),
+    epoch=RecordType(RecordKind.SHARE_GROUP_METADATA, ShareGroupKey, ShareGroupEpochValue),
+    member=RecordType(RecordKind.SHARE_GROUP_MEMBER_METADATA, ShareMemberMetadataKey, ShareMemberMetadataValue),
+    target_epoch=RecordType(
+        RecordKind.SHARE_GROUP_TARGET_ASSIGNMENT_METADATA, ShareTargetMetadataKey, TargetMetadataValue
+    ),
+    target=RecordType(RecordKind.SHARE_GROUP_TARGET_ASSIGNMENT_MEMBER, ShareTargetMemberKey, TargetMemberValue),
+    assignment=RecordType(
+        RecordKind.SHARE_GROUP_CURRENT_MEMBER_ASSIGNMENT, ShareCurrentAssignmentKey, ShareCurrentAssignmentValue
+    ),
 )
-
-KEYS: Final[dict[int, type[ShareKey]]] = {
-    RecordKind.SHARE_GROUP_MEMBER_METADATA: ShareMemberMetadataKey,
-    RecordKind.SHARE_GROUP_METADATA: ShareGroupKey,
-    RecordKind.SHARE_GROUP_TARGET_ASSIGNMENT_METADATA: ShareTargetMetadataKey,
-    RecordKind.SHARE_GROUP_TARGET_ASSIGNMENT_MEMBER: ShareTargetMemberKey,
-    RecordKind.SHARE_GROUP_CURRENT_MEMBER_ASSIGNMENT: ShareCurrentAssignmentKey,
-    RecordKind.SHARE_GROUP_STATE_PARTITION_METADATA: ShareStatePartitionsKey,
-}
-"""The keys' schemas, by the kind in front."""
-
-_KINDS: Final[dict[type, bytes]] = {schema: kind.to_bytes(2, "big") for kind, schema in KEYS.items()}
-_VALUES: Final[dict[type, type[ShareValue]]] = {
-    ShareMemberMetadataKey: ShareMemberMetadataValue,
-    ShareGroupKey: ShareGroupEpochValue,
-    ShareTargetMetadataKey: ShareTargetMetadataValue,
-    ShareTargetMemberKey: ShareTargetMemberValue,
-    ShareCurrentAssignmentKey: ShareCurrentAssignmentValue,
-    ShareStatePartitionsKey: ShareStatePartitionsValue,
-}
-
-
-def decode_value(key: ShareKey, value: bytes) -> ShareValue:
-    """The value under a key of this module. Raises: MalformedRecord."""
-    schema = _VALUES[type(key)]
-    version = version_of(value)
-    if version != 0:
-        raise MalformedRecord(f"{schema.__name__} of version {version}")
-    return read(schema, value)  # type: ignore[no-any-return]
-
-
-def encode(key: ShareKey, value: ShareValue | None) -> tuple[bytes, bytes | None]:
-    """Key and value as they stand in the log. No value: a tombstone."""
-    write: Any = entity_writer(type(key))
-    encoded_key = write(key, _KINDS[type(key)])
-    if value is None:
-        return encoded_key, None
-    assert type(value) is _VALUES[type(key)]
-    write = entity_writer(type(value))
-    return encoded_key, write(value, b"\0\0")
-
-
-def record(key: ShareKey, value: ShareValue | None) -> CoordinatorRecord:
-    """A record to append. No value: a tombstone."""
-    return CoordinatorRecord(*encode(key, value), RecordContent(key, value))

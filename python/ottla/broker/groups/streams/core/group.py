@@ -1,61 +1,46 @@
-"""A streams group of KIP-1071: what its records say, and what follows from it.
+"""The state of a streams group (KIP-1071), with its reconciliation and task assignor.
 
-Its members run tasks, named by subtopology and partition. A task runs in one place at a time: who shall have it waits
-until the one that has it says that it let go.
+Members run tasks, each identified by a subtopology and a partition. An active task runs on one member at a time: its
+next owner waits until the previous owner has acknowledged the revocation.
 
 Source: Kafka's `StreamsGroup`, `StreamsGroupMember` and `CurrentAssignmentBuilder`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
-from enum import IntEnum, StrEnum
+from enum import IntEnum
 from typing import Any, Final, TypeAlias, TypeVar
 
 from ottla._common.frozen import frozen
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
-from ottla.broker.coordinator.core.timeline import Timeline, TimelineDict
-from ottla.broker.groups.streams.core import records as streams_records
+from ottla.broker.coordinator.core.timeline import Timeline
+from ottla.broker.groups.core.modern_group import ModernGroup, ModernGroupState, ModernMember
+from ottla.broker.groups.core.modern_records import GroupKey
+from ottla.broker.groups.core.topic_metadata import Topics
 from ottla.broker.groups.streams.core.records import (
+    CODEC,
     HeldTasks,
-    StreamsCurrentAssignmentKey,
     StreamsCurrentAssignmentValue,
     StreamsGroupEpochValue,
-    StreamsGroupKey,
-    StreamsKey,
-    StreamsMemberKey,
     StreamsMemberValue,
-    StreamsTargetMemberKey,
     StreamsTargetMemberValue,
-    StreamsTargetMetadataKey,
-    StreamsTargetMetadataValue,
     StreamsTopologyKey,
     StreamsTopologyValue,
-    StreamsValue,
     Tasks,
 )
+from ottla.broker.groups.streams.core.topology import configure, input_topics
 from ottla.errors import ErrorCode
 
 TaskSet: TypeAlias = frozenset[tuple[str, int]]
-"""Subtopology and partition."""
+"""Pairs of subtopology id and partition."""
 NO_TASKS: Final[TaskSet] = frozenset()
 V = TypeVar("V")
 
 
-class StreamsGroupState(StrEnum):
-    """Written as the wire spells it."""
-
-    EMPTY = "Empty"
-    NOT_READY = "NotReady"
-    ASSIGNING = "Assigning"
-    RECONCILING = "Reconciling"
-    STABLE = "Stable"
-    DEAD = "Dead"
-
-
 class MemberState(IntEnum):
-    """Where a member is on its way to its target; written into records."""
+    """The reconciliation state of a member, as stored in records."""
 
     STABLE = 0
     UNREVOKED_TASKS = 1
@@ -64,184 +49,132 @@ class MemberState(IntEnum):
 
 @frozen
 class StreamsTarget:
+    """The target assignment of one member."""
+
     active: TaskSet = NO_TASKS
     standby: TaskSet = NO_TASKS
-
-    def value(self) -> StreamsTargetMemberValue:
-        return StreamsTargetMemberValue(
-            active_tasks=_written(self.active, Tasks), standby_tasks=_written(self.standby, Tasks), warmup_tasks=()
-        )
 
 
 @frozen
-class StreamsMember:
-    """A member as of its latest records."""
+class StreamsMember(ModernMember):
+    """A member of a streams group."""
 
-    member_id: str
     metadata: StreamsMemberValue | None = None
-    member_epoch: int = 0
-    previous_member_epoch: int = -1
-    state: int = MemberState.STABLE
     active: TaskSet = NO_TASKS
     standby: TaskSet = NO_TASKS
     revoking: TaskSet = NO_TASKS
-    """Active tasks that it was asked to let go of."""
+    """Active tasks pending revocation."""
 
-    def metadata_record(self, group_id: str) -> CoordinatorRecord:
-        return streams_records.record(StreamsMemberKey(group=group_id, member=self.member_id), self.metadata)
+    def with_assignment(self, value: StreamsCurrentAssignmentValue | None) -> StreamsMember:
+        if value is None:
+            return self
+        return replace(
+            self,
+            member_epoch=value.member_epoch,
+            previous_member_epoch=value.previous_member_epoch,
+            state=value.state,
+            active=task_set(value.active_tasks),
+            standby=task_set(value.standby_tasks),
+            revoking=task_set(value.active_tasks_pending_revocation),
+        )
 
-    def assignment_record(self, group_id: str) -> CoordinatorRecord:
-        value = StreamsCurrentAssignmentValue(
+    def assignment_value(self) -> StreamsCurrentAssignmentValue:
+        return StreamsCurrentAssignmentValue(
             member_epoch=self.member_epoch,
             previous_member_epoch=self.previous_member_epoch,
             state=self.state,
-            active_tasks=_written(self.active, HeldTasks),
-            standby_tasks=_written(self.standby, HeldTasks),
+            active_tasks=task_ids(self.active, HeldTasks),
+            standby_tasks=task_ids(self.standby, HeldTasks),
             warmup_tasks=(),
-            active_tasks_pending_revocation=_written(self.revoking, HeldTasks),
+            active_tasks_pending_revocation=task_ids(self.revoking, HeldTasks),
         )
-        return streams_records.record(StreamsCurrentAssignmentKey(group=group_id, member=self.member_id), value)
 
 
-def by_subtopology(tasks: TaskSet) -> dict[str, tuple[int, ...]]:
+def task_ids(tasks: TaskSet, entry: Callable[..., V]) -> tuple[V, ...]:
+    """Convert tasks to their form in records and messages: one `entry` per subtopology."""
     found: dict[str, list[int]] = {}
     for subtopology, partition in sorted(tasks):
         found.setdefault(subtopology, []).append(partition)
-    return {subtopology: tuple(partitions) for subtopology, partitions in found.items()}
+    return tuple(entry(subtopology_id=sub, partitions=tuple(partitions)) for sub, partitions in found.items())
 
 
-def _written(tasks: TaskSet, kind: Any) -> tuple[Any, ...]:
-    return tuple(kind(subtopology_id=sub, partitions=partitions) for sub, partitions in by_subtopology(tasks).items())
+def task_set(entries: Iterable[Any]) -> TaskSet:
+    """The inverse of `task_ids`."""
+    return frozenset((entry.subtopology_id, partition) for entry in entries for partition in entry.partitions)
 
 
-def task_set(tasks: Iterable[Any] | None) -> TaskSet:
-    """Of records or of requests."""
-    return frozenset((found.subtopology_id, partition) for found in tasks or () for partition in found.partitions)
+class StreamsGroup(ModernGroup[StreamsMember, StreamsTarget]):
+    """A streams group."""
 
-
-class StreamsGroup:
-    """One group. It exists as long as there is a record of its epoch or of a member."""
+    type_name = "streams"
+    codec = CODEC
+    initial_epoch = 0
+    member_type = StreamsMember
+    empty_target = StreamsTarget()
 
     def __init__(self, group_id: str, timeline: Timeline) -> None:
-        self.group_id: Final = group_id
-        self._facts: TimelineDict[type[StreamsKey], StreamsValue] = TimelineDict(timeline)
-        self.members: TimelineDict[str, StreamsMember] = TimelineDict(timeline)
-        self.targets: TimelineDict[str, StreamsTarget] = TimelineDict(timeline)
-        self.stopped_by: str | None = None
-        """A member that has asked for the end of the whole application."""
+        super().__init__(group_id, timeline)
+        self.shutdown_requested_by: str | None = None
+        """The member that requested the shutdown of the whole application."""
         self.endpoint_epoch = 0
-        """Moves when what members have or where they are reached changes."""
-        self.asked_ms: dict[str, int] = {}
-        """When a topic was asked for, in monotonic milliseconds."""
+        """Incremented when the assignment or endpoint of any member may have changed."""
+        self.requested_ms: dict[str, int] = {}
+        """When the creation of each internal topic was last requested, in monotonic milliseconds."""
 
     @property
-    def exists(self) -> bool:
-        return StreamsGroupKey in self._facts or len(self.members) > 0
+    def topology(self) -> StreamsTopologyValue | None:
+        return self._values.get(StreamsTopologyKey)
 
     @property
-    def is_committed(self) -> bool:
-        return self._facts.get_committed(StreamsGroupKey) is not None or self.members.has_committed
+    def committed_topology(self) -> StreamsTopologyValue | None:
+        return self._values.get_committed(StreamsTopologyKey)
 
-    @property
-    def is_blank(self) -> bool:
-        """Whether nothing is left of it and nothing can come back."""
-        return all(d.is_blank for d in (self._facts, self.members, self.targets))
-
-    def _fact(self, key: type[StreamsKey], kind: type[V], *, committed: bool = False) -> V | None:
-        value = self._facts.get_committed(key) if committed else self._facts.get(key)
-        return value if isinstance(value, kind) else None
-
-    def epoch_value(self, *, committed: bool = False) -> StreamsGroupEpochValue:
-        found = self._fact(StreamsGroupKey, StreamsGroupEpochValue, committed=committed)
-        return found or StreamsGroupEpochValue(epoch=0, metadata_hash=0)
-
-    def assignment_epoch(self, *, committed: bool = False) -> int:
-        """The group epoch for which the targets were computed."""
-        found = self._fact(StreamsTargetMetadataKey, StreamsTargetMetadataValue, committed=committed)
-        return 0 if found is None else found.assignment_epoch
-
-    def topology(self, *, committed: bool = False) -> StreamsTopologyValue | None:
-        return self._fact(StreamsTopologyKey, StreamsTopologyValue, committed=committed)
-
-    def target_of(self, member_id: str) -> StreamsTarget:
-        return self.targets.get(member_id) or StreamsTarget()
-
-    def state(self, *, is_ready: bool) -> StreamsGroupState:
-        """As it is committed."""
-        members = [member for _, member in self.members.committed_items()]
-        epoch = self.epoch_value(committed=True).epoch
-        if not members:
-            return StreamsGroupState.EMPTY
-        if not is_ready:
-            return StreamsGroupState.NOT_READY
-        if epoch > self.assignment_epoch(committed=True):
-            return StreamsGroupState.ASSIGNING
-        if any(member.state != MemberState.STABLE or member.member_epoch != epoch for member in members):
-            return StreamsGroupState.RECONCILING
-        return StreamsGroupState.STABLE
+    def committed_state(self, topics: Topics) -> ModernGroupState:
+        topology = self.committed_topology
+        if self.members.has_committed and (topology is None or configure(topology.subtopologies, topics).problem):
+            return ModernGroupState.NOT_READY
+        return super().committed_state(topics)
 
     def is_subscribed_to(self, topic: str) -> bool:
-        topology = self.topology()
-        if topology is None or not len(self.members):
+        if self.topology is None or not len(self.members):
             return False
-        return any(
-            topic in sub.source_topics or topic in [t.name for t in sub.repartition_source_topics]
-            for sub in topology.subtopologies
-        )
+        return any(topic in input_topics(sub) for sub in self.topology.subtopologies)
 
-    # What records change
+    def _read_target(self, value: StreamsTargetMemberValue) -> StreamsTarget:
+        return StreamsTarget(active=task_set(value.active_tasks), standby=task_set(value.standby_tasks))
 
-    def replay(self, key: StreamsKey, value: StreamsValue | None, *, offset: int) -> None:
-        if isinstance(key, StreamsTargetMemberKey):
-            if isinstance(value, StreamsTargetMemberValue):
-                target = StreamsTarget(active=task_set(value.active_tasks), standby=task_set(value.standby_tasks))
-                self.targets.put(key.member, target, offset=offset)
-            else:
-                self.targets.remove(key.member, offset=offset)
-        elif isinstance(key, StreamsMemberKey):
+    def _target_value(self, target: StreamsTarget) -> StreamsTargetMemberValue:
+        active, standby = task_ids(target.active, Tasks), task_ids(target.standby, Tasks)
+        return StreamsTargetMemberValue(active_tasks=active, standby_tasks=standby, warmup_tasks=())
+
+    def _records_after_removal(self, members: Collection[StreamsMember], topics: Topics) -> list[CoordinatorRecord]:
+        value = self._values.get(CODEC.epoch.key) or StreamsGroupEpochValue(epoch=0, metadata_hash=0)
+        return [self.group_record(CODEC.epoch.key, replace(value, epoch=value.epoch + 1))]
+
+    def replay(self, key: GroupKey, value: Any, *, offset: int) -> None:
+        super().replay(key, value, offset=offset)
+        if type(key) in (CODEC.member.key, CODEC.assignment.key):
             self.endpoint_epoch += 1
-            old = self.members.get(key.member)
-            if isinstance(value, StreamsCurrentAssignmentValue):
-                new = replace(
-                    old or StreamsMember(member_id=key.member),
-                    member_epoch=value.member_epoch,
-                    previous_member_epoch=value.previous_member_epoch,
-                    state=value.state,
-                    active=task_set(value.active_tasks),
-                    standby=task_set(value.standby_tasks),
-                    revoking=task_set(value.active_tasks_pending_revocation),
-                )
-                self.members.put(key.member, new, offset=offset)
-            elif isinstance(value, StreamsMemberValue):
-                new = replace(old or StreamsMember(member_id=key.member), metadata=value)
-                self.members.put(key.member, new, offset=offset)
-            elif not isinstance(key, StreamsCurrentAssignmentKey):
-                self.members.remove(key.member, offset=offset)
-                if not len(self.members):
-                    self.stopped_by = None
-        elif value is None:
-            self._facts.remove(type(key), offset=offset)
-        else:
-            self._facts.put(type(key), value, offset=offset)
+        if type(key) is CODEC.member.key and not len(self.members):
+            self.shutdown_requested_by = None
 
     def rebuild(self) -> None:
-        """Records were taken back."""
         self.endpoint_epoch += 1
-        self.asked_ms.clear()
+        self.requested_ms.clear()
 
 
 def reconciled(
     member: StreamsMember, epoch: int, target: StreamsTarget, owned: TaskSet | None, others: TaskSet
 ) -> StreamsMember:
-    """The member a step nearer to its target.
+    """Return the member after one reconciliation step.
 
     Args:
-        epoch: The group epoch that the target is of.
-        owned: Active tasks that the member says it has; None: it said nothing.
-        others: Active tasks that others have or have not let go of.
+        epoch: The assignment epoch of `target`.
+        owned: The active tasks that the member reports, or None if the request omits them.
+        others: The active tasks that other members own, including those pending revocation.
     """
     if member.revoking and (owned is None or owned & member.revoking):
-        return member  # it has not let go yet
+        return member  # the revocation is not acknowledged yet
     surplus = member.active - target.active
     if surplus:
         return replace(
@@ -266,10 +199,12 @@ def assign_tasks(
     *,
     standby_replicas: int,
 ) -> dict[str, StreamsTarget]:
-    """Each task to one member, as even as possible; it stays where it was. Kafka's assignor `sticky`.
+    """Assign tasks evenly, and keep them on their previous members where possible (Kafka's `sticky` assignor).
 
     Args:
-        members: Member -> its process and its last target.
+        tasks: The number of tasks by subtopology id.
+        stateful: The subtopologies that get standby tasks.
+        members: The process id and previous target assignment by member id.
     """
     everything = [(sub, partition) for sub, count in sorted(tasks.items()) for partition in range(count)]
     if not members:
@@ -305,27 +240,12 @@ def assign_tasks(
 
 
 def check_member(group: StreamsGroup, *, member_id: str, epoch: int) -> ErrorCode:
-    """Whether somebody may commit or fetch offsets: an administrator of an empty group, or a member."""
+    """Check whether a client may commit or fetch offsets: it must be a member, unless the group is empty."""
     if epoch < 0 and not len(group.members):
         return ErrorCode.NONE
     member = group.members.get(member_id)
     if member is None:
         return ErrorCode.UNKNOWN_MEMBER_ID
-    # It may not have heard of its new epoch yet, and has its tasks until it says that it let go.
+    # The member may not know its new epoch yet, and owns its tasks until it acknowledges their revocation.
     known = (member.member_epoch, member.previous_member_epoch)
     return ErrorCode.NONE if epoch in known else ErrorCode.STALE_MEMBER_EPOCH
-
-
-def streams_member_tombstones(group_id: str, member_id: str) -> list[CoordinatorRecord]:
-    """What takes a member away."""
-    return [
-        streams_records.record(kind(group=group_id, member=member_id), None)
-        for kind in (StreamsCurrentAssignmentKey, StreamsTargetMemberKey, StreamsMemberKey)
-    ]
-
-
-def streams_tombstones_of(group: StreamsGroup) -> list[CoordinatorRecord]:
-    """What takes a whole group away."""
-    found = [r for m, _ in group.members.items() for r in streams_member_tombstones(group.group_id, m)]
-    kinds = (StreamsTargetMetadataKey, StreamsTopologyKey, StreamsGroupKey)
-    return found + [streams_records.record(kind(group=group.group_id), None) for kind in kinds]

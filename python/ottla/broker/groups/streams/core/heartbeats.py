@@ -1,14 +1,13 @@
 """StreamsGroupHeartbeat and StreamsGroupDescribe (KIP-1071).
 
-A member that joins brings the topology. The group's tasks follow from it and from the topics that there are; topics of
-the application's own that are missing appear in `take_topics`, and whoever runs the machine has them made.
+A joining member supplies the topology, which together with the existing topics determines the group's tasks. Missing
+internal topics appear in `take_topics`, and the runtime creates them.
 
 Source: Kafka's `GroupMetadataManager` (streamsGroupHeartbeat and what it calls).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -16,277 +15,192 @@ from ottla._protocol.messages import streams_group_describe as described
 from ottla._protocol.messages import streams_group_heartbeat as wire
 from ottla._protocol.messages.streams_group_heartbeat import StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse
 from ottla.broker.coordinator.core.shard import CoordinatorRecord, Instant, Outcome, Reply
-from ottla.broker.coordinator.core.timers import Deadline, Timers
+from ottla.broker.coordinator.core.timers import Timers
 from ottla.broker.groups.classic.core.rebalance import Rebalancing
-from ottla.broker.groups.consumer.core.group import LEAVE_EPOCH, Refused
 from ottla.broker.groups.core.caller import Caller
-from ottla.broker.groups.core.events import MembersPutOut, StreamsSessionEnds, TimerEvent
+from ottla.broker.groups.core.events import TimerEvent
 from ottla.broker.groups.core.group_store import GroupTable
+from ottla.broker.groups.core.modern_group import LEAVE_EPOCH, ModernGroupState, Rejected
+from ottla.broker.groups.core.modern_heartbeats import ModernHeartbeats
 from ottla.broker.groups.core.records import group_metadata_tombstone
-from ottla.broker.groups.core.topic_metadata import Topics
-from ottla.broker.groups.streams.core import records as streams_records
 from ottla.broker.groups.streams.core.group import (
     StreamsGroup,
-    StreamsGroupState,
     StreamsMember,
     StreamsTarget,
     TaskSet,
     assign_tasks,
-    by_subtopology,
     reconciled,
-    streams_member_tombstones,
+    task_ids,
     task_set,
 )
 from ottla.broker.groups.streams.core.records import (
     CopartitionGroup,
     Endpoint,
     Pair,
-    StreamsGroupEpochValue,
-    StreamsGroupKey,
     StreamsMemberValue,
-    StreamsTargetMemberKey,
-    StreamsTargetMetadataKey,
-    StreamsTargetMetadataValue,
     StreamsTopologyKey,
     StreamsTopologyValue,
     Subtopology,
     Topic,
 )
-from ottla.broker.groups.streams.core.topology import Configured, Status, configure, topics_of
+from ottla.broker.groups.streams.core.topology import Configured, Status, configure, input_topics, topics_of
 from ottla.errors import ErrorCode
 
 TOPIC_RETRY_MS = 5_000
-"""A topic that is still missing after so long is asked for again."""
+"""The creation of an internal topic is requested again if it is still missing after this time."""
 
 
-class StreamsHeartbeats:
-    """Serves members of streams groups. Its durable state is the table's; sessions live in memory alone."""
+class StreamsHeartbeats(ModernHeartbeats[StreamsGroup, StreamsMember, StreamsGroupHeartbeatRequest]):
+    """Handles the heartbeats of streams groups, and describes these groups."""
 
     def __init__(self, table: GroupTable, rebalancing: Rebalancing, timers: Timers[TimerEvent]) -> None:
-        self._table = table
-        self._rebalancing = rebalancing
-        self._timers = timers
-        self._sessions: dict[tuple[str, str], Deadline[TimerEvent]] = {}
-        self._release_by_ms: dict[tuple[str, str], int] = {}
-        """A member that has not let go of revoked tasks by then is put out, though it sends heartbeats."""
+        super().__init__(table, table.streams, rebalancing, timers)
+        self._revoke_by_ms: dict[tuple[str, str], int] = {}
+        """Revocation deadlines by group id and member id. Heartbeats do not extend a session beyond them."""
         self._missing: list[Topic] = []
-        self.topics = Topics()
-
-    def follow(self, topics: Topics) -> None:
-        """The cluster's topics are these from now on."""
-        self.topics = topics
 
     def take_topics(self) -> list[Topic]:
-        """Topics that are to be made now."""
+        """Return and clear the internal topics that the runtime must create."""
         found, self._missing = self._missing, []
         return found
 
-    def heartbeat(self, request: StreamsGroupHeartbeatRequest, caller: Caller, now: Instant) -> Outcome:
-        """Serve one request. The reply waits until what it tells of is committed."""
-        out = Outcome()
-        try:
-            _check_request(request)
-            if request.member_epoch == LEAVE_EPOCH:
-                self._leave(request, caller, out)
-            else:
-                self._beat(request, caller, now, out)
-        except Refused as refused:
-            response = StreamsGroupHeartbeatResponse(
-                error_code=refused.code, error_message=refused.message, **_nothing(caller.api_version)
-            )
-            return Outcome().reply(caller.token, response)
-        self._rebalancing.history.on_heartbeat(request.group_id, request.member_id, request.member_epoch, caller, now)
-        return out
+    def _validate(self, request: StreamsGroupHeartbeatRequest, caller: Caller) -> None:
+        problem = None
+        if not request.member_id.strip():
+            problem = "There is no member id."
+        elif not request.group_id.strip():
+            problem = "There is no group id."
+        elif request.instance_id is not None:
+            raise Rejected(ErrorCode.UNSUPPORTED_VERSION, "Static members are not supported in streams groups.")
+        elif request.member_epoch == 0:
+            if request.topology is None:
+                problem = "A member that joins has to bring the topology."
+            elif request.rebalance_timeout_ms <= 0:
+                problem = "A member that joins has to say its rebalance timeout."
+            elif request.active_tasks or request.standby_tasks or request.warmup_tasks:
+                problem = "A member that joins has no tasks."
+            elif not request.process_id:
+                problem = "A member that joins has to name its process."
+        elif request.member_epoch < LEAVE_EPOCH:
+            problem = f"There is no member epoch {request.member_epoch}."
+        if problem is not None:
+            raise Rejected(ErrorCode.INVALID_REQUEST, problem)
 
-    # Staying
+    def _bare_response(self, caller: Caller, **fields: Any) -> StreamsGroupHeartbeatResponse:
+        omitted = ("status", "active_tasks", "standby_tasks", "warmup_tasks", "partitions_by_user_endpoint")
+        fields |= dict.fromkeys(omitted)
+        return StreamsGroupHeartbeatResponse(acceptable_recovery_lag=-1 if caller.api_version else 0, **fields)
 
-    def _beat(self, request: StreamsGroupHeartbeatRequest, caller: Caller, now: Instant, out: Outcome) -> None:
-        joins = request.member_epoch == 0
-        group = self._group(request.group_id, joins=joins)
-        old = group.members.get(request.member_id)
-        config = self._rebalancing.config.streams_group(group.group_id)
-        if old is None:
-            if not joins:
-                raise Refused(ErrorCode.UNKNOWN_MEMBER_ID, f"{request.member_id} is no member of {group.group_id}.")
-            if len(group.members) >= self._rebalancing.config.streams_group_max_size:
-                raise Refused(ErrorCode.GROUP_MAX_SIZE_REACHED, f"The group has {len(group.members)} members already.")
-        member = old or StreamsMember(member_id=request.member_id)
-        owned = None if request.active_tasks is None else task_set(request.active_tasks)
-        _check_epoch(member, request.member_epoch, owned)
-        if joins:
-            member = replace(member, active=frozenset(), standby=frozenset(), revoking=frozenset())
-        records: list[CoordinatorRecord] = []
-        if group.group_id in self._table.metadata:  # an empty classic group makes way
-            records.append(group_metadata_tombstone(group.group_id))
-        topology = self._topology(group, request, records)
-        metadata = _described(member.metadata, request, caller, topology.epoch)
-        is_due = metadata != member.metadata
-        member = replace(member, metadata=metadata)
-        if is_due:
-            records.append(member.metadata_record(group.group_id))
-        statuses = []
-        if metadata.topology_epoch < topology.epoch:
-            text = f"The member's topology epoch {metadata.topology_epoch} is behind the group's {topology.epoch}."
-            statuses.append(wire.Status(status_code=Status.STALE_TOPOLOGY, status_detail=text))
-        configured = self._configured(topology)
-        self._ask_for(group, configured, now)
-        if configured.problem is not None:
-            statuses.append(wire.Status(status_code=configured.problem[0], status_detail=configured.problem[1]))
-        if request.shutdown_application:
-            group.stopped_by = request.member_id
-        if group.stopped_by is not None:
-            text = f"Streams group member {group.stopped_by} encountered a fatal error and requested a shutdown."
-            statuses.append(wire.Status(status_code=Status.SHUTDOWN_APPLICATION, status_detail=text))
+    def _session_timeout_ms(self, group_id: str, member: StreamsMember) -> int:
+        return self._rebalancing.config.streams_group(group_id).session_timeout_ms
 
-        epoch = self._next_epoch(group, topology, records, is_due=is_due or bool(records))
-        target_epoch, target = self._targets(group, topology, configured, member, epoch, now, records)
-        member = reconciled(member, target_epoch, target, owned, self._others(group, member.member_id))
-        before = old or StreamsMember(member_id=member.member_id)
-        if _place(member) != _place(before):
-            records.append(member.assignment_record(group.group_id))
-        tells = joins or (member.active, member.standby) != (before.active, before.standby)
-        tells |= request.member_epoch != before.member_epoch  # the member has missed an answer
-        timeout_ms, at = config.session_timeout_ms, (group.group_id, member.member_id)
-        if member.revoking != before.revoking:
-            self._release_by_ms.pop(at, None)
-        if member.revoking:
-            by_ms = self._release_by_ms.setdefault(at, now.now_ms + metadata.rebalance_timeout_ms)
-            timeout_ms = min(timeout_ms, max(0, by_ms - now.now_ms))
-        self._renew(*at, now, timeout_ms=timeout_ms)
-        lag = self._rebalancing.config.streams_acceptable_recovery_lag
-        response = StreamsGroupHeartbeatResponse(
-            member_id=member.member_id,
-            member_epoch=member.member_epoch,
-            heartbeat_interval_ms=config.heartbeat_interval_ms,
-            acceptable_recovery_lag=lag,
-            task_offset_interval_ms=self._rebalancing.config.streams_task_offset_interval_ms,
-            status=tuple(statuses) or None,
-            active_tasks=_wire_tasks(member.active) if tells else None,
-            standby_tasks=_wire_tasks(member.standby) if tells else None,
-            warmup_tasks=() if tells else None,
-            endpoint_information_epoch=group.endpoint_epoch,
-            partitions_by_user_endpoint=(
-                self._endpoints(group, topology) if request.endpoint_information_epoch != group.endpoint_epoch else None
-            ),
-        )
-        out.write(records, Reply(caller.token, response))
-
-    def _group(self, group_id: str, *, joins: bool) -> StreamsGroup:
-        """Raises: Refused (GROUP_ID_NOT_FOUND)."""
-        group = self._table.streams.get(group_id)
+    def find_group(self, group_id: str, *, create: bool = False) -> StreamsGroup:
+        """Return the group, or with `create` a blank one. Raises: Rejected (GROUP_ID_NOT_FOUND)."""
+        group = self._groups.get(group_id)
         if group is not None:
             return group
         classic = self._table.groups.get(group_id)
-        is_other = (
-            (classic is not None and (classic.members or classic.pending_members))
-            or self._table.consumers.get(group_id) is not None
-            or self._table.shares.get(group_id) is not None
-        )
-        if is_other or not joins:
+        is_other = (classic and (classic.members or classic.pending_members)) or self._table.get_modern(group_id)
+        if is_other or not create:
             reason = "is not a streams group" if is_other else "not found"
-            raise Refused(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {group_id} {reason}.")
-        return self._table.streams.get_or_blank(group_id)
+            raise Rejected(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {group_id} {reason}.")
+        return self._groups.get_or_blank(group_id)
 
-    def _topology(
-        self, group: StreamsGroup, request: StreamsGroupHeartbeatRequest, records: list[CoordinatorRecord]
-    ) -> StreamsTopologyValue:
-        """The group's topology: the first that a member brings, or one with a newer epoch."""
-        before = group.topology()
-        if request.topology is None:
-            if before is None:
-                raise Refused(ErrorCode.STREAMS_INVALID_TOPOLOGY, "The group has no topology.")
-            return before
-        new = _recorded(request.topology)
-        if before is not None and len(group.members) and new.epoch <= before.epoch:
-            if new.epoch == before.epoch and new != before:
-                text = f"The topology is not the one that the group has at epoch {new.epoch}."
-                raise Refused(ErrorCode.STREAMS_INVALID_TOPOLOGY_EPOCH, text)
-            return before
-        if new != before:
-            records.append(streams_records.record(StreamsTopologyKey(group=group.group_id), new))
-        return new
+    # Joining and staying
 
-    def _configured(self, topology: StreamsTopologyValue) -> Configured:
-        image = self.topics.image
+    def _heartbeat(self, request: StreamsGroupHeartbeatRequest, caller: Caller, now: Instant, out: Outcome) -> None:
+        joins, config = request.member_epoch == 0, self._rebalancing.config
+        group = self.find_group(request.group_id, create=joins)
+        old = group.find_member(request.member_id, create=joins)
+        if old.member_id not in group.members and len(group.members) >= config.streams_group_max_size:
+            raise Rejected(ErrorCode.GROUP_MAX_SIZE_REACHED, f"The group has {len(group.members)} members already.")
+        owned = None if request.active_tasks is None else task_set(request.active_tasks)
+        old.check_epoch(request.member_epoch, lambda: owned is None or owned <= old.active | old.revoking)
+        records: list[CoordinatorRecord] = []
+        if group.group_id in self._table.metadata:  # an empty classic group is replaced
+            records.append(group_metadata_tombstone(group.group_id))
+        topology = _update_topology(group, request, records)
+        metadata = _updated(old.metadata, request, caller, topology.epoch)
+        new = old.with_metadata(metadata)
+        if joins:
+            new = replace(new, active=frozenset(), standby=frozenset(), revoking=frozenset())
+        if metadata != old.metadata:
+            records.append(group.metadata_record(new))
+        configured = configure(topology.subtopologies, self._table.topics)
+        self._request_topics(group, configured, now)
+        if request.shutdown_application:
+            group.shutdown_requested_by = request.member_id
 
-        def count_of(name: str) -> int:
-            topic_id = image.topic_ids.get(name)
-            return 0 if topic_id is None else self.topics.partition_count(topic_id)
+        topics_hash = self._table.topics.hash_of(topics_of(topology.subtopologies))
+        epoch = group.update_epoch(topics_hash, records, force=bool(records), validated_topology_epoch=topology.epoch)
 
-        return configure(topology.subtopologies, count_of)
+        target_epoch, target = group.assignment_epoch, group.target_of(new.member_id)
+        if target_epoch < epoch:
+            targets = self._compute_targets(group, topology, configured, new)
+            records += group.target_records(targets, epoch, now.wall_ms)
+            target_epoch, target = epoch, targets[new.member_id]
 
-    def _ask_for(self, group: StreamsGroup, configured: Configured, now: Instant) -> None:
+        others = (each for member_id, each in group.members.items() if member_id != new.member_id)
+        taken = frozenset(task for each in others for task in each.active | each.revoking)
+        new = reconciled(new, target_epoch, target, owned, taken)
+        if _current_assignment(new) != _current_assignment(old):
+            records.append(group.assignment_record(new))
+        self._renew_session(group.group_id, old, new, now, rebalance_timeout_ms=metadata.rebalance_timeout_ms)
+        missed_response = request.member_epoch != old.member_epoch
+        with_tasks = joins or missed_response or (new.active, new.standby) != (old.active, old.standby)
+        knows_endpoints = request.endpoint_information_epoch == group.endpoint_epoch
+        response = StreamsGroupHeartbeatResponse(
+            member_id=new.member_id,
+            member_epoch=new.member_epoch,
+            heartbeat_interval_ms=config.streams_group(group.group_id).heartbeat_interval_ms,
+            acceptable_recovery_lag=config.streams_acceptable_recovery_lag,
+            task_offset_interval_ms=config.streams_task_offset_interval_ms,
+            status=_statuses(group, metadata.topology_epoch, topology.epoch, configured) or None,
+            active_tasks=task_ids(new.active, wire.StreamsGroupHeartbeatResponseTaskIds) if with_tasks else None,
+            standby_tasks=task_ids(new.standby, wire.StreamsGroupHeartbeatResponseTaskIds) if with_tasks else None,
+            warmup_tasks=() if with_tasks else None,
+            endpoint_information_epoch=group.endpoint_epoch,
+            partitions_by_user_endpoint=None if knows_endpoints else self._endpoints(group, topology),
+        )
+        out.write(records, Reply(caller.token, response))
+
+    def _renew_session(
+        self, group_id: str, old: StreamsMember, new: StreamsMember, now: Instant, *, rebalance_timeout_ms: int
+    ) -> None:
+        at_ms, key = now.now_ms + self._session_timeout_ms(group_id, new), (group_id, new.member_id)
+        if new.revoking != old.revoking:
+            self._revoke_by_ms.pop(key, None)
+        if new.revoking:
+            at_ms = min(at_ms, max(now.now_ms, self._revoke_by_ms.setdefault(key, now.now_ms + rebalance_timeout_ms)))
+        self.timers.schedule("session", *key, at_ms)
+
+    def _request_topics(self, group: StreamsGroup, configured: Configured, now: Instant) -> None:
         for topic in configured.missing:
-            asked_ms = group.asked_ms.get(topic.name)
-            if asked_ms is None or now.now_ms - asked_ms >= TOPIC_RETRY_MS:
-                group.asked_ms[topic.name] = now.now_ms
+            requested_ms = group.requested_ms.get(topic.name)
+            if requested_ms is None or now.now_ms - requested_ms >= TOPIC_RETRY_MS:
+                group.requested_ms[topic.name] = now.now_ms
                 self._missing.append(topic)
 
-    def _next_epoch(
-        self, group: StreamsGroup, topology: StreamsTopologyValue, records: list[CoordinatorRecord], *, is_due: bool
-    ) -> int:
-        """The group's epoch: a new one if a member or the topology changed (`is_due`), or the topics."""
-        value = group.epoch_value()
-        metadata_hash = self.topics.hash_of(topics_of(topology.subtopologies))
-        if not is_due and metadata_hash == value.metadata_hash:
-            return value.epoch
-        new = StreamsGroupEpochValue(
-            epoch=value.epoch + 1, metadata_hash=metadata_hash, validated_topology_epoch=topology.epoch
-        )
-        records.append(streams_records.record(StreamsGroupKey(group=group.group_id), new))
-        return new.epoch
-
-    def _targets(
-        self,
-        group: StreamsGroup,
-        topology: StreamsTopologyValue,
-        configured: Configured,
-        member: StreamsMember,
-        epoch: int,
-        now: Instant,
-        records: list[CoordinatorRecord],
-    ) -> tuple[int, StreamsTarget]:
-        """The epoch of the targets and the member's, computed anew for a new group epoch."""
-        if group.assignment_epoch() >= epoch:
-            return group.assignment_epoch(), group.target_of(member.member_id)
-        members = {**dict(group.members.items()), member.member_id: member}
-        found = assign_tasks(
-            configured.tasks,
-            [sub.subtopology_id for sub in topology.subtopologies if sub.state_changelog_topics],
-            {
-                name: ("" if each.metadata is None else each.metadata.process_id, group.target_of(name))
-                for name, each in members.items()
-            },
-            standby_replicas=self._rebalancing.config.streams_group(group.group_id).standby_replicas,
-        )
-        for name, target in found.items():
-            if group.targets.get(name) != target:
-                key = StreamsTargetMemberKey(group=group.group_id, member=name)
-                records.append(streams_records.record(key, target.value()))
-        value = StreamsTargetMetadataValue(assignment_epoch=epoch, assignment_timestamp_ms=now.wall_ms)
-        records.append(streams_records.record(StreamsTargetMetadataKey(group=group.group_id), value))
-        return epoch, found[member.member_id]
-
-    @staticmethod
-    def _others(group: StreamsGroup, member_id: str) -> TaskSet:
-        """What other members run, or have not let go of."""
-        return frozenset(
-            task for name, each in group.members.items() if name != member_id for task in each.active | each.revoking
-        )
+    def _compute_targets(
+        self, group: StreamsGroup, topology: StreamsTopologyValue, configured: Configured, updated: StreamsMember
+    ) -> dict[str, StreamsTarget]:
+        members = {
+            member_id: ("" if each.metadata is None else each.metadata.process_id, group.target_of(member_id))
+            for member_id, each in {**dict(group.members.items()), updated.member_id: updated}.items()
+        }
+        stateful = [sub.subtopology_id for sub in topology.subtopologies if sub.state_changelog_topics]
+        replicas = self._rebalancing.config.streams_group(group.group_id).standby_replicas
+        return assign_tasks(configured.tasks, stateful, members, standby_replicas=replicas)
 
     def _endpoints(self, group: StreamsGroup, topology: StreamsTopologyValue) -> tuple[wire.EndpointToPartitions, ...]:
-        """Which partitions are read where, for queries."""
-        names = {
-            sub.subtopology_id: [*sub.source_topics, *(t.name for t in sub.repartition_source_topics)]
-            for sub in topology.subtopologies
-        }
+        """List the partitions that each member's endpoint serves, for interactive queries."""
+        names = {sub.subtopology_id: input_topics(sub) for sub in topology.subtopologies}
 
         def partitions(tasks: TaskSet) -> tuple[wire.TopicPartition, ...]:
             found: dict[str, list[int]] = {}
             for subtopology, partition in sorted(tasks):
                 for name in names.get(subtopology, ()):
-                    topic_id = self.topics.image.topic_ids.get(name)
-                    if topic_id is not None and partition < self.topics.partition_count(topic_id):
+                    if partition < self._table.topics.partition_count_of(name):
                         found.setdefault(name, []).append(partition)
             return tuple(wire.TopicPartition(topic=name, partitions=tuple(each)) for name, each in found.items())
 
@@ -302,81 +216,33 @@ class StreamsHeartbeats:
 
     # Leaving
 
-    def _leave(self, request: StreamsGroupHeartbeatRequest, caller: Caller, out: Outcome) -> None:
-        group = self._group(request.group_id, joins=False)
-        member = group.members.get(request.member_id)
-        if member is None:
-            raise Refused(ErrorCode.UNKNOWN_MEMBER_ID, f"{request.member_id} is no member of {group.group_id}.")
+    def _leave(self, request: StreamsGroupHeartbeatRequest, caller: Caller, now: Instant, out: Outcome) -> None:
+        super()._leave(request, caller, now, out)
         if request.shutdown_application:
-            group.stopped_by = request.member_id
-        response = StreamsGroupHeartbeatResponse(
-            member_id=request.member_id, member_epoch=request.member_epoch, **_nothing(caller.api_version)
-        )
-        out.write(self._removal(group, [member]), Reply(caller.token, response))
+            self.find_group(request.group_id).shutdown_requested_by = request.member_id
 
-    def _removal(self, group: StreamsGroup, members: Iterable[StreamsMember]) -> list[CoordinatorRecord]:
-        found: list[CoordinatorRecord] = []
-        for member in members:
-            found += streams_member_tombstones(group.group_id, member.member_id)
-            self._release_by_ms.pop((group.group_id, member.member_id), None)
-            session = self._sessions.pop((group.group_id, member.member_id), None)
-            if session is not None:
-                self._timers.cancel(session)
-        value = group.epoch_value()
-        found.append(
-            streams_records.record(StreamsGroupKey(group=group.group_id), replace(value, epoch=value.epoch + 1))
-        )
-        return found
-
-    # Time
-
-    def _renew(self, group_id: str, member_id: str, now: Instant, *, timeout_ms: int) -> None:
-        at = (group_id, member_id)
-        session = self._sessions.get(at)
-        if session is None:
-            session = self._sessions[at] = Deadline(StreamsSessionEnds(group_id, member_id))
-        self._timers.schedule(session, now.now_ms + timeout_ms)
-
-    def adopt(self, now: Instant) -> None:
-        """Give a session to every member that has none: nobody knows when those of the log were last heard of."""
-        for group in self._table.streams:
-            timeout_ms = self._rebalancing.config.streams_group(group.group_id).session_timeout_ms
-            for member_id, _ in group.members.items():
-                if (group.group_id, member_id) not in self._sessions:
-                    self._renew(group.group_id, member_id, now, timeout_ms=timeout_ms)
-
-    def on_overdue(self, events: Iterable[StreamsSessionEnds], out: Outcome) -> None:
-        """Members were not heard of in time: all of one tick."""
-        gone: dict[str, dict[str, StreamsMember]] = {}
-        for event in events:
-            self._sessions.pop((event.group_id, event.member_id), None)
-            group = self._table.streams.get(event.group_id)
-            member = None if group is None else group.members.get(event.member_id)
-            if member is not None:
-                gone.setdefault(event.group_id, {})[event.member_id] = member
-        for group_id, members in gone.items():
-            removal = self._removal(self._table.streams.get_or_blank(group_id), members.values())
-            out.write(removal, then=MembersPutOut(group_id))
+    def _on_removed(self, group_id: str, member_id: str) -> None:
+        super()._on_removed(group_id, member_id)
+        self._revoke_by_ms.pop((group_id, member_id), None)
 
     # Describing
 
     def describe(self, group_id: str) -> described.DescribedGroup:
-        """A group as it is committed."""
-        group = self._table.streams.get_committed(group_id)
+        """Describe the committed state of a group."""
+        group = self._groups.get_committed(group_id)
         if group is None:
             return described.DescribedGroup(
                 group_id=group_id,
                 error_code=ErrorCode.GROUP_ID_NOT_FOUND,
                 error_message=f"Group {group_id} not found.",
-                group_state=StreamsGroupState.DEAD,
+                group_state=ModernGroupState.DEAD,
             )
-        topology = group.topology(committed=True)
         return described.DescribedGroup(
             group_id=group_id,
-            group_state=self.state_of(group),
-            group_epoch=group.epoch_value(committed=True).epoch,
-            assignment_epoch=group.assignment_epoch(committed=True),
-            topology=None if topology is None else _described_topology(topology),
+            group_state=group.committed_state(self._table.topics),
+            group_epoch=group.committed_epoch,
+            assignment_epoch=group.committed_assignment_epoch,
+            topology=None if group.committed_topology is None else _described_topology(group.committed_topology),
             members=tuple(
                 _described_member(member, group.targets.get_committed(member_id) or StreamsTarget())
                 for member_id, member in group.members.committed_items()
@@ -384,67 +250,57 @@ class StreamsHeartbeats:
             assignor_name="sticky",
         )
 
-    def state_of(self, group: StreamsGroup) -> StreamsGroupState:
-        topology = group.topology(committed=True)
-        return group.state(is_ready=topology is not None and self._configured(topology).problem is None)
 
-
-def _nothing(api_version: int) -> Mapping[str, Any]:
-    """What an answer leaves out that has nothing to tell."""
-    left_out = ("status", "active_tasks", "standby_tasks", "warmup_tasks", "partitions_by_user_endpoint")
-    return dict.fromkeys(left_out) | {"acceptable_recovery_lag": -1 if api_version else 0}
-
-
-def _place(member: StreamsMember) -> tuple[object, ...]:
+def _current_assignment(member: StreamsMember) -> tuple[object, ...]:
     return member.member_epoch, member.state, member.active, member.standby, member.revoking
 
 
-def _check_request(request: StreamsGroupHeartbeatRequest) -> None:
-    wrong = None
-    if not request.member_id.strip():
-        wrong = "There is no member id."
-    elif not request.group_id.strip():
-        wrong = "There is no group id."
-    elif request.instance_id is not None:
-        raise Refused(ErrorCode.UNSUPPORTED_VERSION, "Static members are not supported in streams groups.")
-    elif request.member_epoch == 0:
-        if request.topology is None:
-            wrong = "A member that joins has to bring the topology."
-        elif request.rebalance_timeout_ms <= 0:
-            wrong = "A member that joins has to say its rebalance timeout."
-        elif request.active_tasks or request.standby_tasks or request.warmup_tasks:
-            wrong = "A member that joins has no tasks."
-        elif not request.process_id:
-            wrong = "A member that joins has to name its process."
-    elif request.member_epoch < LEAVE_EPOCH:
-        wrong = f"There is no member epoch {request.member_epoch}."
-    if wrong is not None:
-        raise Refused(ErrorCode.INVALID_REQUEST, wrong)
+def _update_topology(
+    group: StreamsGroup, request: StreamsGroupHeartbeatRequest, records: list[CoordinatorRecord]
+) -> StreamsTopologyValue:
+    """Return the group's topology. The request's replaces it if the group is empty or its epoch is higher."""
+    before = group.topology
+    if request.topology is None:
+        if before is None:
+            raise Rejected(ErrorCode.STREAMS_INVALID_TOPOLOGY, "The group has no topology.")
+        return before
+    new = _topology_value(request.topology)
+    if before is not None and len(group.members) and new.epoch <= before.epoch:
+        if new.epoch == before.epoch and new != before:
+            text = f"The topology is not the one that the group has at epoch {new.epoch}."
+            raise Rejected(ErrorCode.STREAMS_INVALID_TOPOLOGY_EPOCH, text)
+        return before
+    if new != before:
+        records.append(group.group_record(StreamsTopologyKey, new))
+    return new
 
 
-def _check_epoch(member: StreamsMember, epoch: int, owned: TaskSet | None) -> None:
-    """The epoch before is accepted from a member that may have missed the answer with the new one."""
-    if epoch in (0, member.member_epoch):
-        return
-    if epoch == member.previous_member_epoch and (owned is None or owned <= member.active | member.revoking):
-        return
-    raise Refused(
-        ErrorCode.FENCED_MEMBER_EPOCH,
-        f"The member is at epoch {member.member_epoch}, not {epoch}. It has to start over with nothing.",
-    )
+def _statuses(group: StreamsGroup, epoch: int, latest_epoch: int, configured: Configured) -> tuple[wire.Status, ...]:
+    """List the conditions to report to a member whose topology has `epoch`."""
+    found = []
+    if epoch < latest_epoch:
+        text = f"The member's topology epoch {epoch} is behind the group's {latest_epoch}."
+        found.append(wire.Status(status_code=Status.STALE_TOPOLOGY, status_detail=text))
+    if configured.problem is not None:
+        found.append(wire.Status(status_code=configured.problem[0], status_detail=configured.problem[1]))
+    if group.shutdown_requested_by is not None:
+        text = f"Streams group member {group.shutdown_requested_by} encountered a fatal error and requested a shutdown."
+        found.append(wire.Status(status_code=Status.SHUTDOWN_APPLICATION, status_detail=text))
+    return tuple(found)
 
 
-def _described(
+def _updated(
     before: StreamsMemberValue | None, request: StreamsGroupHeartbeatRequest, caller: Caller, topology_epoch: int
 ) -> StreamsMemberValue:
-    """The member with what the request says of it; what the request leaves out stays."""
+    """Return the member's metadata after the request. Fields that the request omits keep their values."""
+    timeout_ms = request.rebalance_timeout_ms
     endpoint, tags = request.user_endpoint, request.client_tags
     known = before or StreamsMemberValue(
         instance_id=None,
         rack_id=None,
         client_id=caller.client_id,
         client_host=caller.client_host,
-        rebalance_timeout_ms=request.rebalance_timeout_ms,
+        rebalance_timeout_ms=timeout_ms,
         topology_epoch=topology_epoch,
         process_id="",
         user_endpoint=None,
@@ -455,9 +311,7 @@ def _described(
         rack_id=known.rack_id if request.rack_id is None else request.rack_id,
         client_id=caller.client_id,
         client_host=caller.client_host,
-        rebalance_timeout_ms=max(request.rebalance_timeout_ms, -1)
-        if request.rebalance_timeout_ms > 0
-        else known.rebalance_timeout_ms,
+        rebalance_timeout_ms=timeout_ms if timeout_ms > 0 else known.rebalance_timeout_ms,
         topology_epoch=known.topology_epoch if request.topology is None else request.topology.epoch,
         process_id=request.process_id or known.process_id,
         user_endpoint=known.user_endpoint if endpoint is None else Endpoint(host=endpoint.host, port=endpoint.port),
@@ -465,7 +319,7 @@ def _described(
     )
 
 
-def _recorded(topology: wire.Topology) -> StreamsTopologyValue:
+def _topology_value(topology: wire.Topology) -> StreamsTopologyValue:
     def topic(found: wire.TopicInfo) -> Topic:
         return Topic(
             name=found.name,
@@ -498,18 +352,9 @@ def _recorded(topology: wire.Topology) -> StreamsTopologyValue:
     )
 
 
-def _wire_tasks(tasks: TaskSet) -> tuple[wire.StreamsGroupHeartbeatResponseTaskIds, ...]:
-    return tuple(
-        wire.StreamsGroupHeartbeatResponseTaskIds(subtopology_id=sub, partitions=partitions)
-        for sub, partitions in by_subtopology(tasks).items()
-    )
-
-
-def _described_tasks(active: TaskSet, standby: TaskSet) -> described.Assignment:
-    def ids(tasks: TaskSet) -> tuple[described.TaskIds, ...]:
-        return tuple(described.TaskIds(subtopology_id=s, partitions=p) for s, p in by_subtopology(tasks).items())
-
-    return described.Assignment(active_tasks=ids(active), standby_tasks=ids(standby))
+def _described_tasks(tasks: StreamsMember | StreamsTarget) -> described.Assignment:
+    active, standby = task_ids(tasks.active, described.TaskIds), task_ids(tasks.standby, described.TaskIds)
+    return described.Assignment(active_tasks=active, standby_tasks=standby)
 
 
 def _described_member(member: StreamsMember, target: StreamsTarget) -> described.Member:
@@ -526,8 +371,8 @@ def _described_member(member: StreamsMember, target: StreamsTarget) -> described
         process_id=metadata.process_id,
         user_endpoint=None if endpoint is None else described.Endpoint(host=endpoint.host, port=endpoint.port),
         client_tags=tuple(described.KeyValue(key=tag.key, value=tag.value) for tag in metadata.client_tags),
-        assignment=_described_tasks(member.active, member.standby),
-        target_assignment=_described_tasks(target.active, target.standby),
+        assignment=_described_tasks(member),
+        target_assignment=_described_tasks(target),
     )
 
 

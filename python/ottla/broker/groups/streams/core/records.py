@@ -3,84 +3,70 @@
 Source: Apache Kafka's `StreamsGroup*Key/Value` schemas.
 """
 
-from dataclasses import field
-from typing import Any, ClassVar, Final, TypeAlias
+from typing import Final
 
 from ottla._common.frozen import frozen
-from ottla._protocol.codec import entity_writer
-from ottla.broker.coordinator.core.record_schema import (
-    MalformedRecord,
-    RecordContent,
-    RecordKind,
-    Schema,
-    optional,
-    read,
-    required,
-    version_of,
+from ottla.broker.coordinator.core.record_schema import RecordKind, RecordType, Schema, optional, required
+from ottla.broker.groups.core.modern_records import (
+    AssignmentValue,
+    GroupKey,
+    MemberKey,
+    ModernCodec,
+    TargetMetadataValue,
 )
-from ottla.broker.coordinator.core.shard import CoordinatorRecord
 
 
 @frozen
-class StreamsGroupKey(Schema):
-    """The group's epoch (kind 17)."""
-
-    group: str = required("string")
+class StreamsGroupKey(GroupKey):
+    """Key of the group epoch."""
 
 
 @frozen
-class StreamsTargetMetadataKey(StreamsGroupKey):
-    """The epoch for which targets were computed (kind 20)."""
+class StreamsTargetMetadataKey(GroupKey):
+    """Key of the assignment epoch."""
 
 
 @frozen
-class StreamsTopologyKey(StreamsGroupKey):
-    """What the application's topology needs (kind 23)."""
+class StreamsTopologyKey(GroupKey):
+    """Key of the application's topology."""
 
 
 @frozen
-class StreamsMemberKey(Schema):
-    """What a member said of itself (kind 19)."""
-
-    group: str = required("string")
-    member: str = required("string")
+class StreamsMemberKey(MemberKey):
+    """Key of a member's metadata."""
 
 
 @frozen
-class StreamsTargetMemberKey(StreamsMemberKey):
-    """What a member shall have (kind 21)."""
+class StreamsTargetMemberKey(MemberKey):
+    """Key of a member's target assignment."""
 
 
 @frozen
-class StreamsCurrentAssignmentKey(StreamsMemberKey):
-    """What a member has, and its epoch (kind 22)."""
-
-
-class _Flexible(Schema):
-    __flexible__: ClassVar[bool] = True
+class StreamsCurrentAssignmentKey(MemberKey):
+    """Key of a member's current assignment."""
 
 
 @frozen
-class Pair(_Flexible):
+class Pair(Schema):
     key: str = required("string")
     value: str = required("string")
 
 
 @frozen
-class StreamsGroupEpochValue(_Flexible):
+class StreamsGroupEpochValue(Schema):
     epoch: int = required("int32")
     metadata_hash: int = required("int64")
     validated_topology_epoch: int = optional("int32", -1, tag=0)
 
 
 @frozen
-class Endpoint(_Flexible):
+class Endpoint(Schema):
     host: str = required("string")
     port: int = required("uint16")
 
 
 @frozen
-class StreamsMemberValue(_Flexible):
+class StreamsMemberValue(Schema):
     instance_id: str | None = required("string")
     rack_id: str | None = required("string")
     client_id: str = required("string")
@@ -88,61 +74,50 @@ class StreamsMemberValue(_Flexible):
     rebalance_timeout_ms: int = required("int32")
     topology_epoch: int = required("int32")
     process_id: str = required("string")
-    user_endpoint: Endpoint | None = field()
-    client_tags: tuple[Pair, ...] = field()
+    user_endpoint: Endpoint | None
+    client_tags: tuple[Pair, ...]
 
 
 @frozen
-class StreamsTargetMetadataValue(_Flexible):
-    assignment_epoch: int = required("int32")
-    assignment_timestamp_ms: int = optional("int64", 0, tag=0)
-
-
-@frozen
-class Tasks(_Flexible):
+class Tasks(Schema):
     subtopology_id: str = required("string")
     partitions: tuple[int, ...] = required("int32")
 
 
 @frozen
-class StreamsTargetMemberValue(_Flexible):
-    active_tasks: tuple[Tasks, ...] = field()
-    standby_tasks: tuple[Tasks, ...] = field()
-    warmup_tasks: tuple[Tasks, ...] = field()
+class StreamsTargetMemberValue(Schema):
+    active_tasks: tuple[Tasks, ...]
+    standby_tasks: tuple[Tasks, ...]
+    warmup_tasks: tuple[Tasks, ...]
 
 
 @frozen
-class HeldTasks(_Flexible):
-    subtopology_id: str = required("string")
-    partitions: tuple[int, ...] = required("int32")
+class HeldTasks(Tasks):
     assignment_epochs: tuple[int, ...] | None = optional("int32", None, tag=0)
 
 
 @frozen
-class StreamsCurrentAssignmentValue(_Flexible):
-    member_epoch: int = required("int32")
-    previous_member_epoch: int = required("int32")
-    state: int = required("int8")
-    active_tasks: tuple[HeldTasks, ...] = field()
-    standby_tasks: tuple[HeldTasks, ...] = field()
-    warmup_tasks: tuple[HeldTasks, ...] = field()
-    active_tasks_pending_revocation: tuple[HeldTasks, ...] = field(default=())
-    standby_tasks_pending_revocation: tuple[HeldTasks, ...] = field(default=())
-    warmup_tasks_pending_revocation: tuple[HeldTasks, ...] = field(default=())
+class StreamsCurrentAssignmentValue(AssignmentValue):
+    active_tasks: tuple[HeldTasks, ...]
+    standby_tasks: tuple[HeldTasks, ...]
+    warmup_tasks: tuple[HeldTasks, ...]
+    active_tasks_pending_revocation: tuple[HeldTasks, ...] = ()
+    standby_tasks_pending_revocation: tuple[HeldTasks, ...] = ()
+    warmup_tasks_pending_revocation: tuple[HeldTasks, ...] = ()
 
 
 @frozen
-class Topic(_Flexible):
+class Topic(Schema):
     name: str = required("string")
     partitions: int = required("int32")
-    """0: as many as the topics that it belongs to."""
+    """0 means that the count is derived from the upstream topics."""
     replication_factor: int = required("int16")
-    topic_configs: tuple[Pair, ...] = field()
+    topic_configs: tuple[Pair, ...]
 
 
 @frozen
-class CopartitionGroup(_Flexible):
-    """Places in the lists of the subtopology."""
+class CopartitionGroup(Schema):
+    """Topics that must have the same partition count, as indexes into the lists of the subtopology."""
 
     source_topics: tuple[int, ...] = required("int16")
     source_topic_regex: tuple[int, ...] = required("int16")
@@ -150,68 +125,33 @@ class CopartitionGroup(_Flexible):
 
 
 @frozen
-class Subtopology(_Flexible):
+class Subtopology(Schema):
     subtopology_id: str = required("string")
     source_topics: tuple[str, ...] = required("string")
     source_topic_regex: tuple[str, ...] = required("string")
-    state_changelog_topics: tuple[Topic, ...] = field()
+    state_changelog_topics: tuple[Topic, ...]
     repartition_sink_topics: tuple[str, ...] = required("string")
-    repartition_source_topics: tuple[Topic, ...] = field()
-    copartition_groups: tuple[CopartitionGroup, ...] = field()
+    repartition_source_topics: tuple[Topic, ...]
+    copartition_groups: tuple[CopartitionGroup, ...]
 
 
 @frozen
-class StreamsTopologyValue(_Flexible):
+class StreamsTopologyValue(Schema):
     epoch: int = required("int32")
-    subtopologies: tuple[Subtopology, ...] = field()
+    subtopologies: tuple[Subtopology, ...]
 
 
-StreamsKey: TypeAlias = StreamsGroupKey | StreamsMemberKey
-StreamsValue: TypeAlias = (
-    StreamsGroupEpochValue
-    | StreamsMemberValue
-    | StreamsTargetMetadataValue
-    | StreamsTargetMemberValue
-    | StreamsCurrentAssignmentValue
-    | StreamsTopologyValue
+CODEC: Final = ModernCodec(
+    RecordType(RecordKind.STREAMS_GROUP_TOPOLOGY, StreamsTopologyKey, StreamsTopologyValue),
+    epoch=RecordType(RecordKind.STREAMS_GROUP_METADATA, StreamsGroupKey, StreamsGroupEpochValue),
+    member=RecordType(RecordKind.STREAMS_GROUP_MEMBER_METADATA, StreamsMemberKey, StreamsMemberValue),
+    target_epoch=RecordType(
+        RecordKind.STREAMS_GROUP_TARGET_ASSIGNMENT_METADATA, StreamsTargetMetadataKey, TargetMetadataValue
+    ),
+    target=RecordType(
+        RecordKind.STREAMS_GROUP_TARGET_ASSIGNMENT_MEMBER, StreamsTargetMemberKey, StreamsTargetMemberValue
+    ),
+    assignment=RecordType(
+        RecordKind.STREAMS_GROUP_CURRENT_MEMBER_ASSIGNMENT, StreamsCurrentAssignmentKey, StreamsCurrentAssignmentValue
+    ),
 )
-
-KEYS: Final[dict[int, type[StreamsKey]]] = {
-    RecordKind.STREAMS_GROUP_METADATA: StreamsGroupKey,
-    RecordKind.STREAMS_GROUP_MEMBER_METADATA: StreamsMemberKey,
-    RecordKind.STREAMS_GROUP_TARGET_ASSIGNMENT_METADATA: StreamsTargetMetadataKey,
-    RecordKind.STREAMS_GROUP_TARGET_ASSIGNMENT_MEMBER: StreamsTargetMemberKey,
-    RecordKind.STREAMS_GROUP_CURRENT_MEMBER_ASSIGNMENT: StreamsCurrentAssignmentKey,
-    RecordKind.STREAMS_GROUP_TOPOLOGY: StreamsTopologyKey,
-}
-"""The keys' schemas, by the kind in front."""
-
-_KINDS: Final[dict[type, bytes]] = {schema: kind.to_bytes(2, "big") for kind, schema in KEYS.items()}
-_VALUES: Final[dict[type, type[StreamsValue]]] = {
-    StreamsGroupKey: StreamsGroupEpochValue,
-    StreamsMemberKey: StreamsMemberValue,
-    StreamsTargetMetadataKey: StreamsTargetMetadataValue,
-    StreamsTargetMemberKey: StreamsTargetMemberValue,
-    StreamsCurrentAssignmentKey: StreamsCurrentAssignmentValue,
-    StreamsTopologyKey: StreamsTopologyValue,
-}
-
-
-def decode_value(key: StreamsKey, value: bytes) -> StreamsValue:
-    """The value under a key of this module. Raises: MalformedRecord."""
-    schema = _VALUES[type(key)]
-    version = version_of(value)
-    if version != 0:
-        raise MalformedRecord(f"{schema.__name__} of version {version}")
-    return read(schema, value)  # type: ignore[no-any-return]
-
-
-def record(key: StreamsKey, value: StreamsValue | None) -> CoordinatorRecord:
-    """A record to append. No value: a tombstone."""
-    write: Any = entity_writer(type(key))
-    encoded_key, encoded_value = write(key, _KINDS[type(key)]), None
-    if value is not None:
-        assert type(value) is _VALUES[type(key)]
-        write = entity_writer(type(value))
-        encoded_value = write(value, b"\0\0")
-    return CoordinatorRecord(encoded_key, encoded_value, RecordContent(key, value))

@@ -1,4 +1,4 @@
-"""What a streams group's topology comes to with the topics that there are: tasks, topics to be made, or what is wrong.
+"""Resolves the topology of a streams group against the existing topics: its tasks, missing topics, or a problem.
 
 Source: Kafka's `InternalTopicManager` and `CopartitionedTopicsEnforcer`.
 """
@@ -6,15 +6,16 @@ Source: Kafka's `InternalTopicManager` and `CopartitionedTopicsEnforcer`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import field
+from dataclasses import field, replace
 from enum import IntEnum
 
 from ottla._common.frozen import frozen
+from ottla.broker.groups.core.topic_metadata import Topics
 from ottla.broker.groups.streams.core.records import Subtopology, Topic
 
 
 class Status(IntEnum):
-    """What a heartbeat's answer tells besides."""
+    """The status codes of a heartbeat response."""
 
     STALE_TOPOLOGY = 0
     MISSING_SOURCE_TOPICS = 1
@@ -23,7 +24,7 @@ class Status(IntEnum):
     SHUTDOWN_APPLICATION = 4
 
 
-class _Wrong(Exception):
+class _TopologyProblem(Exception):
     def __init__(self, status: Status, detail: str) -> None:
         super().__init__(detail)
         self.status = status
@@ -31,55 +32,45 @@ class _Wrong(Exception):
 
 @frozen
 class Configured:
-    """`tasks` is empty unless all is well."""
+    """A resolved topology. `tasks` is empty if there is a `problem`."""
 
     tasks: Mapping[str, int] = field(default_factory=dict)
-    """Subtopology -> how many."""
+    """The number of tasks by subtopology id."""
     missing: tuple[Topic, ...] = ()
-    """To be made, with their numbers of partitions."""
+    """The internal topics to create, with their partition counts."""
     problem: tuple[Status, str] | None = None
 
 
+def input_topics(sub: Subtopology) -> tuple[str, ...]:
+    """Return the source and repartition topics that a subtopology consumes."""
+    return *sub.source_topics, *[topic.name for topic in sub.repartition_source_topics]
+
+
 def topics_of(subtopologies: Iterable[Subtopology]) -> set[str]:
-    """All names that matter."""
+    """Return the input and changelog topics, whose changes bump the group epoch."""
     return {
-        name
-        for sub in subtopologies
-        for name in (
-            *sub.source_topics,
-            *(topic.name for topic in (*sub.repartition_source_topics, *sub.state_changelog_topics)),
-        )
+        name for sub in subtopologies for name in (*input_topics(sub), *[t.name for t in sub.state_changelog_topics])
     }
 
 
-def configure(subtopologies: tuple[Subtopology, ...], count_of: Callable[[str], int]) -> Configured:
-    """Args: count_of: How many partitions a topic has; 0: there is none."""
+def configure(subtopologies: tuple[Subtopology, ...], topics: Topics) -> Configured:
+    """Derive the tasks and the missing internal topics from a topology and the existing topics."""
+    count_of = topics.partition_count_of
     try:
         counts = _counts(subtopologies, count_of)
-        tasks = {
-            sub.subtopology_id: max(
-                (counts[name] for name in (*sub.source_topics, *(t.name for t in sub.repartition_source_topics))),
-                default=0,
-            )
-            for sub in subtopologies
-        }
+        tasks = {sub.subtopology_id: max([counts[n] for n in input_topics(sub)], default=0) for sub in subtopologies}
         wanted = [(topic, counts[topic.name]) for sub in subtopologies for topic in sub.repartition_source_topics]
         wanted += [(topic, tasks[sub.subtopology_id]) for sub in subtopologies for topic in sub.state_changelog_topics]
         missing = {}
         for topic, count in wanted:
             there = count_of(topic.name)
             if not there:
-                missing[topic.name] = Topic(
-                    name=topic.name,
-                    partitions=count,
-                    replication_factor=topic.replication_factor,
-                    topic_configs=topic.topic_configs,
-                )
+                missing[topic.name] = replace(topic, partitions=count)
             elif there != count:
                 text = f"Existing topic {topic.name} has {there} partitions, and the application needs {count}."
-                raise _Wrong(Status.INCORRECTLY_PARTITIONED_TOPICS, text)
-    except _Wrong as wrong:
-        return Configured(problem=(wrong.status, str(wrong)))
+                raise _TopologyProblem(Status.INCORRECTLY_PARTITIONED_TOPICS, text)
+    except _TopologyProblem as problem:
+        return Configured(problem=(problem.status, str(problem)))
     if missing:
         text = f"Internal topics are missing: [{', '.join(sorted(missing))}]"
         return Configured(missing=tuple(missing.values()), problem=(Status.MISSING_INTERNAL_TOPICS, text))
@@ -87,23 +78,20 @@ def configure(subtopologies: tuple[Subtopology, ...], count_of: Callable[[str], 
 
 
 def _counts(subtopologies: tuple[Subtopology, ...], count_of: Callable[[str], int]) -> dict[str, int]:
-    """Partitions of all topics that are read."""
+    """Return the partition count of every input topic, deriving those of the repartition topics."""
     internal = {topic.name: topic.partitions for sub in subtopologies for topic in sub.repartition_source_topics}
     sources = {name for sub in subtopologies for name in sub.source_topics if name not in internal}
     counts = {name: count_of(name) for name in sources}
     absent = sorted(name for name, count in counts.items() if not count)
     if absent:
-        raise _Wrong(Status.MISSING_SOURCE_TOPICS, f"Source topics {', '.join(absent)} are missing.")
+        raise _TopologyProblem(Status.MISSING_SOURCE_TOPICS, f"Source topics {', '.join(absent)} are missing.")
     counts |= {name: count for name, count in internal.items() if count}
     free = {name for name, count in internal.items() if not count}
     for _ in range(len(free) + 1):
         before = dict(counts)
         for name in free:
             writers = [sub for sub in subtopologies if name in sub.repartition_sink_topics]
-            read = (
-                n for sub in writers for n in (*sub.source_topics, *(t.name for t in sub.repartition_source_topics))
-            )
-            counts[name] = max((counts.get(each, 0) for each in read), default=0)
+            counts[name] = max((counts.get(each, 0) for sub in writers for each in input_topics(sub)), default=0)
         for sub in subtopologies:
             _copartition(sub, counts, free)
         if counts == before:
@@ -111,7 +99,7 @@ def _counts(subtopologies: tuple[Subtopology, ...], count_of: Callable[[str], in
     unknown = sorted(name for name in free if not counts.get(name))
     if unknown:
         text = f"Nothing says how many partitions these topics need: {', '.join(unknown)}."
-        raise _Wrong(Status.MISSING_SOURCE_TOPICS, text)
+        raise _TopologyProblem(Status.MISSING_SOURCE_TOPICS, text)
     return counts
 
 
@@ -122,6 +110,6 @@ def _copartition(sub: Subtopology, counts: dict[str, int], free: set[str]) -> No
         fixed = {name: counts[name] for name in names if name not in free}
         if len(set(fixed.values())) > 1:
             text = f"Following topics do not have the same number of partitions: {dict(sorted(fixed.items()))}"
-            raise _Wrong(Status.INCORRECTLY_PARTITIONED_TOPICS, text)
+            raise _TopologyProblem(Status.INCORRECTLY_PARTITIONED_TOPICS, text)
         wanted = max(fixed.values(), default=max((counts.get(name, 0) for name in names), default=0))
         counts |= {name: wanted for name in names if name in free}
