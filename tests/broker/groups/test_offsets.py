@@ -25,6 +25,15 @@ OLD, NEW = uuid.UUID(int=1), uuid.UUID(int=2)
 CHECK_MS = GroupConfig().offsets_retention_check_interval_ms
 
 
+def test_a_group_id_that_does_not_fit_in_a_record_key_is_rejected() -> None:
+    group, longest = GroupContext(), "é" * 16_383 + "g"
+    assert group.commit_offsets({T0: 5}, group_id=longest + "g") == {ErrorCode.INVALID_GROUP_ID}
+    assert group.join(group_id=longest + "g").error_code is ErrorCode.INVALID_GROUP_ID
+    assert (group.log, group.machine.table.groups) == ([], {})
+    assert group.commit_offsets({T0: 5}, group_id=longest) == {ErrorCode.NONE}
+    assert group.restarted().fetch_offsets(T0, group_id=longest) == {T0: 5}
+
+
 def test_a_client_without_a_group_may_keep_offsets_here() -> None:
     group = GroupContext()
     assert group.commit_offsets({T0: 5}) == {ErrorCode.NONE}

@@ -162,6 +162,20 @@ def test_values_of_older_kafkas_are_read() -> None:
     assert (decoded.members[0].rebalance_timeout_ms, decoded.members[0].assignment) == (-1, b"a")
 
 
+@pytest.mark.parametrize(
+    ("value", "timestamp_ms", "instance_id"),
+    [
+        ("0001 000174 00000005 000170 ffff 00000001 00016d 000163 000168 00000009 0000000a" + "00" * 8, -1, None),
+        ("0004 0274 00000005 0270 00 0000000000000007 02 026d 0269 0263 0268 00000009 0000000a 01 01 00 00", 7, "i"),
+    ],
+)
+def test_group_metadata_has_the_fields_of_its_version(value: str, timestamp_ms: int, instance_id: str | None) -> None:
+    decoded = decode_group_metadata(bytes.fromhex(value))
+    (member,) = decoded.members
+    assert (decoded.current_state_timestamp_ms, member.group_instance_id) == (timestamp_ms, instance_id)
+    assert (member.client_host, member.rebalance_timeout_ms, member.session_timeout_ms) == ("h", 9, 10)
+
+
 @given(
     st.text(max_size=20),
     st.text(max_size=20),

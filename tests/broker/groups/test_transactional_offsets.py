@@ -35,8 +35,11 @@ class TestWhoMayCommit:
         assert group.txn_commit(PRODUCER, {A: 5}, **lost) == {ErrorCode.GROUP_ID_NOT_FOUND}
         assert group.entries == []
 
-    def test_a_group_without_a_name(self) -> None:
-        assert TransactionalContext().txn_commit(PRODUCER, {A: 5}, group_id="") == {ErrorCode.INVALID_GROUP_ID}
+    def test_an_empty_or_oversized_group_id(self) -> None:
+        for group_id in ("", "g" * 2**15):
+            assert TransactionalContext().txn_commit(PRODUCER, {A: 5}, group_id=group_id) == {
+                ErrorCode.INVALID_GROUP_ID
+            }
 
     def test_members_of_the_generation_and_older_clients(self) -> None:
         group = TransactionalContext()

@@ -104,16 +104,13 @@ class RecordCodec:
         Args:
             content: What the state machine replays; by default a `RecordContent` of `key` and `value`.
         """
-        encoded = None
+        record_type, encoded = self._by_key[type(key)], None
         if value is not None:
-            assert type(value) is self._by_key[type(key)].value
-            encoded = self.value_writer(type(key), version)(value, version.to_bytes(2, "big"))
-        return CoordinatorRecord(self.encode_key(key), encoded, content or RecordContent(key, value))
-
-    def encode_key(self, key: object) -> bytes:
-        """Serialize a key, including its kind."""
-        record_type = self._by_key[type(key)]
-        return _codec(record_type.key, 0, False).encode(key, record_type.kind.to_bytes(2, "big"))
+            assert type(value) is record_type.value
+            codec = _codec(record_type.value, version, version >= record_type.flexible_since)
+            encoded = codec.encode(value, version.to_bytes(2, "big"))
+        encoded_key = _codec(record_type.key, 0, False).encode(key, record_type.kind.to_bytes(2, "big"))
+        return CoordinatorRecord(encoded_key, encoded, content or RecordContent(key, value))
 
     def value_writer(self, key_schema: type, version: int) -> Callable[[Any, bytes], bytes]:
         """Return `write(value, version_prefix)`, for hot paths that cannot afford the lookups of `record`."""

@@ -157,7 +157,7 @@ class ModernGroup(ABC, Generic[M, T]):
 
     @property
     def exists(self) -> bool:
-        return len(self.members) > 0 or self.codec.epoch.key in self._values
+        return self.codec.epoch.key in self._values or len(self.members) > 0
 
     @property
     def is_committed(self) -> bool:
@@ -177,6 +177,12 @@ class ModernGroup(ABC, Generic[M, T]):
     def committed_epoch(self) -> int:
         value = self._values.get_committed(self.codec.epoch.key)
         return self.initial_epoch if value is None else int(value.epoch)
+
+    @property
+    def metadata_hash(self) -> int:
+        """The hash of the subscribed topics at the last epoch bump (see `topic_metadata`)."""
+        value = self._values.get(self.codec.epoch.key)
+        return 0 if value is None else int(value.metadata_hash)
 
     @property
     def assignment_epoch(self) -> int:
@@ -232,8 +238,8 @@ class ModernGroup(ABC, Generic[M, T]):
             records: Receives the epoch record.
             fields: Further fields of that record.
         """
-        epoch, stored = self.epoch, self._values.get(self.codec.epoch.key)
-        if force or metadata_hash != (0 if stored is None else stored.metadata_hash):
+        epoch = self.epoch
+        if force or metadata_hash != self.metadata_hash:
             epoch += 1
             records.append(self.epoch_record(epoch, metadata_hash, **fields))
         # If the record is lost, the group epoch stays below this one and the next heartbeat checks again.
@@ -295,7 +301,7 @@ class ModernGroup(ABC, Generic[M, T]):
     def replay(self, key: GroupKey, value: Any, *, offset: int) -> None:
         """Apply a record, or a tombstone if `value` is None."""
         if not isinstance(key, MemberKey):
-            self._values.put_or_remove(type(key), value, offset=offset)
+            self._replay_group_record(key, value, offset)
         elif type(key) is self.codec.target.key:
             self.targets.put_or_remove(key.member, None if value is None else self._read_target(value), offset=offset)
         elif (old := self.members.get(key.member)) is not None or value is not None:
@@ -308,6 +314,9 @@ class ModernGroup(ABC, Generic[M, T]):
                 new = None if value is None else member.with_metadata(value)
             self.members.put_or_remove(key.member, new, offset=offset)
             self._update_indexes(old, new)
+
+    def _replay_group_record(self, key: GroupKey, value: Any, offset: int) -> None:
+        self._values.put_or_remove(type(key), value, offset=offset)
 
     def rebuild(self) -> None:
         """Recompute derived state after a rollback. Subclasses clear their indexes first."""

@@ -120,6 +120,8 @@ class Offsets:
             )
         group = self._table.groups.get(request.group_id)
         if group is None:
+            if not records.fits_in_key(request.group_id):
+                return ErrorCode.INVALID_GROUP_ID
             if generation_id < 0:
                 return ErrorCode.NONE  # a client that assigns partitions manually
             if caller.api_version >= GROUP_ID_NOT_FOUND_VERSION_MIN:

@@ -103,6 +103,11 @@ _write_offset_v1: Final = CODEC.value_writer(OffsetCommitKey, 1)
 _write_offset_v4: Final = CODEC.value_writer(OffsetCommitKey, 4)
 
 
+def fits_in_key(group_id: str) -> bool:
+    """Whether a group id can be stored. Flexible requests can carry longer strings than keys can."""
+    return len(group_id.encode()) <= 0x7FFF
+
+
 def decode(key: bytes, value: bytes | None, *, record_offset: int = -1) -> RecordContent | int:
     """Decode a record, or return its kind if that is unknown. Raises: MalformedRecord."""
     decoded = decode_key(key)
@@ -142,7 +147,7 @@ def offset_commit_tombstone(group_id: str, topic: str, partition: int) -> Coordi
 def _offset_commit_key(group_id: str, topic: str, partition: int) -> tuple[OffsetCommitKey, bytes]:
     """Return a key and its bytes. Cached, because most commits repeat a partition that was committed before."""
     key = OffsetCommitKey(group=group_id, topic=topic, partition=partition)
-    return key, CODEC.encode_key(key)
+    return key, CODEC.record(key, None).key
 
 
 def group_metadata(group_id: str, value: GroupMetadataValue) -> CoordinatorRecord:

@@ -73,7 +73,7 @@ class TransactionalOffsets:
 
     def _check(self, request: TxnOffsetCommitRequest, api_version: int) -> ErrorCode:
         has_new_errors = api_version >= NEW_ERRORS_VERSION_MIN
-        if not request.group_id:
+        if not request.group_id or not records.fits_in_key(request.group_id):
             return ErrorCode.INVALID_GROUP_ID
         if self._table.shares.get(request.group_id) is not None:
             return ErrorCode.GROUP_ID_NOT_FOUND

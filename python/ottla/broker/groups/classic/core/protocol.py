@@ -76,7 +76,7 @@ class Membership:
         if caller.api_version == 0:
             request = replace(request, rebalance_timeout_ms=request.session_timeout_ms)
         config = self._rebalancing.config
-        if not request.group_id:
+        if not request.group_id or not records.fits_in_key(request.group_id):
             return _rejected(caller, request.member_id, ErrorCode.INVALID_GROUP_ID)
         if not config.group_min_session_timeout_ms <= request.session_timeout_ms <= config.group_max_session_timeout_ms:
             return _rejected(caller, request.member_id, ErrorCode.INVALID_SESSION_TIMEOUT)

@@ -294,11 +294,11 @@ class ConsumerGroup(PartitionGroup[ConsumerMember]):
 
     # Replaying
 
-    def replay(self, key: GroupKey, value: Any, *, offset: int) -> None:
+    def _replay_group_record(self, key: GroupKey, value: Any, offset: int) -> None:
         if isinstance(key, RegularExpressionKey):
             self.regexes.put_or_remove(key.regular_expression, value, offset=offset)
         else:
-            super().replay(key, value, offset=offset)
+            super()._replay_group_record(key, value, offset)
 
     def _update_indexes(self, old: ConsumerMember | None, new: ConsumerMember | None) -> None:
         if old is not None:
