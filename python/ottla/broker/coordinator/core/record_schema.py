@@ -138,9 +138,11 @@ class RecordCodec:
         return _read(record_type.value, version, version >= record_type.flexible_since, data)
 
 
-@functools.cache
-def _codec(schema: type, version: int, is_flexible: bool) -> MessageCodec:
+def _build_codec(schema: type, version: int, is_flexible: bool) -> MessageCodec:
     return MessageCodec(_at_version(entity_shape(schema), version, is_flexible), schema.__name__.strip("_"))
+
+
+_codec: Final[Callable[[type, int, bool], MessageCodec]] = functools.cache(_build_codec)
 
 
 def _at_version(shape: StructShape, version: int, is_flexible: bool) -> StructShape:
