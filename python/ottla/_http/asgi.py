@@ -1,10 +1,10 @@
-"""ASGI middleware: the guard against requests from web sites, the body size limit, and routing by raw path."""
+"""Routing helpers and ASGI middleware: the body size limit and the guard against requests from web sites."""
 
 from __future__ import annotations
 
 import socket
-from collections.abc import Collection
-from functools import cache
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from functools import cache, partial
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
@@ -12,10 +12,31 @@ from urllib.parse import urlsplit
 import trio
 from starlette.datastructures import Headers
 from starlette.exceptions import HTTPException
-from starlette.responses import JSONResponse
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 DRAIN_TIMEOUT_S: Final = 5.0
+
+Handler = Callable[[Request], Awaitable[Response]]
+
+
+def routes(
+    table: Mapping[str, Mapping[str, Handler]], intercept: Callable[[Request], Awaitable[Response | None]] | None = None
+) -> list[Route]:
+    """Create routes from handlers by path and method. If `intercept` returns a response, the handler is skipped."""
+
+    async def dispatch(methods: Mapping[str, Handler], request: Request) -> Response:
+        response = await intercept(request) if intercept else None
+        return response or await methods["GET" if request.method == "HEAD" else request.method](request)
+
+    return [Route(path, partial(dispatch, methods), methods=list(methods)) for path, methods in table.items()]
+
+
+def flag(request: Request, name: str) -> bool:
+    """Return whether a query parameter is `true`."""
+    return request.query_params.get(name, "").lower() == "true"
 
 
 class BodyLimit:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from importlib.metadata import version as version_of
 from typing import Any, Final, TypeVar
 from urllib.parse import unquote
@@ -15,7 +15,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
-from ottla._http.asgi import KeepEncodedPaths
+from ottla._http.asgi import Handler, KeepEncodedPaths, flag, routes
 from ottla.registry import changes
 from ottla.registry.changes import Change, SchemaRequest
 from ottla.registry.errors import RegistryError, invalid_schema
@@ -32,10 +32,6 @@ T = TypeVar("T")
 
 def answer(content: object, status: int = 200) -> Response:
     return Response(to_json(content), status, media_type=CONTENT_TYPE)
-
-
-def _flag(request: Request, name: str) -> bool:
-    return request.query_params.get(name, "").lower() == "true"
 
 
 def _whole(text: str) -> int:
@@ -119,31 +115,31 @@ class Pages:
 
     async def subjects(self, request: Request) -> Response:
         only_deleted, prefix = (
-            _flag(request, "deletedOnly"),
+            flag(request, "deletedOnly"),
             request.query_params.get("subjectPrefix", "").removeprefix(":*:"),
         )
         alive = {r.subject for r in self._state.records()}
-        names = sorted({r.subject for r in self._state.records(deleted=_flag(request, "deleted") or only_deleted)})
+        names = sorted({r.subject for r in self._state.records(deleted=flag(request, "deleted") or only_deleted)})
         chosen = (n for n in names if n.startswith(prefix) and not (only_deleted and n in alive))
         return answer(_page(request, chosen))
 
     async def lookup(self, request: Request) -> Response:
         wanted = SchemaRequest.from_dict(await _body(request))
-        deleted, normalize = _flag(request, "deleted"), _flag(request, "normalize")
+        deleted, normalize = flag(request, "deleted"), flag(request, "normalize")
         found = changes.lookup(self._state, _subject(request), wanted, normalize=normalize, deleted=deleted)
         return answer(self._described(request, found))
 
     async def delete_subject(self, request: Request) -> Response:
-        subject, permanent = _subject(request), _flag(request, "permanent")
+        subject, permanent = _subject(request), flag(request, "permanent")
         return await self._change(lambda s: changes.delete_subject(s, subject, permanent=permanent))
 
     async def versions(self, request: Request) -> Response:
-        only_deleted = _flag(request, "deletedOnly")
-        found = self._state.existing(_subject(request), deleted=_flag(request, "deleted") or only_deleted)
+        only_deleted = flag(request, "deletedOnly")
+        found = self._state.existing(_subject(request), deleted=flag(request, "deleted") or only_deleted)
         return answer(_page(request, (r.version for r in found if r.deleted or not only_deleted)))
 
     async def register(self, request: Request) -> Response:
-        subject, normalize = _subject(request), _flag(request, "normalize")
+        subject, normalize = _subject(request), flag(request, "normalize")
         wanted = SchemaRequest.from_dict(await _body(request))
         record = await self._topic.change(lambda s: changes.register(s, subject, wanted, normalize=normalize))
         # Without the text: confluent-kafka would keep it in place of the form in which it asks for Protobuf schemas.
@@ -151,7 +147,7 @@ class Pages:
 
     def _version(self, request: Request) -> SchemaRecord:
         wanted = parse_version(unquote(request.path_params["version"]))
-        return self._state.version(_subject(request), wanted, deleted=_flag(request, "deleted"))
+        return self._state.version(_subject(request), wanted, deleted=flag(request, "deleted"))
 
     async def version(self, request: Request) -> Response:
         return answer(self._described(request, self._version(request)))
@@ -161,17 +157,17 @@ class Pages:
 
     async def referenced_by(self, request: Request) -> Response:
         record = self._version(request)
-        found = self._state.referring_to(record.subject, record.version, deleted=_flag(request, "deleted"))
+        found = self._state.referring_to(record.subject, record.version, deleted=flag(request, "deleted"))
         return answer(_page(request, sorted({r.id for r in found})))
 
     async def delete_version(self, request: Request) -> Response:
-        subject, permanent = _subject(request), _flag(request, "permanent")
+        subject, permanent = _subject(request), flag(request, "permanent")
         wanted = parse_version(unquote(request.path_params["version"]))
         return await self._change(lambda s: changes.delete_version(s, subject, wanted, permanent=permanent))
 
     async def schemas(self, request: Request) -> Response:
-        prefix, latest = request.query_params.get("subjectPrefix", "").removeprefix(":*:"), _flag(request, "latestOnly")
-        found = [r for r in self._state.records(deleted=_flag(request, "deleted")) if r.subject.startswith(prefix)]
+        prefix, latest = request.query_params.get("subjectPrefix", "").removeprefix(":*:"), flag(request, "latestOnly")
+        found = [r for r in self._state.records(deleted=flag(request, "deleted")) if r.subject.startswith(prefix)]
         if latest:
             found = list({r.subject: r for r in found}.values())
         return answer([self._described(request, r) for r in _page(request, found)])
@@ -187,7 +183,7 @@ class Pages:
             for k, v in self._described(request, record).items()
             if k not in ("subject", "version", "id", "deleted")
         }
-        return found | ({"maxId": self._state.max_id} if _flag(request, "fetchMaxId") else {})
+        return found | ({"maxId": self._state.max_id} if flag(request, "fetchMaxId") else {})
 
     async def schema_by_id(self, request: Request) -> Response:
         return answer(self._by_id(request, self._with_id(request)[0]))
@@ -203,7 +199,7 @@ class Pages:
 
     def _using_id(self, request: Request) -> Sequence[SchemaRecord]:
         found, subject = self._state.with_id(_whole(request.path_params["id"])), request.query_params.get("subject")
-        return [r for r in found if (_flag(request, "deleted") or not r.deleted) and subject in (None, r.subject)]
+        return [r for r in found if (flag(request, "deleted") or not r.deleted) and subject in (None, r.subject)]
 
     async def subjects_of_id(self, request: Request) -> Response:
         return answer(_page(request, sorted({r.subject for r in self._using_id(request)})))
@@ -218,10 +214,10 @@ class Pages:
             wanted = SchemaRequest.from_dict(body)
             problems = changes.test_compatibility(self._state, _subject(request), wanted, version and unquote(version))
         except RegistryError as error:
-            if error.code != 42201 or not _flag(request, "verbose"):
+            if error.code != 42201 or not flag(request, "verbose"):
                 raise
             problems = [error.message]
-        return answer({"is_compatible": not problems} | ({"messages": problems} if _flag(request, "verbose") else {}))
+        return answer({"is_compatible": not problems} | ({"messages": problems} if flag(request, "verbose") else {}))
 
     async def _change(self, decide: Callable[[Subjects], Change]) -> Response:
         return answer(await self._topic.change(decide))
@@ -234,25 +230,25 @@ class Pages:
         if request.method == "DELETE":
             return await self._change(lambda s: changes.delete_config(s, subject))
         found = self._state.configs.get(subject)
-        if found is None and subject is not None and not _flag(request, "defaultToGlobal"):
+        if found is None and subject is not None and not flag(request, "defaultToGlobal"):
             raise RegistryError(40408, f"Subject '{subject}' does not have subject-level compatibility configured")
         return answer({"compatibilityLevel": DEFAULT_LEVEL} | self._state.configs.get(None, {}) | (found or {}))
 
     async def mode(self, request: Request) -> Response:
         subject = _subject(request) if "subject" in request.path_params else None
         if request.method == "PUT":
-            body, force = await _body(request), _flag(request, "force")
+            body, force = await _body(request), flag(request, "force")
             return await self._change(lambda s: changes.set_mode(s, subject, body, force=force))
         if request.method == "DELETE":
             return await self._change(lambda s: changes.delete_mode(s, subject))
-        if subject is not None and subject not in self._state.modes and not _flag(request, "defaultToGlobal"):
+        if subject is not None and subject not in self._state.modes and not flag(request, "defaultToGlobal"):
             raise RegistryError(40409, f"Subject '{subject}' does not have subject-level mode configured")
         return answer({"mode": self._state.mode(subject or "")})
 
 
 def _routes(pages: Pages) -> list[Route]:
     versions, one = "/subjects/{subject}/versions", "/subjects/{subject}/versions/{version}"
-    table: dict[str, dict[str, Callable[[Request], Awaitable[Response]]]] = {
+    table: dict[str, dict[str, Handler]] = {
         "/": {"GET": pages.root, "POST": pages.root},
         "/contexts": {"GET": pages.contexts},
         "/v1/metadata/id": {"GET": pages.metadata_id},
@@ -279,15 +275,7 @@ def _routes(pages: Pages) -> list[Route]:
         "/mode/{subject}": dict.fromkeys(("GET", "PUT", "DELETE"), pages.mode),
     }
 
-    def by_method(
-        methods: dict[str, Callable[[Request], Awaitable[Response]]],
-    ) -> Callable[[Request], Awaitable[Response]]:
-        async def serve(request: Request) -> Response:
-            return await methods["GET" if request.method == "HEAD" else request.method](request)
-
-        return serve
-
-    return [Route(path, by_method(methods), methods=list(methods)) for path, methods in table.items()]
+    return routes(table)
 
 
 async def _on_registry_error(request: Request, error: Exception) -> Response:

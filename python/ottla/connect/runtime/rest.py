@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict
 from importlib.metadata import version as version_of
@@ -19,7 +19,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
-from ottla._http.asgi import KeepEncodedPaths
+from ottla._http.asgi import Handler, KeepEncodedPaths, flag, routes
 from ottla.connect import plugins
 from ottla.connect.api import ConnectError
 from ottla.connect.convert.text import float_text
@@ -41,8 +41,6 @@ FORWARD_TIMEOUT_S: Final = 90.0
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 _INITIAL: Final = {"RUNNING": TargetState.STARTED, "PAUSED": TargetState.PAUSED, "STOPPED": TargetState.STOPPED}
 
-Page = Callable[[Request], Awaitable[Response]]
-
 
 def answer(content: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
     return Response(
@@ -59,10 +57,6 @@ def _number(request: Request) -> int:
     if not text.isascii() or not text.isdigit():
         raise RestError(404, "HTTP 404 Not Found")
     return int(text)
-
-
-def _flag(request: Request, name: str) -> bool:
-    return request.query_params.get(name, "").lower() == "true"
 
 
 async def read_body(request: Request) -> Any:
@@ -227,7 +221,7 @@ class Pages:
 
     async def restart(self, request: Request) -> Response:
         found = await self._operations.restart(
-            _name(request), include_tasks=_flag(request, "includeTasks"), only_failed=_flag(request, "onlyFailed")
+            _name(request), include_tasks=flag(request, "includeTasks"), only_failed=flag(request, "onlyFailed")
         )
         return Response(status_code=204) if found is None else answer(found, 202)
 
@@ -395,7 +389,7 @@ def _forward(method: str, url: str, headers: Mapping[str, str], body: bytes) -> 
 
 def _routes(pages: Pages, forwarding: _Forwarding) -> list[Route]:
     one = "/connectors/{name}"
-    table: dict[str, dict[str, Page]] = {
+    table: dict[str, dict[str, Handler]] = {
         "/": {"GET": pages.root},
         "/health": {"GET": pages.health},
         "/connectors": {"GET": pages.connectors, "POST": pages.create},
@@ -423,15 +417,7 @@ def _routes(pages: Pages, forwarding: _Forwarding) -> list[Route]:
         "/admin/loggers/{name}": {"GET": pages.logger, "PUT": pages.set_logger},
     }
 
-    def by_method(methods: dict[str, Page]) -> Page:
-        async def serve(request: Request) -> Response:
-            if (forwarded := await forwarding(request)) is not None:
-                return forwarded
-            return await methods["GET" if request.method == "HEAD" else request.method](request)
-
-        return serve
-
-    return [Route(path, by_method(methods), methods=list(methods)) for path, methods in table.items()]
+    return routes(table, forwarding)
 
 
 async def _on_rest_error(request: Request, error: Exception) -> Response:
