@@ -1,17 +1,17 @@
-//! Bounded sets of what may be open or in memory: file descriptors and indexes of segments.
+//! Bounded caches of the file descriptors and indexes of segments.
 //!
-//! Second chance (CLOCK): whatever was used since it was last looked at stays, else it goes. A use costs one flag.
+//! Eviction is second-chance (CLOCK): an entry stays if it was used since the last sweep. A cache hit only sets a flag.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, TryLockError, Weak};
 
-/// A lock whose data is consistent whenever it is released, also by a panic.
+/// Locks a mutex and ignores poisoning. The data must be consistent whenever the lock is released, even by a panic.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-/// What a cache holds of a segment.
+/// The cached part of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Part {
     /// The open `.log` file.
@@ -22,11 +22,13 @@ pub(crate) enum Part {
     TimeIndex,
 }
 
-/// A place for a value that can be fetched again. Whoever fetches it keeps the lock meanwhile, which may be for as long as
-/// a disk does not answer: who must not wait for that calls `peek`, `clear` and `evict` only.
+/// A cached value that can be fetched again.
+///
+/// The lock is held during a fetch, which can block on a stalled disk. Non-blocking callers use only `peek`, `clear`
+/// and `evict`.
 #[derive(Debug)]
 pub(crate) struct Slot<T> {
-    /// The value, with the number of `clears` when its fetching began: if there are more by now, it is out of date.
+    /// The value, and the count of `clears` when its fetch began. The value is stale if the count has grown since.
     value: Mutex<Option<(u64, T)>>,
     clears: AtomicU64,
     used: AtomicBool,
@@ -43,7 +45,7 @@ impl<T> Default for Slot<T> {
 }
 
 impl<T: Clone> Slot<T> {
-    /// The value, fetched if it is not here; whether it was fetched. Others who want it wait meanwhile.
+    /// Returns the value, fetching it if needed, and whether it was fetched. Concurrent callers wait for the fetch.
     pub(crate) fn get_or_fetch<E>(&self, fetch: impl FnOnce() -> Result<T, E>) -> Result<(T, bool), E> {
         let mut value = lock(&self.value);
         self.used.store(true, Ordering::Relaxed);
@@ -56,7 +58,7 @@ impl<T: Clone> Slot<T> {
         Ok((fetched, true))
     }
 
-    /// The value, if it is here and nobody is fetching it.
+    /// Returns the value if it is cached and no fetch is in progress.
     pub(crate) fn peek(&self) -> Option<T> {
         let value = self.try_lock()?;
         self.used.store(true, Ordering::Relaxed);
@@ -76,12 +78,12 @@ impl<T: Clone> Slot<T> {
         }
     }
 
-    /// Keep everyone from getting or fetching the value for a while.
+    /// Blocks all gets and fetches until the returned guard is dropped.
     pub(crate) fn hold(&self) -> impl Sized + '_ {
         lock(&self.value)
     }
 
-    /// Forget the value; what is being fetched at the moment is for those alone who asked before.
+    /// Invalidates the value. The result of a fetch in progress is returned to its caller but not reused.
     pub(crate) fn clear(&self) {
         self.clears.fetch_add(1, Ordering::AcqRel);
         if let Some(mut value) = self.try_lock() {
@@ -89,12 +91,12 @@ impl<T: Clone> Slot<T> {
         }
     }
 
-    /// Forget the value unless it was used since the last call; whether it is gone.
+    /// Evicts the value unless it was used since the last call. Returns whether it was evicted.
     pub(crate) fn evict(&self) -> bool {
         if self.used.swap(false, Ordering::Relaxed) {
             return false;
         }
-        // Whoever holds the lock is fetching the value, and may be the one who asks for room.
+        // The lock is held by a fetch, which may itself have triggered this eviction.
         let Some(mut value) = self.try_lock() else {
             return false;
         };
@@ -105,7 +107,7 @@ impl<T: Clone> Slot<T> {
 
 /// The owner of cached parts: a segment.
 pub(crate) trait Evict: Send + Sync {
-    /// Drop a part unless it was used recently. Returns whether it is gone.
+    /// Evicts a part unless it was used recently. Returns whether it was evicted.
     fn evict(&self, part: Part) -> bool;
 }
 
@@ -115,7 +117,7 @@ struct Clock {
     total: usize,
 }
 
-/// A bound on the sum of what the slots of many segments hold.
+/// A limit on the total cost of the values cached in the slots of many segments.
 #[derive(Debug)]
 pub(crate) struct Cache {
     limit: usize,
@@ -130,7 +132,7 @@ impl Cache {
         }
     }
 
-    /// A slot was filled at that cost; others make room.
+    /// Records that a slot was filled at `cost`, and evicts other entries to stay within the limit.
     pub(crate) fn admit(&self, segment: Weak<impl Evict + 'static>, part: Part, cost: usize) {
         let mut clock = lock(&self.clock);
         clock.hand.push_back((segment, part, cost));
@@ -139,7 +141,7 @@ impl Cache {
         Self::shrink(&mut clock, limit);
     }
 
-    /// Give back half of everything: the process is out of file descriptors.
+    /// Evicts half of the cache. Called when the process is out of file descriptors.
     pub(crate) fn evict_half(&self) {
         let mut clock = lock(&self.clock);
         let limit = clock.total / 2;
@@ -147,7 +149,7 @@ impl Cache {
     }
 
     fn shrink(clock: &mut Clock, limit: usize) {
-        // Two rounds suffice: the first takes the flag of use away. The newest entry stays.
+        // Two sweeps suffice: the first clears the `used` flags. The newest entry stays.
         let mut steps = 2 * clock.hand.len();
         while clock.total > limit && clock.hand.len() > 1 && steps > 0 {
             steps -= 1;

@@ -1,7 +1,7 @@
-//! Text checkpoints of a log directory: version line, count line, one row a partition (Kafka: `CheckpointFile`).
+//! Text checkpoints of a log directory: a version line, a count line, one row per partition (Kafka: `CheckpointFile`).
 //!
-//! `recovery-point-offset-checkpoint`, `log-start-offset-checkpoint`, `replication-offset-checkpoint`,
-//! `cleaner-offset-checkpoint`: rows are `topic partition offset`.
+//! In `recovery-point-offset-checkpoint`, `log-start-offset-checkpoint`, `replication-offset-checkpoint` and
+//! `cleaner-offset-checkpoint`, each row is `topic partition offset`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use ottla_record::types::TopicPartition;
 
-/// Below it, everything survives a power failure.
+/// The recovery points: the offset below which each log survives a power failure.
 pub const RECOVERY_POINT: &str = "recovery-point-offset-checkpoint";
-/// First offset of each log, where that is not the first segment's base.
+/// The log start offsets, where they differ from the first segment's base offset.
 pub const LOG_START_OFFSET: &str = "log-start-offset-checkpoint";
 /// The high watermarks.
 pub const HIGH_WATERMARK: &str = "replication-offset-checkpoint";
-/// Up to where the cleaner got.
+/// The offset up to which each log is compacted.
 pub const CLEANER_OFFSET: &str = "cleaner-offset-checkpoint";
 
 const VERSION: &str = "0";
@@ -23,7 +23,7 @@ const VERSION: &str = "0";
 /// The rows of a checkpoint.
 pub type OffsetCheckpoint = BTreeMap<TopicPartition, i64>;
 
-/// The text of a checkpoint.
+/// Encodes a checkpoint as text.
 pub fn encode_offsets(rows: &OffsetCheckpoint) -> String {
     let mut text = format!("{VERSION}\n{}\n", rows.len());
     for (topic_partition, offset) in rows {
@@ -32,10 +32,10 @@ pub fn encode_offsets(rows: &OffsetCheckpoint) -> String {
     text
 }
 
-/// Split a checkpoint into its rows after checking version and count.
+/// Splits a checkpoint into its rows after checking the version and the count.
 ///
 /// # Errors
-/// What is wrong, in words.
+/// A message that describes the malformed content.
 pub fn decode_rows<'a>(text: &'a str, version: &str) -> Result<Vec<&'a str>, String> {
     let mut lines = text.lines();
     let found = lines.next().unwrap_or_default();
@@ -57,10 +57,10 @@ pub fn decode_rows<'a>(text: &'a str, version: &str) -> Result<Vec<&'a str>, Str
     Ok(rows)
 }
 
-/// Read a checkpoint's text.
+/// Parses the text of a checkpoint.
 ///
 /// # Errors
-/// What is wrong, in words.
+/// A message that describes the malformed content.
 pub fn decode_offsets(text: &str) -> Result<OffsetCheckpoint, String> {
     decode_rows(text, VERSION)?
         .into_iter()

@@ -1,53 +1,54 @@
-//! What a log directory tells of the jobs it was given.
+//! The results of write jobs, as a log directory reports them.
 
-/// The name under which a partition's completions come back; chosen by whoever opens the partition, unique in a process.
+/// Identifies a partition in completions. It is chosen when the partition is opened and is unique within the process.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct PartitionId(pub u64);
 
-/// What became of write jobs; to be handed to `Partition::on_completion` of the partition named.
+/// The result of write jobs, to be passed to `Partition::on_completion`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Completion {
-    /// Whose jobs.
+    /// The partition that queued the jobs.
     pub partition: PartitionId,
-    /// What became of them.
+    /// The result of the jobs.
     pub outcome: Outcome,
 }
 
-/// What became of write jobs. A generation is one life of a log's tail: each failure ends one.
+/// The result of write jobs. Jobs belong to a generation of the log; each failure ends the current generation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// Everything below the offset is in the file (readable by all, survives the process).
+    /// Everything below the offset is in the file: it is readable and survives a process crash.
     Written {
         /// The offset after the last record written.
         next_offset: i64,
-        /// Which life of the log's tail this belongs to.
+        /// The generation of the jobs.
         generation: u32,
     },
     /// Everything below the offset survives a power failure.
     Synced {
         /// The offset after the last record synced.
         next_offset: i64,
-        /// Which life of the log's tail this belongs to.
+        /// The generation of the jobs.
         generation: u32,
     },
-    /// A write or sync failed. Jobs of this generation that were not reported written are gone.
+    /// A write or sync failed. Jobs of this generation that were not reported as written are lost.
     Failed {
-        /// Which life of the log's tail ended.
+        /// The generation that ended.
         generation: u32,
-        /// No room or no file descriptor: the log goes on where its last complete write ended. Otherwise it goes offline.
+        /// Out of disk space or file descriptors: the log continues after its last complete write. If false, the log
+        /// goes offline.
         no_space: bool,
-        /// The system's word.
+        /// The operating system's error message.
         reason: String,
     },
-    /// The high watermark of a follower moved by its leader's word.
+    /// A follower's high watermark advanced to the value reported by its leader.
     Replicated,
     /// A truncation or a move failed, and the log needs recovery.
     Offline,
 }
 
 impl Completion {
-    /// Whether `next` says all that this one says.
+    /// Returns whether `next` supersedes this completion.
     pub(crate) fn is_followed_by(&self, next: &Self) -> bool {
         self.partition == next.partition
             && match (&self.outcome, &next.outcome) {

@@ -1,8 +1,8 @@
-//! What storage needs of a topic's configuration, under Kafka's own keys and defaults.
+//! The topic configuration that storage uses, with Kafka's keys and defaults.
 
 use crate::error::{Error, Result};
 
-/// What happens to old records (Kafka: `cleanup.policy`). Neither: they are kept for ever (since Kafka 4.2).
+/// Kafka's `cleanup.policy`. With neither flag set, records are kept forever (since Kafka 4.2).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CleanupPolicy {
     /// Segments older than `retention.ms` or beyond `retention.bytes` are deleted.
@@ -11,7 +11,7 @@ pub struct CleanupPolicy {
     pub compact: bool,
 }
 
-/// A topic's settings as far as its log is concerned. Defaults are Kafka's.
+/// The log settings of a topic. Defaults are Kafka's.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LogConfig {
     /// `segment.bytes`.
@@ -20,7 +20,7 @@ pub struct LogConfig {
     pub segment_ms: i64,
     /// `segment.jitter.ms`.
     pub segment_jitter_ms: i64,
-    /// `segment.index.bytes`: bound of an offset index file.
+    /// `segment.index.bytes`: maximum size of an offset index file.
     pub segment_index_bytes: u32,
     /// `index.interval.bytes`.
     pub index_interval_bytes: u32,
@@ -28,9 +28,9 @@ pub struct LogConfig {
     pub flush_messages: i64,
     /// `flush.ms`.
     pub flush_ms: i64,
-    /// `retention.ms`; -1 is for ever.
+    /// `retention.ms`; -1 means no limit.
     pub retention_ms: i64,
-    /// `retention.bytes`; -1 is without bound.
+    /// `retention.bytes`; -1 means no limit.
     pub retention_bytes: i64,
     /// `cleanup.policy`.
     pub cleanup_policy: CleanupPolicy,
@@ -82,10 +82,10 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
-    /// Set one key to its text as in a topic's configuration. Keys that storage does not use are passed over (`false`).
+    /// Sets one key from its string value. Returns `false`, and ignores the key, if storage does not use it.
     ///
     /// # Errors
-    /// `InvalidConfig` if the text is not a value of the key. Ranges are the controller's business.
+    /// `InvalidConfig` if the value cannot be parsed. Ranges are validated by the controller.
     pub fn set(&mut self, key: &str, value: &str) -> Result<bool> {
         fn parse<T: std::str::FromStr>(key: &str, value: &str, what: &str) -> Result<T> {
             value.trim().parse().map_err(|_| Error::InvalidConfig {

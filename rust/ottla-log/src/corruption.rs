@@ -1,8 +1,8 @@
 //! Distinguishes a torn write from corruption, and from data in a newer format.
 //!
-//! A write that a crash interrupted leaves bad bytes with nothing behind them; after a power failure also sectors of zeros
-//! (sectors that never reached the disk, in a file that only grows) with later ones behind them. Anything else was whole
-//! once and is not any more.
+//! A write interrupted by a crash leaves invalid bytes with no valid batch after them. A power failure can also leave
+//! zeroed sectors (which never reached the disk, in an append-only file) followed by valid data. Any other invalid data
+//! was once complete and has been corrupted.
 
 use std::io;
 
@@ -12,26 +12,27 @@ use ottla_record::legacy::{self, is_legacy};
 use crate::fs::LogFile;
 
 const SECTOR_BYTES: usize = 512;
-/// The byte of a header that says its format; before it stand offset and length, in every format so far.
+/// Position of the magic byte, which gives the format. In all formats so far it follows the offset and the length.
 const MAGIC_AT: usize = 16;
 /// The shortest message of the oldest format.
 const ENTRY_BYTES_MIN: usize = LOG_OVERHEAD + 14;
-/// Formats to come, as far as anybody can tell them from bytes that say nothing.
+/// Magic values that are assumed to be future formats rather than garbage.
 const LATER_MAGICS: std::ops::RangeInclusive<u8> = MAGIC as u8 + 1..=15;
-/// How much of a file is looked at in one go.
+/// Number of bytes scanned at a time.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// What bad bytes are.
+/// The classification of invalid bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// A write that did not end: to be cut off.
+    /// An incomplete write, which is to be truncated.
     Torn,
-    /// Corruption; the text says why.
+    /// Corruption, with the reason.
     Corrupt(String),
 }
 
-/// Judge the bad bytes that begin at `bad_at`, where a batch at or above `next_offset` should begin. `on_reached` is told
-/// how far the look has come.
+/// Classifies the invalid bytes at `bad_at`, where a batch at or above `next_offset` was expected.
+///
+/// `on_reached` is called with the position that the scan has reached.
 pub fn judge(
     file: &dyn LogFile,
     bad_at: u64,
@@ -42,7 +43,7 @@ pub fn judge(
 ) -> io::Result<Verdict> {
     let mut head = [0; LOG_OVERHEAD + 5];
     let read = file.read_at(&mut head, bad_at)?;
-    // No write of ours that was interrupted leaves the beginning of another format, be it cut itself.
+    // An interrupted write of this broker never leaves the start of another format, not even an incomplete one.
     if let Some(magic) = later_magic(&head[..read], next_offset) {
         return Ok(Verdict::Corrupt(format!(
             "this looks like format v{magic}, which a later version writes, and is left as it is"
@@ -52,7 +53,7 @@ pub fn judge(
         return Ok(Verdict::Torn);
     };
     if after_power_failure {
-        // That batch may begin in the lost sector, with the zeros that its offset and length begin with.
+        // That batch may start inside the lost sector, because its offset and length have leading zeros.
         let mut start = [0; LOG_OVERHEAD];
         file.read_exact_at(&mut start, behind)?;
         if has_lost_sector(file, bad_at, behind + zeros_at_start(&start) as u64)? {
@@ -62,7 +63,8 @@ pub fn judge(
     Ok(Verdict::Corrupt(format!("a whole batch follows at byte {behind}")))
 }
 
-/// The first position in `from..end` at which a whole batch, in any format, with a good checksum and a possible offset begins.
+/// Returns the first position in `from..end` of a complete batch, in any format, with a valid checksum and a plausible
+/// offset.
 pub fn find_batch(
     file: &dyn LogFile,
     from: u64,
@@ -74,7 +76,7 @@ pub fn find_batch(
     let mut from = from;
     while from + (ENTRY_BYTES_MIN as u64) <= end {
         on_reached(from);
-        // Every header has a length, which is not zero: none begins further before the next data.
+        // Skip holes in the file. Every header has a non-zero length, so none starts further before the next data.
         from = from.max(file.next_data(from)?.saturating_sub(LOG_OVERHEAD as u64 - 1));
         let len = usize::try_from(end.saturating_sub(from))
             .unwrap_or(usize::MAX)
@@ -82,7 +84,7 @@ pub fn find_batch(
         buffer.resize(len, 0);
         let read = file.read_at(&mut buffer, from)?;
         buffer.truncate(read);
-        // A header may straddle the border: what cannot be told here begins the next piece.
+        // A header may span the chunk boundary, so the bytes that cannot be checked here start the next chunk.
         let is_last = from + read as u64 >= end;
         let Some(last) = read.checked_sub(if is_last { ENTRY_BYTES_MIN } else { BATCH_OVERHEAD }) else {
             return Ok(None);
@@ -115,7 +117,7 @@ pub fn find_batch(
     Ok(None)
 }
 
-/// How many zeros `bytes` begin with; at least, where they are many.
+/// Returns the number of leading zeros in `bytes`. For a page or more, the result is a lower bound.
 fn zeros_at_start(bytes: &[u8]) -> usize {
     const PAGE: [u8; 4096] = [0; 4096];
     if bytes.first() != Some(&0) {
@@ -132,7 +134,7 @@ fn zeros_at_start(bytes: &[u8]) -> usize {
     first.iter().position(|&byte| byte != 0).unwrap_or(first.len())
 }
 
-/// The size of the batch that may begin there, if one may.
+/// Returns the size of the batch at the start of `bytes`, if its header is plausible.
 fn possible_size(bytes: &[u8], next_offset: i64) -> Option<usize> {
     let size_bytes = if is_legacy(bytes) {
         legacy::possible_size(bytes)
@@ -155,14 +157,14 @@ fn is_whole(entry: &[u8]) -> bool {
     }
 }
 
-/// The format that these first bytes of a batch are in, if it is one that was not known yet when this was written.
+/// Returns the magic byte if `head` looks like the start of a batch in a future format.
 fn later_magic(head: &[u8], next_offset: i64) -> Option<u8> {
     let magic = *head.get(MAGIC_AT)?;
     let has_length = head[LOG_OVERHEAD - 4] < 0x80 && head[LOG_OVERHEAD - 4..LOG_OVERHEAD] != [0; 4];
     (LATER_MAGICS.contains(&magic) && has_length && is_near(head, next_offset)).then_some(magic)
 }
 
-/// Whether what looks like a batch of a later format ends where the log does, or where another one begins.
+/// Returns whether an apparent batch in a future format ends at the end of the log or at another such batch.
 fn is_chained(file: &dyn LogFile, position: u64, end: u64, next_offset: i64) -> io::Result<bool> {
     let mut head = [0; LOG_OVERHEAD + 5];
     file.read_exact_at(&mut head, position)?;
@@ -176,7 +178,7 @@ fn is_chained(file: &dyn LogFile, position: u64, end: u64, next_offset: i64) -> 
     Ok(behind == end || later_magic(&head[..read], next_offset).is_some())
 }
 
-/// Whether the offset that an entry begins with may follow soon in a log that ends at `next_offset`.
+/// Returns whether the entry's offset is plausible for a log that ends at `next_offset`.
 fn is_near(entry: &[u8], next_offset: i64) -> bool {
     let Some(field) = entry.first_chunk::<8>() else {
         return false;
@@ -185,13 +187,13 @@ fn is_near(entry: &[u8], next_offset: i64) -> bool {
     offset >= next_offset && offset - next_offset <= i64::from(i32::MAX)
 }
 
-/// Whether `from..end` holds a sector of zeros, or begins with zeros up to the end of a sector (one that was last written
-/// when the file ended at `from`).
+/// Returns whether `from..end` contains a zeroed sector, or starts with zeros up to a sector boundary (a sector that
+/// last reached the disk when the file ended at `from`).
 fn has_lost_sector(file: &dyn LogFile, from: u64, end: u64) -> io::Result<bool> {
     let sector = SECTOR_BYTES as u64;
     let mut rest = vec![0; (from.next_multiple_of(sector).min(end) - from) as usize];
     file.read_exact_at(&mut rest, from)?;
-    // Fewer zeros are nothing unusual: a batch begins with the high bytes of its offset.
+    // Fewer zeros are normal: a batch starts with the high bytes of its offset.
     if rest.len() >= size_of::<i64>() && rest.iter().all(|&byte| byte == 0) {
         return Ok(true);
     }

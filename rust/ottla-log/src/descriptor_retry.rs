@@ -7,14 +7,14 @@ use std::sync::Arc;
 use crate::cache::Cache;
 use crate::fs::{DirEntry, LogFile, LogFs, OpenMode};
 
-/// Any file system, with a cache of open files that can be made smaller.
+/// A wrapper of any file system, with the cache of open files to evict from.
 #[derive(Debug)]
 pub(crate) struct DescriptorRetryFs {
     pub fs: Arc<dyn LogFs>,
     pub open: Arc<Cache>,
 }
 
-/// Whether the system says that there is no file descriptor (or no memory for one), which passes.
+/// Returns whether the error is a transient lack of file descriptors, or of memory for one.
 pub(crate) fn is_out_of_files(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM))
 }

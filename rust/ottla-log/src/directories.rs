@@ -7,19 +7,19 @@ use crate::error::Error;
 use crate::fs::LogFs;
 use crate::log_dir::{LogDir, LogDirOptions};
 
-/// Descriptors that closed segments of a log directory may hold open.
+/// Maximum number of descriptors held open by the closed segments of a log directory.
 const OPEN_FILES_MAX: usize = 256;
 /// Bytes of indexes of closed segments of a log directory kept in memory.
 const INDEX_CACHE_BYTES: usize = 8 * 1024 * 1024;
-/// Free space of a log directory kept back for deletes, commits and checkpoints.
+/// Free space of a log directory reserved for deletes, commits and checkpoints.
 const RESERVED_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Log directories, and why others could not be opened.
+/// The opened log directories, and the path and error of each one that failed to open.
 type Opened = (Vec<Arc<LogDir>>, Vec<(String, String)>);
 
-/// Open the directories that are formatted for this broker, in the order given. A directory with an I/O error is left out.
+/// Opens the directories that are formatted for this broker, in the given order. Skips a directory with an I/O error.
 ///
-/// With `threads` false, the caller steps the writers and readers, as simulations do.
+/// If `threads` is false, the caller steps the writers and readers, as simulations do.
 ///
 /// # Errors
 /// As `LogDir::open`; `Storage` only if no directory can be opened.

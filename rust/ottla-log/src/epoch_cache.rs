@@ -24,10 +24,10 @@ pub struct EpochCache {
 }
 
 impl EpochCache {
-    /// Read the file's text.
+    /// Parses the text of the checkpoint file.
     ///
     /// # Errors
-    /// What is wrong, in words.
+    /// A message that describes the malformed content.
     pub fn decode(text: &str) -> Result<Self, String> {
         let mut cache = Self::default();
         for row in decode_rows(text, VERSION)? {
@@ -47,7 +47,7 @@ impl EpochCache {
         Ok(cache)
     }
 
-    /// The file's text.
+    /// Encodes the cache as the text of the checkpoint file.
     pub fn encode(&self) -> String {
         let mut text = format!("{VERSION}\n{}\n", self.entries.len());
         for entry in &self.entries {
@@ -56,14 +56,16 @@ impl EpochCache {
         text
     }
 
-    /// A batch of `epoch` at `start_offset` was appended; whether that changed anything. Later entries that it contradicts
-    /// are dropped, as after a truncation.
+    /// Records that a batch of `epoch` was appended at `start_offset`. Returns whether the cache changed.
+    ///
+    /// Later entries that conflict with it are dropped, as after a truncation.
     pub fn assign(&mut self, epoch: i32, start_offset: i64) -> bool {
         if epoch < 0 {
             return false;
         }
-        // Who led without appending anything has an epoch that begins here, too. The one before it goes on, from where it
-        // began: else a replica whose tail left the others' within it would seem to have the same log.
+        // A broker that was leader but appended nothing has a higher epoch that also starts here. Drop that entry, so
+        // that the previous epoch keeps its start offset. Otherwise a replica that diverged within the previous epoch
+        // would appear to have the same log.
         let count = self.entries.len();
         while self
             .entries
@@ -100,16 +102,16 @@ impl EpochCache {
         self.entries.last().map(|entry| entry.epoch)
     }
 
-    /// The epoch that an offset of the log belongs to.
+    /// Returns the epoch that contains an offset.
     pub fn epoch_of(&self, offset: i64) -> Option<i32> {
         let after = self.entries.partition_point(|entry| entry.start_offset <= offset);
         after.checked_sub(1).map(|number| self.entries[number].epoch)
     }
 
-    /// The greatest epoch at or below the one asked for, and where it ended (KIP-320). `None`: nothing is known.
+    /// Returns the greatest epoch at or below `epoch` and its end offset (KIP-320), or `None` if unknown.
     ///
-    /// The newest epoch ends at the log's end; an epoch older than all known ends where the first known starts; one newer
-    /// than all known is unknown.
+    /// The newest epoch ends at the log end offset. An epoch older than all cached ones ends where the first cached one
+    /// starts. An epoch newer than all cached ones is unknown.
     pub fn end_offset_for(&self, epoch: i32, log_end_offset: i64) -> Option<(i32, i64)> {
         if epoch == -1 {
             return None;
@@ -129,14 +131,15 @@ impl EpochCache {
         })
     }
 
-    /// Forget epochs that begin at or after `end_offset`; whether there were any.
+    /// Removes the epochs that start at or after `end_offset`. Returns whether there were any.
     pub fn truncate_from_end(&mut self, end_offset: i64) -> bool {
         let len = self.entries.len();
         self.entries.retain(|entry| entry.start_offset < end_offset);
         self.entries.len() != len
     }
 
-    /// Forget epochs that ended at or before `start_offset`; the one that contains it starts there from now on.
+    /// Removes the epochs that end at or before `start_offset`, and moves the start of the epoch that contains it
+    /// there. Returns whether the cache changed.
     pub fn truncate_from_start(&mut self, start_offset: i64) -> bool {
         let after = self.entries.partition_point(|entry| entry.start_offset <= start_offset);
         let Some(floor) = after.checked_sub(1) else {

@@ -2,25 +2,25 @@
 
 use ottla_record::types::TopicPartition;
 
-/// An error of storage, validation or lookup. `kafka_code` is what a client is told.
+/// A storage, validation or lookup error. `kafka_code` gives the error code that clients receive.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// An operation on files failed; the log concerned is offline until it is recovered.
+    /// A file operation failed. The affected log is offline until it is recovered.
     #[error("storage failed while {doing}: {source}")]
     Storage {
-        /// What was being done.
+        /// The operation that failed.
         doing: &'static str,
-        /// The system's word.
+        /// The operating system's error.
         #[source]
         source: std::io::Error,
     },
-    /// The disk has no room: appends are refused until it has, everything else goes on.
+    /// The disk is full. Appends are rejected until space is freed; other operations continue.
     #[error("no space left in {dir}: appends to {topic_partition} wait for room")]
     NoSpace {
         /// The log directory that is full.
         dir: String,
-        /// The partition whose append was refused.
+        /// The partition whose append was rejected.
         topic_partition: TopicPartition,
     },
     /// The log had an I/O error or is corrupt; it serves nothing until it is recovered.
@@ -31,7 +31,7 @@ pub enum Error {
         /// Why it went offline.
         reason: String,
     },
-    /// The log has lost appends of which whoever appends has not heard yet.
+    /// The log has discarded earlier appends, and the appender has not been notified yet.
     #[error("the log of {topic_partition} has lost what was appended before")]
     LogCut {
         /// The partition concerned.
@@ -43,14 +43,14 @@ pub enum Error {
         /// The partition concerned.
         topic_partition: TopicPartition,
     },
-    /// A file holds bytes that cannot be what was written.
+    /// A file is corrupt.
     #[error("{file} is damaged at byte {position}: {reason}")]
     Corrupt {
         /// The file, relative to its log directory.
         file: String,
         /// The first bad byte.
         position: u64,
-        /// What was found against what was expected.
+        /// The expected and the actual content.
         reason: String,
     },
     /// A text file (checkpoint, properties) does not follow its format.
@@ -58,7 +58,7 @@ pub enum Error {
     MalformedFile {
         /// The file's path.
         file: String,
-        /// What was found against what was expected.
+        /// The expected and the actual content.
         reason: String,
     },
     /// A partition's directory belongs to an earlier topic of the same name.
@@ -66,7 +66,7 @@ pub enum Error {
     InconsistentTopicId {
         /// The partition's directory.
         dir: String,
-        /// The id asked for.
+        /// The requested topic id.
         expected: String,
         /// The id in `partition.metadata`.
         found: String,
@@ -82,24 +82,24 @@ pub enum Error {
     DirectoryMismatch {
         /// The directory.
         dir: String,
-        /// Whose it should be.
+        /// The expected owner.
         expected: String,
-        /// Whose it says it is.
+        /// The owner recorded in the directory.
         found: String,
     },
-    /// A read or a deletion asked for an offset that the log does not hold.
+    /// A read or a deletion requested an offset outside the log.
     #[error("offset {offset} of {topic_partition} is outside {log_start_offset}..={log_end_offset}")]
     OffsetOutOfRange {
         /// The partition concerned.
         topic_partition: TopicPartition,
-        /// The offset asked for.
+        /// The requested offset.
         offset: i64,
-        /// First offset held.
+        /// The log start offset.
         log_start_offset: i64,
-        /// Offset after the last one held (or visible).
+        /// The log end offset, or the end of the visible records.
         log_end_offset: i64,
     },
-    /// The latest offset cannot be told until the new leader's epoch is committed.
+    /// The latest offset is unknown until the new leader's epoch is committed.
     #[error("the latest offset of {topic_partition} is not known yet in this leader epoch")]
     OffsetNotAvailable {
         /// The partition concerned.
@@ -111,14 +111,14 @@ pub enum Error {
         /// The partition concerned.
         topic_partition: TopicPartition,
     },
-    /// Too few replicas are in sync for what must not be lost.
+    /// Fewer replicas are in sync than `min.insync.replicas` requires.
     #[error("{in_sync} replicas of {topic_partition} are in sync, and min.insync.replicas asks for {required}")]
     NotEnoughReplicas {
         /// The partition concerned.
         topic_partition: TopicPartition,
-        /// How many are in sync.
+        /// The number of in-sync replicas.
         in_sync: usize,
-        /// How many there must be.
+        /// The required number of in-sync replicas.
         required: usize,
     },
     /// The caller's leader epoch is older than the broker's.
@@ -158,19 +158,19 @@ pub enum Error {
         topic_partition: TopicPartition,
         /// The producer.
         producer_id: i64,
-        /// The sequence that should have come.
+        /// The expected sequence number.
         expected: i32,
-        /// The sequence that came.
+        /// The received sequence number.
         found: i32,
     },
-    /// An older instance of a producer.
+    /// The producer was fenced by a newer epoch.
     #[error("epoch {found} of producer {producer_id} in {topic_partition} is older than {current}")]
     InvalidProducerEpoch {
         /// The partition concerned.
         topic_partition: TopicPartition,
         /// The producer.
         producer_id: i64,
-        /// The epoch that came.
+        /// The received epoch.
         found: i16,
         /// The newest epoch known.
         current: i16,
@@ -185,7 +185,7 @@ pub enum Error {
         /// What is wrong.
         reason: &'static str,
     },
-    /// A marker of a coordinator that has been replaced.
+    /// A marker from a coordinator that has been replaced.
     #[error("coordinator epoch {found} for producer {producer_id} in {topic_partition} is older than {current}")]
     TransactionCoordinatorFenced {
         /// The partition concerned.
@@ -212,10 +212,10 @@ pub enum Error {
         file: String,
         /// Where the batch starts.
         position: u64,
-        /// What was found against what was expected.
+        /// The expected and the actual content.
         reason: String,
     },
-    /// A configuration value that Kafka would refuse.
+    /// A configuration value that Kafka would reject.
     #[error("invalid value {value} for {key}: {reason}")]
     InvalidConfig {
         /// The key, as Kafka names it.
@@ -228,7 +228,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The code on the wire (Kafka: `Errors`).
+    /// Returns the protocol error code (Kafka: `Errors`).
     pub const fn kafka_code(&self) -> i16 {
         match self {
             Self::OffsetOutOfRange { .. } => 1,
@@ -258,7 +258,7 @@ impl Error {
         }
     }
 
-    /// A function that names what was being done when the system refused.
+    /// Returns a function that wraps an I/O error in `Storage`, with `doing` as the failed operation.
     pub fn storage(doing: &'static str) -> impl FnOnce(std::io::Error) -> Self {
         move |source| Self::Storage { doing, source }
     }

@@ -1,8 +1,8 @@
-//! The one door to files: [`LogFs`] and [`LogFile`], and the machine's own file system behind them.
+//! The file system abstraction: [`LogFs`] and [`LogFile`].
 //!
-//! Everything that storage asks of a disk goes through these two traits, so that `sim_fs` can put a faulty disk
-//! underneath. Positions are explicit (no cursors), nothing syncs unless told to, and a file's name is durable only after
-//! `sync_dir` of its directory (`fsync(2)` asks for "an explicit `fsync()` on a file descriptor for the directory").
+//! All disk access of storage goes through these two traits, so that `sim_fs` can substitute a faulty disk. Positions
+//! are explicit (there are no cursors), and nothing is synced implicitly. A file's name is durable only after
+//! `sync_dir` on its directory (`fsync(2)` requires "an explicit `fsync()` on a file descriptor for the directory").
 
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
@@ -21,7 +21,7 @@ pub enum OpenMode {
     Create,
 }
 
-/// One name in a directory.
+/// A directory entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DirEntry {
     /// The name, without its directory.
@@ -36,24 +36,24 @@ pub trait LogFile: Send + Sync + Debug {
     fn size_bytes(&self) -> io::Result<u64>;
     /// Read up to `buffer.len()` bytes at `position`; fewer only at the end of the file.
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize>;
-    /// As `read_at`, of what is in memory: `None` where the disk would have to be waited for.
+    /// Like `read_at`, but non-blocking: returns `None` if the data is not in the page cache.
     fn read_cached_at(&self, buffer: &mut [u8], position: u64) -> io::Result<Option<usize>>;
-    /// Whether a whole range is in memory, so that sending it waits for no disk.
+    /// Returns whether the whole range is in the page cache, so that sending it does not block on the disk.
     fn is_cached(&self, position: u64, len: usize) -> bool;
-    /// The first position at or behind `position` that may hold anything but zeros: what lies before is a hole in the file.
+    /// Returns the first position at or after `position` that is not in a hole of a sparse file.
     fn next_data(&self, position: u64) -> io::Result<u64> {
         Ok(position)
     }
-    /// Write all of `buffers` one after another from `position` on. After an error any prefix may have been written.
+    /// Writes all `buffers` consecutively, starting at `position`. After an error, any prefix may have been written.
     fn write_all_at(&self, buffers: &[IoSlice<'_>], position: u64) -> io::Result<()>;
-    /// Cut or extend (with zeros) to `size_bytes`.
+    /// Truncates the file, or extends it with zeros, to `size_bytes`.
     fn truncate(&self, size_bytes: u64) -> io::Result<()>;
     /// Make the data (and the length) durable.
     fn sync_data(&self) -> io::Result<()>;
     /// The descriptor for `platform::send_file`, where there is one.
     fn descriptor(&self) -> Option<BorrowedFd<'_>>;
 
-    /// Read exactly `buffer.len()` bytes at `position`; `UnexpectedEof` if the file ends before.
+    /// Reads exactly `buffer.len()` bytes at `position`. Fails with `UnexpectedEof` if the file is too short.
     fn read_exact_at(&self, buffer: &mut [u8], position: u64) -> io::Result<()> {
         let read = self.read_at(buffer, position)?;
         if read < buffer.len() {
@@ -63,19 +63,19 @@ pub trait LogFile: Send + Sync + Debug {
     }
 }
 
-/// A file system. Paths are absolute or relative to the process; none is ever followed outside the log directory.
+/// A file system. Paths are absolute or relative to the working directory; none is followed outside the log directory.
 pub trait LogFs: Send + Sync + Debug {
     /// Open a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn LogFile>>;
-    /// Create a directory and its parents; fine if it exists.
+    /// Creates a directory and its parents. Succeeds if it already exists.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// The names in a directory, in no particular order.
+    /// Lists a directory, in no particular order.
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
     /// Rename a file or directory, replacing a file of the new name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Remove a file.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
-    /// Remove a directory and all below.
+    /// Removes a directory recursively.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Make the names in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
@@ -88,14 +88,15 @@ pub trait LogFs: Send + Sync + Debug {
         let _ = path;
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// Take the exclusive lock on a file, creating it; `WouldBlock` if another process holds it. Dropping it releases it.
+    /// Creates the file if needed and locks it exclusively until the returned guard is dropped. Fails with `WouldBlock`
+    /// if another process holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
-    /// Bytes that an unprivileged writer may still use below `path`.
+    /// Returns the bytes available to an unprivileged user on the file system of `path`.
     fn available_bytes(&self, path: &Path) -> io::Result<u64>;
-    /// A name that changes when the machine restarts, so that "the process died" can be told from "the power failed".
+    /// Returns an id that changes when the host reboots, which distinguishes a process crash from a power failure.
     fn boot_id(&self) -> io::Result<String>;
 
-    /// A whole small file.
+    /// Reads a whole small file.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let file = self.open(path, OpenMode::Read)?;
         let mut content = vec![0; usize::try_from(file.size_bytes()?).map_err(io::Error::other)?];
@@ -104,8 +105,10 @@ pub trait LogFs: Send + Sync + Debug {
         Ok(content)
     }
 
-    /// Replace a whole small file: written beside it under `<name>.tmp`, then renamed. With `durable`, synced before and
-    /// after the rename, so that a power failure leaves the old or the new content, never a mixture.
+    /// Replaces a small file by writing `<name>.tmp` and renaming it.
+    ///
+    /// With `durable`, syncs before and after the rename, so that a power failure leaves either the old or the new
+    /// content.
     fn replace(&self, path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
         let mut name = path.as_os_str().to_owned();
         name.push(".tmp");

@@ -1,6 +1,6 @@
-//! What the offset index and the time index share: fixed-size big-endian entries, ascending, without any checksum.
+//! Code shared by the offset index and the time index: fixed-size, big-endian, ascending entries without a checksum.
 //!
-//! Entries stay in their file form (bytes) in memory too: a lookup is a binary search over the bytes, a flush is a copy.
+//! Entries keep their on-disk encoding in memory: a lookup is a binary search over the bytes, and a flush is a copy.
 
 use std::marker::PhantomData;
 
@@ -16,7 +16,7 @@ pub trait IndexEntry: Copy {
     fn decode(bytes: &[u8]) -> Self;
 }
 
-/// Entries of an index, or a contiguous part of them, in file form.
+/// The entries of an index, or a contiguous range of them, in their on-disk encoding.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IndexEntries<E> {
     bytes: Vec<u8>,
@@ -33,7 +33,7 @@ impl<E> Default for IndexEntries<E> {
 }
 
 impl<E: IndexEntry> IndexEntries<E> {
-    /// Take a file's content; `None` if its size is not that of whole entries.
+    /// Wraps the content of an index file. Returns `None` if its size is not a multiple of the entry size.
     pub fn from_bytes(bytes: Vec<u8>) -> Option<Self> {
         bytes.len().is_multiple_of(E::SIZE_BYTES).then_some(Self {
             bytes,
@@ -51,7 +51,7 @@ impl<E: IndexEntry> IndexEntries<E> {
         self.bytes.is_empty()
     }
 
-    /// The entry of that number.
+    /// Returns the entry at index `number`.
     pub fn get(&self, number: usize) -> Option<E> {
         let start = number * E::SIZE_BYTES;
         self.bytes.get(start..start + E::SIZE_BYTES).map(E::decode)
@@ -87,12 +87,12 @@ impl<E: IndexEntry> IndexEntries<E> {
         self.bytes.truncate(len * E::SIZE_BYTES);
     }
 
-    /// Forget the first `count` entries.
+    /// Removes the first `count` entries.
     pub fn drop_front(&mut self, count: usize) {
         self.bytes.drain(..count * E::SIZE_BYTES);
     }
 
-    /// The entries from number `from` on, in file form.
+    /// Returns the encoded entries from index `from` on.
     pub fn bytes_from(&self, from: usize) -> &[u8] {
         self.bytes.get(from * E::SIZE_BYTES..).unwrap_or_default()
     }
@@ -108,7 +108,7 @@ impl<E: IndexEntry> IndexEntries<E> {
     }
 }
 
-/// The index of an active segment: a flushed part that may have left memory, and the part behind it.
+/// The index of an active segment: a flushed prefix that may be evicted from memory, and the entries after it.
 #[derive(Clone, Debug)]
 pub struct IndexTail<E> {
     /// Entries no longer in memory; all of them are in the file.
@@ -133,7 +133,7 @@ impl<E> Default for IndexTail<E> {
     }
 }
 
-/// A position to return to when an append is taken back.
+/// A position to rewind to when an append is rolled back.
 #[derive(Clone, Copy, Debug)]
 pub struct IndexMark<E> {
     len: usize,
@@ -144,7 +144,7 @@ impl<E: IndexEntry> IndexTail<E> {
     /// Entries that remain in memory after others were dropped: 512 cover 2 MiB of log at the default interval.
     const KEPT_IN_MEMORY: usize = 512;
 
-    /// An index whose first `len` entries are in the file, the last of them being `last`.
+    /// Creates an index whose first `len` entries are in the file and end with `last`.
     pub fn of_file(len: usize, last: Option<E>) -> Self {
         Self {
             dropped: len,
@@ -155,7 +155,7 @@ impl<E: IndexEntry> IndexTail<E> {
         }
     }
 
-    /// An index of which nothing is in the file yet.
+    /// Creates an index with no entries in the file yet.
     pub fn of_memory(entries: IndexEntries<E>) -> Self {
         Self {
             last: entries.last(),
@@ -185,7 +185,7 @@ impl<E: IndexEntry> IndexTail<E> {
         self.last = Some(entry);
     }
 
-    /// Where the index stands now.
+    /// Returns the current position, for `rewind`.
     pub fn mark(&self) -> IndexMark<E> {
         IndexMark {
             len: self.len(),
@@ -193,7 +193,7 @@ impl<E: IndexEntry> IndexTail<E> {
         }
     }
 
-    /// Take back what was appended since `mark`, and trust only what is known to be in the file.
+    /// Discards the entries appended since `mark`, and marks all unconfirmed entries as unflushed.
     pub fn rewind(&mut self, mark: &IndexMark<E>) {
         self.entries.truncate(mark.len.saturating_sub(self.dropped));
         self.last = mark.last;
@@ -201,18 +201,18 @@ impl<E: IndexEntry> IndexTail<E> {
         self.flushed = self.confirmed;
     }
 
-    /// What was queued and is not known to be in the file may never come there: it is to be queued again.
+    /// Marks all unconfirmed entries as unflushed, because their queued writes may have been dropped.
     pub fn distrust(&mut self) {
         self.flushed = self.confirmed;
     }
 
-    /// The entries that are not known to be in the file, with their position there in bytes.
+    /// Returns the byte position and the bytes of the entries that are not confirmed to be in the file.
     pub fn unconfirmed(&self) -> (u64, &[u8]) {
         let position = (self.confirmed * E::SIZE_BYTES) as u64;
         (position, self.entries.bytes_from(self.confirmed - self.dropped))
     }
 
-    /// The entries not yet queued for writing, with their position in the file in bytes; they count as queued from now on.
+    /// Returns the byte position and the bytes of the entries not yet queued for writing, and marks them as queued.
     pub fn take_unflushed(&mut self) -> Option<(u64, Vec<u8>)> {
         let bytes = self.entries.bytes_from(self.flushed - self.dropped);
         if bytes.is_empty() {
@@ -228,11 +228,11 @@ impl<E: IndexEntry> IndexTail<E> {
         self.flushed < self.len()
     }
 
-    /// The first `len` entries are in the file: memory needs only the newest of them.
+    /// Confirms that the first `len` entries are in the file, so that all but the newest can be evicted from memory.
     pub fn confirm(&mut self, len: usize) {
         self.confirmed = self.confirmed.max(len.min(self.flushed));
         let droppable = self.confirmed.saturating_sub(self.dropped);
-        // Dropping moves what is kept: do it rarely.
+        // Dropping entries shifts the remaining ones, so do it rarely.
         if droppable > 4 * Self::KEPT_IN_MEMORY {
             let count = droppable - Self::KEPT_IN_MEMORY;
             self.entries.drop_front(count);
@@ -240,12 +240,12 @@ impl<E: IndexEntry> IndexTail<E> {
         }
     }
 
-    /// Entries queued for writing so far; what to `confirm` once a later write of the same log is known to be done.
+    /// Returns the number of entries queued so far. Pass it to `confirm` once a later write of the same log completes.
     pub fn flushed_len(&self) -> usize {
         self.flushed
     }
 
-    /// Entries that are only in the file.
+    /// Returns the number of entries that are only in the file.
     pub fn dropped_len(&self) -> usize {
         self.dropped
     }

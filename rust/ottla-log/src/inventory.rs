@@ -1,6 +1,7 @@
-//! What a log directory knows of its partitions and writes down for the next start.
+//! The state that a log directory tracks for its partitions and persists for the next startup.
 //!
-//! The directory and its writer share it. `checkpoints` writes the offsets; `last_shutdown` writes which logs are whole.
+//! The directory and its writer share it. `checkpoints` persists the offsets; `last_shutdown` persists which logs are
+//! intact.
 
 mod checkpoints;
 mod last_shutdown;
@@ -23,34 +24,35 @@ pub struct Inventory {
     pub(crate) fs: Arc<dyn LogFs>,
     pub(crate) path: PathBuf,
     pub(crate) state: Mutex<DirState>,
-    /// Held while small files of the directory are written anew, from when their content is decided: several threads ask
-    /// for that, and what one found out earlier must not replace what another found out later.
+    /// Held from computing the content of one of the directory's small files until it is written, so that one thread
+    /// cannot overwrite another's newer content with stale content.
     pub(crate) replacing: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct DirState {
     pub(crate) found: BTreeSet<TopicPartition>,
-    /// Found and not opened yet; when none is left, the directory is known to be whole in this boot.
+    /// Logs found but not opened yet. Once this is empty, the whole directory has been checked in this boot.
     pub(crate) unopened: BTreeSet<TopicPartition>,
-    /// Failed, or could not be opened, in this boot: looked at in full by each start until they open.
+    /// Logs that failed, or failed to open, in this boot. Every startup scans them fully until they open.
     pub(crate) refused: BTreeSet<TopicPartition>,
-    /// Not open, and the system may have dropped what they had not synced. With each: whether that was written again since.
+    /// Closed logs whose unsynced data the kernel may have dropped, each with whether that data has been rewritten
+    /// since.
     pub(crate) suspect: BTreeMap<TopicPartition, bool>,
     pub(crate) cells: BTreeMap<TopicPartition, Arc<CheckpointCell>>,
-    /// As the files have them, by file name.
+    /// The content of the checkpoint files, by file name.
     pub(crate) checkpoints: BTreeMap<&'static str, OffsetCheckpoint>,
-    /// Another program wrote them, and no start has opened them yet.
+    /// Logs that another program wrote and that this broker has not opened yet.
     pub(crate) foreign: BTreeSet<TopicPartition>,
-    /// The foreign logs as the next start would find them; None: all.
+    /// The foreign logs as recorded on disk; `None` means all logs.
     pub(crate) noted_foreign: Option<BTreeSet<TopicPartition>>,
-    /// The last run was in this boot of the machine.
+    /// Whether the host has not rebooted since the last run.
     pub(crate) is_same_boot: bool,
     pub(crate) removals: u64,
 }
 
 impl DirState {
-    /// Whether the next start would take a log for foreign that is ours by now.
+    /// Returns whether the disk still records a log as foreign that this broker has since opened.
     pub(crate) fn has_taken_over(&self) -> bool {
         self.noted_foreign.as_ref() != Some(&self.foreign)
     }
@@ -67,7 +69,7 @@ impl Inventory {
     }
 }
 
-/// `<topic>-<partition>`; directories under any other name are none of ours.
+/// Parses `<topic>-<partition>`. A directory with any other name is not a partition.
 pub(crate) fn parse_dir_name(name: &str) -> Option<TopicPartition> {
     let (topic, partition) = name.rsplit_once('-')?;
     let well_formed = !topic.is_empty() && partition.bytes().all(|byte| byte.is_ascii_digit());

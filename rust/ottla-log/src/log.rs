@@ -1,7 +1,7 @@
-//! A log in memory: its segments, the active segment's indexes, the tail that is not written yet, producers and epochs.
+//! The in-memory state of a log: segments, the active segment's indexes, the unwritten tail, producers and epochs.
 //!
-//! Nothing here touches a file. An append assigns offsets and positions, takes note of how to take itself back, and leaves
-//! as a job for the directory's writer; completions move the written offset. The owner (`Partition`) holds the lock.
+//! This module does no I/O. An append assigns offsets and positions, records its undo information, and queues a job for
+//! the directory's writer. Completions advance the written offset. The owner (`Partition`) holds the lock.
 
 mod active;
 mod progress;
@@ -31,18 +31,18 @@ use crate::time_index::TimeEntry;
 use crate::txn_index::AbortedTxnRow;
 use crate::writer::{Job, LogIo, Work, WriteQueue};
 
-/// In the directory of a replica that has copied gaps: its topic was compacted once, whatever the policy is now.
+/// Marker file of a replica that has replicated offset gaps: its topic was once compacted, whatever its current policy.
 pub const GAPS_FILE: &str = ".has-gaps";
-/// Index entries are written when this much was appended since the last time (and on roll and close): what a start must
-/// scan again after the process died.
+/// Index entries are flushed after this many appended bytes, and on roll and close. This bounds the scan at startup
+/// after a process crash.
 const INDEX_FLUSH_INTERVAL_BYTES: u32 = 1 << 20;
-/// A producer snapshot is made inside a segment when this much was appended since the last one, so that a start replays
-/// little of a large segment.
+/// A producer snapshot is taken within a segment after this many appended bytes, so that startup replays only a small
+/// part of a large segment.
 const SNAPSHOT_INTERVAL_BYTES: u32 = 32 << 20;
-/// Batches whose positions are remembered, for readers at the end of the log.
+/// Number of recent batches whose positions are cached, for readers at the end of the log.
 const RECENT_MAX: usize = 64;
 
-/// An append that is not yet visible, and how to take it back.
+/// An append that is not yet visible, with its undo information.
 #[derive(Debug)]
 struct Pending {
     base_offset: i64,
@@ -51,11 +51,11 @@ struct Pending {
     producer: Option<Undo>,
     /// The segment that was active before, if this append rolled.
     rolled: Option<Box<ActiveSegment>>,
-    /// The epochs before, if this append began one.
+    /// The previous epoch cache, if this append started an epoch.
     epochs: Option<Box<EpochCache>>,
 }
 
-/// What the log assigned.
+/// The offsets assigned to a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Assigned {
     /// Offset of the first record.
@@ -64,11 +64,11 @@ pub struct Assigned {
     pub last_offset: i64,
 }
 
-/// A batch as the log needs it.
+/// A batch to append.
 pub struct Incoming {
-    /// Stamped.
+    /// The batch, already stamped with its base offset and leader epoch.
     pub bytes: Bytes,
-    /// At the log end offset, or, where the leader's log was compacted, above it.
+    /// The log end offset, or a higher offset if the leader's log was compacted.
     pub base_offset: i64,
     /// Offset of the last record.
     pub last_offset: i64,
@@ -82,7 +82,7 @@ pub struct Incoming {
     pub checks: Checks,
 }
 
-/// What a log is made of when it is opened.
+/// The initial state of a log when it is opened.
 #[derive(Debug)]
 pub struct LogParts {
     /// Closed segments, oldest first.
@@ -114,11 +114,11 @@ pub struct Log {
     pub next_offset: i64,
     /// The first readable offset.
     pub log_start_offset: i64,
-    /// Below it, everything is in the files.
+    /// All records below this offset are written to the files.
     pub written_offset: i64,
-    /// Below it, everything survives a power failure.
+    /// All records below this offset survive a power failure.
     pub synced_offset: i64,
-    /// Below it, everything is written, and synced where the topic asks for that before anyone may see it.
+    /// The end of the readable records: they are written, and also synced if the topic's flush policy requires it.
     pub visible: LogPosition,
     /// Sequences and open transactions, by producer.
     pub producers: ProducerState,
@@ -131,22 +131,22 @@ pub struct Log {
     queue: Arc<WriteQueue>,
     pending: VecDeque<Pending>,
     recent: VecDeque<(i64, u32)>,
-    /// Ended generations and the offset at which each was cut.
+    /// Ended generations, and the offset to which each was rolled back.
     rollbacks: VecDeque<(u32, i64)>,
-    /// Rolled segments that are not durable, and the offset behind each: they are synced once all of it is written.
+    /// Rolled segments that are not durable yet, with their end offsets. Each is synced once it is fully written.
     to_sync: VecDeque<(Arc<Segment>, i64)>,
     messages_since_sync: i64,
     last_snapshot: Option<i64>,
-    /// An epoch began of which the file does not know yet; it is told with the epoch's first append.
+    /// An epoch has started that is not in the checkpoint file yet. The file is written with the epoch's first append.
     epochs_changed: bool,
-    /// The last index entries of rolled segments may have been dropped with the generation that wrote them.
+    /// The last index entries of rolled segments must be queued again: a failed generation may have dropped them.
     requeues_indexes: bool,
-    /// The generation in which `GAPS_FILE` was last queued: the jobs of one that ends are dropped.
+    /// The generation in which `GAPS_FILE` was last queued. Jobs of an ended generation are dropped.
     gaps_noted_in: Option<u32>,
-    /// The cleaner is exchanging files: none may be removed before it is done.
+    /// The cleaner is swapping segments, so no segment may be removed.
     pub is_swapping: bool,
-    /// Where appends above the high watermark end: it may stop at each of them while other replicas have less than this
-    /// one. None: there are no others, so it is where `visible` is.
+    /// The ends of the appends above the high watermark, which may stop at any of them while followers lag. `None`
+    /// without followers: the high watermark then equals `visible`.
     pub ends: Option<VecDeque<LogPosition>>,
 }
 
@@ -195,7 +195,7 @@ impl Log {
         }
     }
 
-    /// The files are in another log directory now, all synced. `reload` must follow.
+    /// Switches to another log directory, which holds a synced copy of the files. The caller must then call `reload`.
     pub fn relocate(&mut self, dir: Arc<Path>, queue: Arc<WriteQueue>, io: Arc<LogIo>) {
         (self.dir, self.queue, self.io) = (dir, queue, io);
         self.to_sync.clear();
@@ -209,7 +209,7 @@ impl Log {
         });
     }
 
-    /// Take a stamped batch in. Nothing changes on error.
+    /// Appends a stamped batch. Nothing changes on error.
     pub fn append(&mut self, batch: Incoming, wall_ms: i64) -> Result<Assigned> {
         let size_bytes = batch.bytes.len() as u32;
         let base_offset = self.next_offset;
@@ -222,7 +222,7 @@ impl Log {
             let (path, content) = (self.dir.join(GAPS_FILE), Vec::new());
             self.submit(Work::Overwrite { path, content });
         }
-        // Before the producer moves: a roll writes down where all producers stand.
+        // Roll before updating the producer, because a roll takes a snapshot of the producer state.
         let rolled = self
             .should_roll(size_bytes, batch.last_offset, batch.max_timestamp, wall_ms)
             .then(|| {
@@ -287,7 +287,9 @@ impl Log {
         })
     }
 
-    /// Kafka: `LogSegment.shouldRoll`. The time is that of the records, so that replayed history fills segments as it did.
+    /// Returns whether to roll before this append (Kafka: `LogSegment.shouldRoll`).
+    ///
+    /// Uses record timestamps, so that replayed records produce the same segments as the original ones.
     fn should_roll(&self, size_bytes: u32, last_offset: i64, max_timestamp: i64, wall_ms: i64) -> bool {
         let (active, config) = (&self.active, &self.config);
         let index_entries_max = (config.segment_index_bytes as usize) / OffsetEntry::SIZE_BYTES;
@@ -303,17 +305,17 @@ impl Log {
             || last_offset - active.base_offset() > i64::from(i32::MAX)
     }
 
-    /// `segment.ms` less this segment's jitter; a compacted topic's segments must become cleanable in time.
+    /// Returns `segment.ms` minus this segment's jitter. For a compacted topic, `max.compaction.lag.ms` caps it.
     fn segment_ms(&self) -> i64 {
         let config = &self.config;
         let mut limit_ms = config.segment_ms;
         if config.cleanup_policy.compact {
             limit_ms = limit_ms.min(config.max_compaction_lag_ms.max(0));
         }
-        // More than the whole time would have every batch begin a segment.
+        // A jitter above the limit would roll a segment for every batch.
         let jitter_ms = config.segment_jitter_ms.min(limit_ms);
         if jitter_ms > 0 {
-            // Any spread over the partitions will do, as long as a segment keeps its own.
+            // Any distribution over partitions works, as long as the value is stable for a segment.
             let mut hasher = DefaultHasher::new();
             (&self.topic_partition, self.active.base_offset()).hash(&mut hasher);
             limit_ms -= (hasher.finish() % jitter_ms.unsigned_abs()) as i64;
@@ -357,7 +359,7 @@ impl Log {
         }
     }
 
-    /// Position of a batch that starts at `offset` (or, for the end, of the end), if it is remembered.
+    /// Returns the cached position of the batch that contains `offset`, or the segment's size for the log end offset.
     pub fn recent_position(&self, offset: i64) -> Option<u64> {
         if offset == self.next_offset {
             return Some(u64::from(self.active.size_bytes));
@@ -374,7 +376,8 @@ impl Log {
         self.closed.iter().map(|closed| closed.size_bytes).sum::<u64>() + u64::from(self.active.size_bytes)
     }
 
-    /// The indexes of a segment (`closed.len()`: the active one) as far as memory has them; `None`: they are in their files.
+    /// Returns the in-memory indexes of a segment, or `None` if they are only on disk. `closed.len()` selects the
+    /// active segment.
     pub fn memory_indexes(&self, number: usize) -> Option<(&IndexTail<OffsetEntry>, &IndexTail<TimeEntry>)> {
         match self.closed.get(number) {
             Some(closed) => closed
@@ -395,12 +398,13 @@ impl Log {
             .saturating_sub(1)
     }
 
-    /// Take the first `count` closed segments out and have their files removed. The log start offset must be above them.
+    /// Removes the first `count` closed segments and queues the deletion of their files. They must lie below the log
+    /// start offset.
     pub fn remove_segments(&mut self, count: usize) {
         let mut paths = Vec::new();
         let removed: Vec<ClosedSegment> = self.closed.drain(..count).collect();
         for closed in removed {
-            // Nobody looks at its indexes again, so nothing has to be waited for.
+            // Its indexes are never read again, so the sync need not wait for them.
             if let Some(place) = self
                 .to_sync
                 .iter()
@@ -426,19 +430,19 @@ impl Log {
 
     /// Remove the segments that end at or below the log start offset.
     pub fn remove_segments_below_start(&mut self) {
-        // The last segment with a file is not removed before another one has its own.
+        // Keep the last segment that has a file until a newer segment has one.
         if self.is_swapping || self.active.size_bytes == 0 {
-            return; // retention comes by again
+            return; // the next retention check retries
         }
         let ends = self.closed.iter().skip(1).map(|closed| closed.segment.base_offset());
         let ends = ends.chain([self.active.base_offset()]);
-        // What is not written yet has files to come.
+        // Unwritten appends may still create files, so keep their segments.
         let limit = self.log_start_offset.min(self.visible.segment);
         let count = ends.take(self.closed.len()).take_while(|end| *end <= limit).count();
         self.remove_segments(count);
     }
 
-    /// Queue everything that a closed log has in its files: the last index entries and the producers.
+    /// Queues the final writes before a close: the last index entries and the producer snapshot.
     pub fn flush_for_close(&mut self) {
         self.requeue_indexes();
         if self.active.size_bytes > 0 {
@@ -449,7 +453,7 @@ impl Log {
         }
     }
 
-    /// Move the log start offset up.
+    /// Advances the log start offset.
     pub fn advance_log_start_offset(&mut self, offset: i64) {
         if offset <= self.log_start_offset {
             return;
@@ -463,7 +467,7 @@ impl Log {
     }
 }
 
-/// What producer state needs of a batch that has a producer, with the marker that it holds.
+/// Extracts the producer fields of a batch that has a producer id. `marker` is its transaction marker, if any.
 pub fn batch_info(header: BatchHeader<'_>, marker: Option<EndTxnMarker>) -> BatchInfo {
     BatchInfo {
         producer_id: header.producer_id(),
@@ -478,8 +482,9 @@ pub fn batch_info(header: BatchHeader<'_>, marker: Option<EndTxnMarker>) -> Batc
     }
 }
 
-/// The marker that ends a transaction, for a control batch that holds one. A control batch that cannot be read is none:
-/// it was checked before it came here.
+/// Returns the transaction marker in a control batch, if any.
+///
+/// An unreadable control batch yields `None`; batches are validated before they get here.
 pub fn end_txn_marker(batch: &BatchView<'_>) -> Option<EndTxnMarker> {
     if !batch.is_control() {
         return None;
@@ -491,7 +496,7 @@ pub fn end_txn_marker(batch: &BatchView<'_>) -> Option<EndTxnMarker> {
     })
 }
 
-/// An append that does not fit any segment.
+/// Rejects an append that is larger than `segment.bytes`.
 pub fn check_size(size_bytes: usize, config: &LogConfig, topic_partition: &TopicPartition) -> Result<()> {
     if size_bytes > config.segment_bytes as usize {
         return Err(Error::RecordListTooLarge {

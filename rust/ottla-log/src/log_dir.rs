@@ -1,7 +1,7 @@
-//! One log directory: its identity and lock, its file system, its write queue with the writer thread, its checkpoints.
+//! One log directory: its identity and lock, file system, write queue, writer thread and checkpoints.
 //!
-//! Appends arrive as jobs and leave as completions. Nobody but the writer writes to the logs of a directory, so a stalled or
-//! failing disk holds up its own partitions and nothing else. In simulations there is no thread: the caller steps the writer.
+//! Appends are queued as jobs and reported as completions. Only the directory's writer writes to its logs, so a stalled
+//! or failing disk blocks only the partitions on it. Simulations have no thread: the caller steps the writer.
 
 mod moves;
 
@@ -28,7 +28,7 @@ use crate::segment::Files;
 use crate::writer::{BackgroundJob, Gate, Job, LogIo, PROBE_FILE, Work, WriteQueue};
 
 const LOCK_FILE: &str = ".lock";
-/// Its directory belongs to the quorum, which recovers it by itself; no partition is ever opened there.
+/// The quorum owns and recovers this topic's directory; it is never opened as a partition.
 const METADATA_TOPIC: &str = "__cluster_metadata";
 /// As Kafka writes it; the broker epoch is not known here.
 const CLEAN_SHUTDOWN: &[u8] = br#"{"version":0,"brokerEpoch":-1}"#;
@@ -40,17 +40,19 @@ pub struct LogDirOptions {
     pub fs: Arc<dyn LogFs>,
     /// The directory; created if absent.
     pub path: PathBuf,
-    /// Written to a fresh directory, compared with an existing one (`directory_id` is only for a fresh one).
+    /// Written to a new directory, or compared with that of an existing one. `directory_id` applies only to a new one.
     pub meta: LogDirMeta,
-    /// Called from the directory's threads, once per batch of completions; must be quick and must not call back.
+    /// Called from the directory's threads, once per batch of completions. It must not block or call into the
+    /// directory.
     pub waker: Arc<dyn Fn() + Send + Sync>,
-    /// Run the writer and the background worker on threads of their own. Without: `step_writer`, `step_background`.
+    /// Runs the writer and the background worker on dedicated threads. If false, call `step_writer` and
+    /// `step_background`.
     pub threads: bool,
     /// File descriptors that segments may hold open between uses.
     pub open_files_max: usize,
     /// Bytes of indexes of closed segments kept in memory.
     pub index_cache_bytes: usize,
-    /// Ordinary appends are refused while less than this is free, so that deletes, commits and checkpoints still work.
+    /// Ordinary appends are rejected while less than this is free, so that deletes, commits and checkpoints still work.
     pub reserved_bytes: u64,
 }
 
@@ -63,7 +65,7 @@ impl std::fmt::Debug for LogDirOptions {
     }
 }
 
-/// A log directory, locked against other processes while this lives.
+/// A log directory, locked against other processes until it is closed or dropped.
 #[derive(Debug)]
 pub struct LogDir {
     path: PathBuf,
@@ -119,16 +121,17 @@ fn keep_space_back(queue: &WriteQueue, path: &Path, reserved_bytes: u64, is_rele
 }
 
 impl LogDir {
-    /// What `meta.properties` of a directory says; `None` if it was never formatted. SLOW.
+    /// Reads a directory's `meta.properties`. Returns `None` if it was never formatted. Blocking.
     pub fn read_meta(fs: &dyn LogFs, path: &Path) -> Result<Option<LogDirMeta>> {
         meta::read(fs, path)
     }
 
-    /// Lock and open a directory, writing `meta.properties` if there is none. Reads checkpoints and the clean-shutdown
-    /// marker; no partition is opened yet. SLOW.
+    /// Locks and opens a directory, writing `meta.properties` if there is none. Blocking.
+    ///
+    /// Reads the checkpoints and the clean-shutdown marker, but opens no partition.
     ///
     /// # Errors
-    /// `DirectoryLocked`, `DirectoryMismatch`, `MalformedFile` (meta.properties only), `Storage`.
+    /// `DirectoryLocked`, `DirectoryMismatch`, `MalformedFile` (`meta.properties` only), `Storage`.
     pub fn open(options: &LogDirOptions) -> Result<Arc<Self>> {
         let LogDirOptions { fs, path, .. } = options;
         fs.create_dir_all(path)
@@ -146,7 +149,7 @@ impl LogDir {
             }
             Some(found) => found,
             None => {
-                // A fresh directory's own name, and those of the directories above it, must outlive a power failure.
+                // The entries of a new directory and of its ancestors must survive a power failure.
                 for above in path.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()) {
                     fs.sync_dir(above)
                         .map_err(Error::storage("syncing the directory above the log directory"))?;
@@ -245,11 +248,11 @@ impl LogDir {
         self.had_failed_logs
     }
 
-    /// Write the recovery-point, log-start-offset, replication-offset and cleaner-offset checkpoints that changed. SLOW; call
-    /// every few seconds.
+    /// Writes the recovery-point, log-start-offset, replication-offset and cleaner-offset checkpoints that changed.
+    /// Blocking; call it every few seconds.
     ///
     /// # Errors
-    /// `Storage`; the old checkpoints stay.
+    /// `Storage`; the old checkpoints remain.
     pub fn write_checkpoints(&self) -> Result<()> {
         self.inventory.write_checkpoints()
     }
@@ -259,7 +262,7 @@ impl LogDir {
         &self.path
     }
 
-    /// Whose the directory is.
+    /// Returns the directory's `meta.properties`.
     pub fn meta(&self) -> &LogDirMeta {
         &self.meta
     }
@@ -274,28 +277,31 @@ impl LogDir {
         self.last_shutdown
     }
 
-    /// Completions since the last call, in order. QUICK.
+    /// Returns the completions since the last call, in order. Non-blocking.
     pub fn drain_completions(&self) -> Vec<Completion> {
         self.queue.drain_completions()
     }
 
-    /// Have the writer call `pass_on`, and not the waker, when it has completed what was queued. It holds no lock then, and
-    /// may do itself what it would wake the owner for. Only the first call counts. QUICK.
+    /// Makes the writer call `pass_on` instead of the waker after it completes the queued jobs. Non-blocking.
+    ///
+    /// The writer holds no lock during the call, so `pass_on` may process the completions directly. Only the first
+    /// callback registered takes effect.
     pub fn pass_on_by(&self, pass_on: Box<dyn Fn() + Send + Sync>) {
         let _ = self.queue.passes_on.set(pass_on);
     }
 
-    /// Bytes of appends taken and not yet written: what back-pressure looks at. QUICK.
+    /// Returns the bytes of queued appends that are not written yet, for back-pressure. Non-blocking.
     pub fn tail_bytes(&self) -> u64 {
         self.queue.tail_bytes()
     }
 
-    /// Carry out what is queued, as the writer or without threads; `false` if nothing was.
+    /// Runs the queued jobs, on the writer thread or when there are no threads. Returns `false` if there were none.
     pub fn step_writer(&self) -> bool {
         self.queue.step()
     }
 
-    /// Without threads: carry out one background job (sync of a rolled segment, removal of files); `false` if none.
+    /// Runs one background job (a sync of a rolled segment, a file removal) when there are no threads. Returns `false`
+    /// if there was none.
     pub fn step_background(&self) -> bool {
         self.queue.step_background_job()
     }
@@ -305,37 +311,40 @@ impl LogDir {
         self.queue.wake_owner();
     }
 
-    /// Who reads what has to be waited for.
+    /// Returns the thread pool for blocking reads.
     pub fn readers(&self) -> &Arc<Readers> {
         &self.readers
     }
 
-    /// Whether the directory refuses ordinary appends for want of space. QUICK.
+    /// Returns whether the directory rejects ordinary appends for lack of space. Non-blocking.
     pub fn is_full(&self) -> bool {
         self.queue.is_full()
     }
 
-    /// Something for `drain_warnings`. QUICK.
+    /// Queues a warning for `drain_warnings`. Non-blocking.
     pub fn warn(&self, warning: &str) {
         self.queue.warn(warning);
     }
 
-    /// The logs that are being recovered, and how far that is. QUICK.
+    /// Returns the logs that are being recovered, with their progress. Non-blocking.
     pub fn recovering(&self) -> Vec<Recovering> {
         self.recoveries.list()
     }
 
-    /// What was found wrong since the last call and takes no log offline (a checkpoint that was not written, a file that was
-    /// not removed, a batch that cannot be read), in words for the broker's log. QUICK.
+    /// Returns the warnings since the last call, for the broker's log. Non-blocking.
+    ///
+    /// They describe problems that take no log offline: a failed checkpoint write or file removal, or an unreadable
+    /// batch.
     pub fn drain_warnings(&self) -> Vec<String> {
         std::mem::take(&mut *lock(&self.queue.warnings))
     }
 
-    /// After every partition was closed: sync, write checkpoints and the clean-shutdown marker, stop the threads, unlock.
-    /// SLOW.
+    /// Stops the threads, syncs, writes the checkpoints and the clean-shutdown marker, and unlocks. Blocking.
+    ///
+    /// Call it after closing every partition.
     ///
     /// # Errors
-    /// `Storage`: the stop does not count as clean then. The directory is unlocked all the same.
+    /// `Storage`: the shutdown then does not count as clean. The directory is still unlocked.
     pub fn close(&self) -> Result<()> {
         self.readers.stop();
         self.queue.stop();
@@ -374,7 +383,7 @@ impl LogDir {
         Ok(())
     }
 
-    /// Remove a partition that nobody wants any more (its topic was deleted while the broker was down). SLOW.
+    /// Deletes an obsolete partition, whose topic was deleted while the broker was down. Blocking.
     ///
     /// # Errors
     /// `Storage`.
@@ -385,7 +394,7 @@ impl LogDir {
         self.inventory.note_opened(topic_partition)
     }
 
-    /// Keep a partition that the metadata does not know, under a name that is nobody's; returns that. SLOW.
+    /// Renames a partition that the metadata does not know to a stray directory, and returns the new path. Blocking.
     ///
     /// # Errors
     /// `Storage`.
@@ -395,7 +404,7 @@ impl LogDir {
         Ok(renamed)
     }
 
-    /// Forget a partition and rename its directory; None if that was never made.
+    /// Unregisters a partition and renames its directory. Returns `None` if the directory was never created.
     fn move_away(&self, topic_partition: &TopicPartition, suffix: &str) -> Result<Option<PathBuf>> {
         let number = {
             let mut state = lock(&self.inventory.state);
@@ -406,7 +415,7 @@ impl LogDir {
             state.removals
         };
         let from = self.path.join(topic_partition.to_string());
-        // Kafka appends 32 hex digits and cuts the name so that it fits a file name of 255 bytes.
+        // Kafka appends 32 hex digits and truncates the name to fit a file name of 255 bytes.
         let mut name = topic_partition.to_string();
         name.truncate(255 - 32 - 1 - suffix.len());
         let mut number = u128::from(number);
@@ -419,7 +428,7 @@ impl LogDir {
         };
         match self.files.fs.rename(&from, &to) {
             Ok(()) => Ok(Some(to)),
-            // Its directory is made with its first file.
+            // A partition's directory is created only with its first file.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(Error::Storage {
                 doing: "renaming a partition's directory",
@@ -428,17 +437,18 @@ impl LogDir {
         }
     }
 
-    /// Whether the directory holds that partition: it did when it was opened, or something was left there since. QUICK.
+    /// Returns whether the partition was found in the directory at startup or has been added since. Non-blocking.
     pub fn contains(&self, topic_partition: &TopicPartition) -> bool {
         lock(&self.inventory.state).found.contains(topic_partition)
     }
 
-    /// Make the directory of a partition that no log directory holds; `false` if it stands there already, and is held
-    /// from now on, as if it had been found at the start. SLOW.
+    /// Creates the directory of a partition that no log directory contains. Blocking.
+    ///
+    /// Returns `false` if it already exists, and then registers it as if it had been found at startup.
     ///
     /// # Errors
-    /// `Storage`: nothing was made. Also where this is the log directory no more: a disk that was unmounted leaves one
-    /// behind that would take the partition, and hide it when the disk comes back.
+    /// `Storage`: nothing was created. This includes a missing `meta.properties`: an unmounted disk leaves an empty
+    /// mount point, and a partition created there would be hidden when the disk is mounted again.
     pub fn make_place(&self, topic_partition: &TopicPartition) -> Result<bool> {
         let fs = &self.files.fs;
         fs.file_size_bytes(&self.path.join(META_PROPERTIES))
@@ -458,8 +468,10 @@ impl LogDir {
         }
     }
 
-    /// Take back what `make_place` made (not what stood there already) for a partition that could not be opened. Returns
-    /// whether it is gone; what cannot be taken back stays held. SLOW.
+    /// Removes the directory that `make_place` created for a partition that then failed to open. Blocking.
+    ///
+    /// Do not call it for a directory that already existed. Returns whether the directory is gone; otherwise the
+    /// partition stays registered.
     pub fn take_back(&self, topic_partition: &TopicPartition) -> bool {
         let path = self.path.join(topic_partition.to_string());
         let removed = self.files.fs.remove_dir_all(&path);
@@ -474,7 +486,7 @@ impl LogDir {
         is_gone
     }
 
-    /// Everything of this log that is queued is done when this returns (carried out here if there is no thread).
+    /// Blocks until all queued jobs of this log are done. Without a writer thread, runs them on the calling thread.
     pub fn wait_written(&self, log: &Arc<LogIo>) {
         let gate = Arc::new(Gate::default());
         self.queue.submit(Job {
@@ -496,9 +508,9 @@ impl Drop for LogDir {
         self.queue.stop();
         let own_id = std::thread::current().id();
         for thread in lock(&self.threads).drain(..) {
-            // The writer itself may have been the last one to hold the owner, in `pass_on_by`'s call.
+            // The writer thread itself may drop the last reference, inside the `pass_on_by` callback.
             if thread.thread().id() != own_id {
-                // A panic of the thread was already printed; there is nothing left to tell.
+                // A panic of the thread was already printed, so there is nothing to report.
                 let _ = thread.join();
             }
         }
@@ -506,11 +518,11 @@ impl Drop for LogDir {
 }
 
 const DELETED_SUFFIX: &str = "-delete";
-/// Of directories that the metadata does not know (KIP-858).
+/// Suffix of directories that the metadata does not know (KIP-858).
 const STRAY_SUFFIX: &str = "-stray";
 
-/// `<topic>-<partition>.<32 hex digits>-delete`, where a long name was cut: left by a deletion. Whatever else bears that
-/// suffix is not ours to remove.
+/// Returns whether a name is `<topic>-<partition>.<32 hex digits>-delete` (with a long prefix truncated), as left by a
+/// deletion. Other directories with that suffix must not be removed.
 fn is_of_deleted(name: &str) -> bool {
     let unique = name
         .strip_suffix(DELETED_SUFFIX)

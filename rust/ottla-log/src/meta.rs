@@ -8,12 +8,12 @@ use ottla_record::types::TopicId;
 use crate::error::{Error, Result};
 use crate::fs::LogFs;
 
-/// Name of the file that says whose a log directory is.
+/// Name of the file that identifies the cluster and node of a log directory.
 pub const META_PROPERTIES: &str = "meta.properties";
-/// Name of the file that says which topic a partition's directory belongs to.
+/// Name of the file that holds the topic id of a partition's directory.
 pub const PARTITION_METADATA: &str = "partition.metadata";
 
-/// What `meta.properties` says (version 1, as Kafka writes it since 3.7).
+/// The content of `meta.properties` (version 1, as Kafka writes it since 3.7).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogDirMeta {
     /// `cluster.id`.
@@ -37,7 +37,7 @@ impl LogDirMeta {
     }
 }
 
-/// What `meta.properties` of a log directory says; `None` if there is none.
+/// Reads the `meta.properties` of a log directory. Returns `None` if there is none.
 pub(crate) fn read(fs: &dyn LogFs, dir: &Path) -> Result<Option<LogDirMeta>> {
     let path = dir.join(META_PROPERTIES);
     let content = match fs.read(&path) {
@@ -70,12 +70,13 @@ pub(crate) fn read(fs: &dyn LogFs, dir: &Path) -> Result<Option<LogDirMeta>> {
     }))
 }
 
-/// The text of `partition.metadata`.
+/// Encodes the text of `partition.metadata`.
 pub fn encode_partition(topic_id: TopicId) -> String {
     format!("version: 0\ntopic_id: {}", encode_uuid(topic_id))
 }
 
-/// The topic id in a `partition.metadata`; `None` if the text is not one (it is made anew then: the metadata log knows).
+/// Parses the topic id in `partition.metadata`. Returns `None` if it is malformed; the file is then recreated with the
+/// id from the metadata log.
 pub fn decode_partition(content: &[u8]) -> Option<TopicId> {
     let text = std::str::from_utf8(content).ok()?;
     let value = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)).map(str::trim);
@@ -87,7 +88,7 @@ pub fn decode_partition(content: &[u8]) -> Option<TopicId> {
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
-/// Kafka's text form of a uuid: base64 for URLs, without padding (22 characters).
+/// Encodes a UUID in Kafka's text form: URL-safe base64 without padding (22 characters).
 pub fn encode_uuid(id: TopicId) -> String {
     let mut text = String::with_capacity(22);
     for chunk in id.0.chunks(3) {
@@ -101,7 +102,7 @@ pub fn encode_uuid(id: TopicId) -> String {
     text
 }
 
-/// Read Kafka's text form of a uuid.
+/// Parses Kafka's text form of a UUID.
 pub fn decode_uuid(text: &str) -> Option<TopicId> {
     if text.len() != 22 {
         return None;

@@ -1,8 +1,8 @@
 //! `.index`: the last offset of a batch (relative to the segment's base) and the position at which that batch starts.
 //!
-//! Sparse: an entry is made for a batch when more than `index.interval.bytes` were appended since the last entry, so the
-//! first batch has none (Kafka: `OffsetIndex`, `LogSegment.append`). A lookup takes the greatest entry at or below the
-//! offset and scans batches forward from there.
+//! The index is sparse: a batch gets an entry when more than `index.interval.bytes` were appended since the last entry,
+//! so the first batch has none (Kafka: `OffsetIndex`, `LogSegment.append`). A lookup finds the greatest entry at or
+//! below the offset and scans batches forward from there.
 
 use crate::index::{IndexEntries, IndexEntry};
 
@@ -46,8 +46,8 @@ impl IndexEntries<OffsetEntry> {
             .map(|entry| entry.position)
     }
 
-    /// Whether offsets and positions strictly ascend and lie inside a segment of `size_bytes`: an index that was torn
-    /// (a hole of zeros, a wild entry) fails.
+    /// Returns whether offsets and positions strictly ascend and lie inside a segment of `size_bytes`. This detects a
+    /// torn index, with zeroed or garbage entries.
     pub fn is_sane(&self, size_bytes: u64) -> bool {
         let mut last: Option<OffsetEntry> = None;
         self.iter().all(|entry| {

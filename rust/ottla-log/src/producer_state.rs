@@ -1,8 +1,8 @@
-//! What a partition knows of its producers: duplicates, sequence gaps, fencing, open and aborted transactions.
+//! The producer state of a partition: duplicates, sequence gaps, fencing, and open and aborted transactions.
 //!
-//! Kafka: `ProducerStateManager`, `ProducerAppendInfo`, `ProducerStateEntry`. The last five batches of each producer are
-//! kept, because a client has at most five requests in flight. A change comes with its undo, so that an append whose write
-//! fails can be taken back.
+//! Kafka: `ProducerStateManager`, `ProducerAppendInfo`, `ProducerStateEntry`. The last five batches of each producer
+//! are kept, because a client has at most five requests in flight. Each change returns undo information, so that an
+//! append whose write fails can be rolled back.
 
 mod snapshot;
 
@@ -13,7 +13,7 @@ use ottla_record::types::TopicPartition;
 use crate::error::{Error, Result};
 use crate::verification::{Guard, Verifications, Verified, give_back};
 
-/// Batches remembered of each producer.
+/// Number of batches retained per producer.
 const BATCHES_MAX: usize = 5;
 /// No epoch of a producer is known.
 const NO_EPOCH: i16 = -1;
@@ -77,7 +77,7 @@ impl ProducerEntry {
         batch_count: 0,
     };
 
-    /// The batches remembered, oldest first.
+    /// Returns the retained batches, oldest first.
     pub fn batches(&self) -> &[ProducerBatch] {
         &self.batches[..usize::from(self.batch_count)]
     }
@@ -110,16 +110,16 @@ impl ProducerEntry {
     }
 }
 
-/// The end of a transaction, as its control batch says.
+/// The content of a control batch that ends a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EndTxnMarker {
-    /// Commit or abort.
+    /// `true` for a commit, `false` for an abort.
     pub commit: bool,
     /// Epoch of the coordinator that wrote it.
     pub coordinator_epoch: i32,
 }
 
-/// What producer state needs of a batch.
+/// The fields of a batch that affect producer state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchInfo {
     /// The producer; never -1.
@@ -142,19 +142,19 @@ pub struct BatchInfo {
     pub marker: Option<EndTxnMarker>,
 }
 
-/// Who appends, and so what is checked.
+/// The origin of an append, which determines its checks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Checks {
     /// A client: transaction, epoch and sequence.
     Client(Verified),
     /// A coordinator on behalf of a client: transaction and epoch (there are no sequences).
     Coordinator(Verified),
-    /// The transaction coordinator, with a marker: epochs, by the rules of the transaction's version.
+    /// A marker from the transaction coordinator: epochs, by the rules of the transaction version.
     Marker {
-        /// From 2 on a marker bears an epoch above that of the records (KIP-890).
+        /// From version 2 on, a marker has a higher epoch than the records (KIP-890).
         transaction_version: i16,
     },
-    /// A follower, with what its leader has checked: nothing.
+    /// A follower: no checks, because the leader has run them.
     Follower,
 }
 
@@ -173,7 +173,7 @@ pub struct CompletedTxn {
     pub last_stable_offset: i64,
 }
 
-/// How to take an applied batch back.
+/// The information needed to roll back an applied batch.
 #[derive(Clone, Copy, Debug)]
 pub struct Undo {
     producer_id: i64,
@@ -188,10 +188,10 @@ pub struct ProducerState {
     producers: HashMap<i64, ProducerEntry>,
     /// Open transactions: first offset to producer.
     ongoing: BTreeMap<i64, i64>,
-    /// Ended ones whose marker is not below the high watermark yet: first offset to (producer, marker's offset). They still
-    /// hold the last stable offset back.
+    /// Completed transactions whose marker is not below the high watermark yet: first offset to (producer id, marker
+    /// offset). They still hold back the last stable offset.
     unreplicated: BTreeMap<i64, (i64, i64)>,
-    /// What the transaction coordinator is being asked about.
+    /// Pending verifications with the transaction coordinator.
     verifications: Verifications,
 }
 
@@ -211,8 +211,10 @@ impl ProducerState {
         self.producers.len()
     }
 
-    /// Memory that the producers take, in bytes. As in Kafka, only time bounds their number (`producer.id.expiration.ms`): an
-    /// id costs a slot of this table, which is filled to between seven sixteenths and seven eighths while it grows.
+    /// Returns the memory used by the producers, in bytes.
+    ///
+    /// As in Kafka, only `producer.id.expiration.ms` bounds their number. Each id takes one slot of the table, whose
+    /// load factor is between 7/16 and 7/8 while it grows.
     pub fn size_bytes(&self) -> usize {
         self.producers.capacity() * size_of::<(i64, ProducerEntry)>()
     }
@@ -222,8 +224,9 @@ impl ProducerState {
         self.producers.is_empty()
     }
 
-    /// A snapshot knows only the last batch of each producer, whose client may repeat older ones. `before` is of the same
-    /// log, and tells what came before that batch.
+    /// Restores each producer's older batches from `before`, an earlier state of the same log.
+    ///
+    /// A snapshot holds only the last batch of each producer, but a client may retry older ones.
     pub fn recall(&mut self, before: &Self) {
         for (producer_id, entry) in &mut self.producers {
             let known = before.producers.get(producer_id);
@@ -241,7 +244,7 @@ impl ProducerState {
         }
     }
 
-    /// The batch that `info` repeats: same epoch, same first and last sequence as one of the last five.
+    /// Returns the batch that `info` duplicates: one of the last five, with the same epoch and sequence range.
     pub fn find_duplicate(&self, info: &BatchInfo) -> Option<ProducerBatch> {
         let entry = self.producers.get(&info.producer_id)?;
         if entry.epoch != info.producer_epoch || info.marker.is_some() {
@@ -261,11 +264,13 @@ impl ProducerState {
             .is_some_and(|entry| entry.txn_first_offset.is_some() && entry.epoch == epoch)
     }
 
-    /// Find out whether the transaction coordinator must be asked before a transactional batch may be appended; None: it
-    /// need not, the transaction is open. `now_ms` is monotonic (Kafka: `UnifiedLog.maybeStartTransactionVerification`).
+    /// Starts verifying a transactional batch with the coordinator (Kafka:
+    /// `UnifiedLog.maybeStartTransactionVerification`).
+    ///
+    /// Returns `None` if the transaction is already open and needs no verification. `now_ms` is monotonic.
     ///
     /// # Errors
-    /// `InvalidProducerEpoch`: the producer is fenced, whatever the coordinator says.
+    /// `InvalidProducerEpoch`: the producer is fenced, regardless of the coordinator's response.
     pub fn begin_verification(
         &mut self,
         producer_id: i64,
@@ -275,7 +280,7 @@ impl ProducerState {
         now_ms: i64,
         topic_partition: &TopicPartition,
     ) -> Result<Option<Guard>> {
-        // Of an unknown producer any epoch is let through: its coordinator says what is wrong with it.
+        // Any epoch of an unknown producer is accepted here: the coordinator validates it.
         if let Some(entry) = self.producers.get(&producer_id)
             && epoch < entry.epoch
         {
@@ -341,8 +346,10 @@ impl ProducerState {
         Ok(())
     }
 
-    /// A new epoch starts at 0; within an epoch sequences follow each other; a producer that is not known (expired, or all
-    /// of its records deleted) may start anywhere, unless its epoch rises with each transaction, so that it must be at 0.
+    /// Checks a batch's base sequence.
+    ///
+    /// A new epoch starts at 0, and sequences within an epoch are consecutive. An unknown producer (expired, or all its
+    /// records deleted) may start anywhere, unless it bumps its epoch with each transaction: then it must start at 0.
     fn check_sequence(&self, entry: &ProducerEntry, info: &BatchInfo, topic_partition: &TopicPartition) -> Result<()> {
         let verification = self.verifications.get(info.producer_id);
         let out_of_order = |expected| Error::OutOfOrderSequence {
@@ -355,7 +362,8 @@ impl ProducerState {
             if verification.supports_epoch_bump && info.base_sequence != 0 && entry.batches().is_empty() {
                 return Err(out_of_order(0));
             }
-            // A later request overtook the one that asked first, which was refused: what it holds must not be skipped.
+            // This request overtook the one that started the verification and was rejected. Its records must not be
+            // skipped.
             if info.base_sequence > verification.lowest_sequence {
                 return Err(out_of_order(verification.lowest_sequence));
             }
@@ -374,7 +382,7 @@ impl ProducerState {
         }
     }
 
-    /// Take a batch in that was checked, or that is in the log already.
+    /// Applies a batch that has passed `check` or is already in the log.
     pub fn apply(&mut self, info: &BatchInfo) -> (Option<CompletedTxn>, Undo) {
         let previous = self.producers.get(&info.producer_id).copied();
         let mut entry = previous.unwrap_or(ProducerEntry::EMPTY);
@@ -418,14 +426,14 @@ impl ProducerState {
         }
         self.producers.insert(info.producer_id, entry);
         if info.is_transactional {
-            // The transaction is open now, or over: what the coordinator was asked before does not count any more.
+            // The transaction is now open or completed, so any pending verification is obsolete.
             let marker_epoch = info.marker.is_some().then_some(info.producer_epoch);
             self.verifications.settle(info.producer_id, marker_epoch);
         }
         (completed, undo)
     }
 
-    /// Take back the newest of the batches applied and not taken back.
+    /// Rolls back the most recently applied batch.
     pub fn undo(&mut self, undo: Undo) {
         if let Some(first_offset) = undo.started_at {
             self.ongoing.remove(&first_offset);
@@ -440,14 +448,14 @@ impl ProducerState {
         };
     }
 
-    /// First offset that is not decided, or decided by a marker that is not below the high watermark.
+    /// Returns the first offset of the oldest transaction that is open or whose marker is not below the high watermark.
     pub fn first_unstable_offset(&self) -> Option<i64> {
         let ongoing = self.ongoing.keys().next();
         let unreplicated = self.unreplicated.keys().next();
         ongoing.into_iter().chain(unreplicated).min().copied()
     }
 
-    /// The high watermark moved: markers below it count now.
+    /// Releases the completed transactions whose markers are below the new high watermark.
     pub fn on_high_watermark(&mut self, high_watermark: i64) {
         if !self.unreplicated.is_empty() {
             self.unreplicated
@@ -455,20 +463,20 @@ impl ProducerState {
         }
     }
 
-    /// The log start offset moved: transactions that ended before it hold nothing back.
+    /// Releases the completed transactions whose markers are below the new log start offset.
     pub fn on_log_start_offset(&mut self, log_start_offset: i64) {
         self.unreplicated
             .retain(|_, &mut (_, last_offset)| last_offset >= log_start_offset);
     }
 
-    /// When the producer of the oldest open transaction was last heard of, in Unix ms (Kafka: `oldestTxnLastTimestamp`).
+    /// Returns the last timestamp of the producer of the oldest open transaction, in Unix ms (Kafka:
+    /// `oldestTxnLastTimestamp`).
     pub fn oldest_transaction_ms(&self) -> Option<i64> {
         let producer_id = self.ongoing.values().next()?;
         self.producers.get(producer_id).map(|entry| entry.last_timestamp)
     }
 
-    /// Forget producers that were silent for `expiration_ms`, never one with an open transaction; and questions to the
-    /// coordinator that nobody settled.
+    /// Expires producers that were idle for `expiration_ms` and have no open transaction, and stale verifications.
     pub fn expire(&mut self, now_ms: i64, wall_ms: i64, expiration_ms: i64) {
         self.verifications.expire(now_ms, expiration_ms);
         self.producers
@@ -481,8 +489,10 @@ fn is_expired(entry: &ProducerEntry, wall_ms: i64, expiration_ms: i64) -> bool {
     entry.txn_first_offset.is_none() && wall_ms.saturating_sub(entry.last_timestamp) >= expiration_ms
 }
 
-/// A marker bears an epoch that is not below the producer's; from transaction.version 2 on it must be above, but for a
-/// repetition of the one that ended the transaction (Kafka: `ProducerAppendInfo.checkProducerEpoch`).
+/// Checks the epochs of a marker (Kafka: `ProducerAppendInfo.checkProducerEpoch`).
+///
+/// Its producer epoch must not be below the current one. From `transaction.version` 2 on it must be higher, except in a
+/// retry of the marker that ended the transaction.
 fn check_marker(
     entry: &ProducerEntry,
     info: &BatchInfo,
@@ -490,7 +500,7 @@ fn check_marker(
     topic_partition: &TopicPartition,
 ) -> Result<()> {
     let epoch = info.producer_epoch;
-    // An epoch that cannot rise any more comes with the last transaction's records as with its marker.
+    // The maximum epoch cannot be bumped, so the last transaction's records and marker share it.
     let is_repeated = epoch == entry.epoch && (entry.txn_first_offset.is_none() || epoch == i16::MAX);
     let is_too_low = if transaction_version >= 2 {
         epoch <= entry.epoch && !is_repeated

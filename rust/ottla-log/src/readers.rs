@@ -1,7 +1,7 @@
-//! Reading that may have to wait for a disk, away from those who must not wait.
+//! A thread pool for reads that may block on a disk.
 //!
-//! Each log directory has threads of its own for that, so that a disk that stalls holds up who reads from it and nobody
-//! else. They are started when they are first needed. In simulations there are none: the caller steps.
+//! Each log directory has dedicated reader threads, so that a stalled disk blocks only its own readers. They are
+//! started on demand. Simulations have no threads: the caller steps the pool.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -11,11 +11,11 @@ use std::thread;
 
 use crate::cache::lock;
 
-/// What is to be done: it reads, and tells whoever waits for it.
+/// A read job. It performs the read and notifies its requester.
 pub type Reading = Box<dyn FnOnce() + Send>;
 
-/// Threads of one directory: reading for many at a time is what the kernel's queue is for, but one that needs a small
-/// part should not wait until a large one is there.
+/// Maximum threads per directory. The kernel's queue provides the parallelism; a second thread keeps a small read from
+/// waiting for a large one.
 const THREADS_MAX: usize = 2;
 
 #[derive(Default)]
@@ -42,7 +42,7 @@ impl fmt::Debug for Readers {
 }
 
 impl Readers {
-    /// Without threads the caller runs `step`.
+    /// Creates the pool. Without threads, the caller runs `step`.
     pub(crate) fn new(has_threads: bool) -> Arc<Self> {
         Arc::new(Self {
             queue: Mutex::default(),
@@ -51,7 +51,7 @@ impl Readers {
         })
     }
 
-    /// Have something read. QUICK.
+    /// Queues a read job. Non-blocking.
     pub fn submit(self: &Arc<Self>, reading: Reading) {
         let mut queue = lock(&self.queue);
         if queue.stopped {
@@ -63,14 +63,14 @@ impl Readers {
             let started = thread::Builder::new()
                 .name("log-reader".to_owned())
                 .spawn(move || readers.run_until_stopped());
-            // With one less the others have more to do; without any, the next call tries again.
+            // If the spawn fails, the existing threads run the job. If there are none, the next call retries.
             queue.threads += usize::from(started.is_ok());
         }
         drop(queue);
         self.work.notify_one();
     }
 
-    /// Without threads: read one thing; `false` if there was none.
+    /// Runs one read job when there are no threads. Returns `false` if there was none.
     pub fn step(&self) -> bool {
         let next = lock(&self.queue).readings.pop_front();
         let Some(reading) = next else { return false };
@@ -78,7 +78,7 @@ impl Readers {
         true
     }
 
-    /// What is queued is forgotten. Threads end when the disk lets them: nobody waits for that.
+    /// Discards the queued jobs. The threads are not joined: each exits when its current read returns.
     pub(crate) fn stop(&self) {
         let mut queue = lock(&self.queue);
         queue.stopped = true;
@@ -97,8 +97,8 @@ impl Readers {
                 continue;
             };
             drop(queue);
-            // The panic was printed. Whoever waits for this reading waits as for a disk that does not answer; the others
-            // keep their thread.
+            // The panic was already printed. To this job's requester it looks like a stalled disk; the thread survives
+            // for other jobs.
             drop(catch_unwind(AssertUnwindSafe(reading)));
             queue = lock(&self.queue);
         }

@@ -1,4 +1,4 @@
-//! The machine's own file system.
+//! The host's real file system.
 #![allow(clippy::disallowed_methods, reason = "this is the door that the rule points to")]
 
 use std::fs::{self, File, OpenOptions};
@@ -16,15 +16,15 @@ use crate::platform::{self, page_cache};
 /// `pwritev` takes at most this many buffers (`IOV_MAX` on Linux).
 const IOV_MAX: usize = 1024;
 
-/// The machine's own file system.
+/// The host's real file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealFs;
 
 #[derive(Debug)]
 struct RealFile {
     file: File,
-    /// Something may have been read from the disk for it, and the kernel may still be reading on. Not so of a file that was
-    /// made here and only written since.
+    /// Whether the file may have been read from the disk, so that read-ahead may be in progress. False for a file that
+    /// was created here and only written since.
     was_read: AtomicBool,
 }
 
@@ -51,8 +51,8 @@ impl LogFile for RealFile {
         let file = self.file.as_raw_fd();
         let left_bytes = self.size_bytes()?.saturating_sub(position);
         let len = buffer.len().min(usize::try_from(left_bytes).unwrap_or(usize::MAX));
-        // Where a page is missing, reading it begins even for those who do not wait, and that may have to wait by itself: for
-        // a place in the queue of a disk that does not answer.
+        // If a page is missing, even a non-blocking read submits I/O for it, which can block on the queue of a stalled
+        // disk.
         let has_pages = || page_cache::has_pages(file, position, len);
         if len > 0 && !has_pages().unwrap_or_else(|| page_cache::has_content(file, position, len)) {
             return Ok(None);
@@ -80,13 +80,13 @@ impl LogFile for RealFile {
     }
 
     fn next_data(&self, position: u64) -> io::Result<u64> {
-        // SAFETY: a call on a descriptor that lives as long as this object; nobody here uses its cursor.
+        // SAFETY: the descriptor lives as long as `self`, and no other code uses its file offset.
         let found = unsafe { libc::lseek(self.file.as_raw_fd(), position as libc::off_t, libc::SEEK_DATA) };
         match u64::try_from(found) {
             Ok(found) => Ok(found),
-            // Nothing but a hole up to the end.
+            // The rest of the file is a hole.
             Err(_) if io::Error::last_os_error().raw_os_error() == Some(libc::ENXIO) => self.size_bytes(),
-            // A file system that does not know its holes.
+            // The file system does not report holes.
             Err(_) => Ok(position),
         }
     }
@@ -162,7 +162,7 @@ impl LogFs for RealFs {
         let mut entries = Vec::new();
         for entry in fs::read_dir(path)? {
             let entry = entry?;
-            // A name that is not UTF-8 is none of ours.
+            // Skip names that are not UTF-8: the broker never creates them.
             if let Ok(name) = entry.file_name().into_string() {
                 entries.push(DirEntry {
                     name,

@@ -1,4 +1,4 @@
-//! What cleaning leaves of one batch (Kafka: `Cleaner.cleanInto`, `MemoryRecords.filterTo`).
+//! Compaction of a single batch (Kafka: `Cleaner.cleanInto`, `MemoryRecords.filterTo`).
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -12,40 +12,40 @@ use super::offset_map::OffsetMap;
 use super::transactions::{CleanedTransactions, Marker};
 use crate::txn_index::AbortedTxnRow;
 
-/// Records of a batch may expand to this much, in bytes; what a producer may send is bounded by far less.
+/// Maximum decompressed size of a batch, in bytes. The limit for produced batches is far lower.
 pub(crate) const EXPANSION_LIMIT_BYTES: usize = 1 << 30;
 
-/// The last thing a live producer wrote: what duplicates and fencing are told by after a restart.
+/// The last record of an active producer. It is retained for duplicate detection and fencing after a restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LastRecord {
-    /// Offset of its last record; `None`: only markers are left of it.
+    /// Offset of the producer's last record; `None` if only its markers remain.
     pub last_offset: Option<i64>,
     /// The producer's current epoch.
     pub epoch: i16,
 }
 
-/// What one round of cleaning decides by.
+/// The inputs that decide which records a cleaning round retains.
 #[derive(Debug)]
 pub(crate) struct Filter<'a> {
     pub(crate) map: &'a OffsetMap,
-    /// Everything at or below it was put into the map.
+    /// The map covers all offsets up to and including this one.
     pub(crate) latest_offset: i64,
-    /// End of the round: the batch that ends there stays, if only as a header, so that the offset is not lost.
+    /// End offset of the round. The batch that ends there is retained, at least as a header, to preserve the offset.
     pub(crate) end_offset: i64,
     pub(crate) producers: &'a HashMap<i64, LastRecord>,
     pub(crate) delete_retention_ms: i64,
     pub(crate) wall_ms: i64,
 }
 
-/// What becomes of a batch.
+/// A batch after cleaning.
 #[derive(Debug)]
 pub(crate) enum Cleaned<'a> {
     Gone,
-    /// As it was, or rewritten.
+    /// Retained, either unchanged or rewritten.
     Kept(Cow<'a, [u8]>),
 }
 
-/// What becomes of a batch, and the row of the transaction index that its marker needs.
+/// A cleaned batch, and the transaction index row that its marker needs.
 #[derive(Debug)]
 pub(crate) struct Outcome<'a> {
     pub(crate) batch: Cleaned<'a>,
@@ -54,10 +54,10 @@ pub(crate) struct Outcome<'a> {
 }
 
 impl Filter<'_> {
-    /// Clean the next batch.
+    /// Cleans the next batch.
     ///
     /// # Errors
-    /// Its records cannot be read.
+    /// Fails if the batch's records cannot be read.
     pub(crate) fn clean<'a>(
         &self,
         batch: &BatchView<'a>,
@@ -135,7 +135,7 @@ impl Filter<'_> {
         if offset > self.latest_offset {
             return true;
         }
-        // A record without a key cannot be compacted; the topic was not always compacted.
+        // A record without a key cannot be compacted. It was written before compaction was enabled.
         let Some(key) = record.key else { return false };
         let is_newest = self.map.get(key).is_none_or(|newest| offset >= newest);
         let is_expired = record.value.is_none()
@@ -146,7 +146,7 @@ impl Filter<'_> {
     }
 }
 
-/// The batch without records: it still says how far its producer got, and which offsets it covered.
+/// Returns the batch without records. Its header preserves the producer's sequence and the offset range.
 fn empty(batch: &BatchView<'_>) -> Result<Vec<u8>, RecordsError> {
     let mut bytes = vec![0; BATCH_OVERHEAD];
     let fields = HeaderFields {
@@ -160,7 +160,7 @@ fn empty(batch: &BatchView<'_>) -> Result<Vec<u8>, RecordsError> {
     Ok(bytes)
 }
 
-/// The batch with some of its records. Offsets, and the range of offsets and sequences, stay.
+/// Rewrites the batch with only the `kept` records. Their offsets and the offset and sequence ranges are preserved.
 fn rewrite(batch: &BatchView<'_>, kept: &[Record<'_>], horizon_ms: Option<i64>) -> Result<Vec<u8>, RecordsError> {
     let mut builder = BatchBuilder::new(BatchOptions {
         base_offset: batch.base_offset(),

@@ -1,11 +1,11 @@
-//! Compaction: of each key only the newest record stays (Kafka: `Cleaner`).
+//! Log compaction, which retains only the newest record of each key (Kafka: `Cleaner`).
 //!
-//! A round takes the closed segments of one log in two passes. The first reads the dirty ones (those written since the last
-//! round) and notes the newest offset of each key. The second copies all of them into new segments, several small ones
-//! into one, leaving out what a newer record replaced, what an aborted transaction wrote, and tombstones and markers whose
-//! time is over. Offsets never change. A new segment then takes the place of those that it was made from; see `swap`.
+//! A round makes two passes over the closed segments of one log. The first reads the dirty segments (those written
+//! since the last round) and maps each key to its newest offset. The second copies all segments into new ones and
+//! merges small segments. It drops superseded records, records of aborted transactions, and expired tombstones and
+//! markers. Offsets never change. Each new segment then replaces its source segments; see `swap`.
 //!
-//! A job does a bounded piece of work a step and says how many bytes it moved, so that its caller can pace it.
+//! Each step of a job does a bounded amount of work and reports the bytes it moved, so that the caller can throttle it.
 
 mod filter;
 mod offset_map;
@@ -38,7 +38,7 @@ use crate::time_index::TimeEntry;
 use crate::txn_index::AbortedTxnRow;
 use crate::walk::{Walk, WalkError};
 
-/// Cleaned batches are written in pieces of about this size.
+/// Cleaned batches are written in chunks of about this size.
 const WRITE_BUFFER_BYTES: usize = 1 << 20;
 
 /// A closed segment of a log to be cleaned.
@@ -50,7 +50,7 @@ pub struct SourceSegment {
     pub size_bytes: u64,
 }
 
-/// What a round works on.
+/// The input of a cleaning round.
 #[derive(Debug)]
 pub struct CleanPlan {
     /// The log's directory.
@@ -59,9 +59,9 @@ pub struct CleanPlan {
     pub name: String,
     /// All closed segments below `end_offset`, in order; the last one ends there.
     pub segments: Vec<SourceSegment>,
-    /// Everything below was cleaned before.
+    /// Offsets below this one were cleaned in earlier rounds.
     pub first_dirty_offset: i64,
-    /// Nothing from here on is looked at.
+    /// Exclusive end of the offset range to clean.
     pub end_offset: i64,
     /// Aborted transactions that overlap the segments.
     pub aborted: Vec<AbortedTxnRow>,
@@ -73,33 +73,33 @@ pub struct CleanPlan {
     pub wall_ms: i64,
 }
 
-/// What a round did.
+/// Statistics of a cleaning round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CleanStats {
     /// Bytes of the segments that were cleaned.
     pub read_bytes: u64,
-    /// Bytes of the segments that took their place.
+    /// Bytes of the replacement segments.
     pub written_bytes: u64,
     /// Records that were read.
     pub records_read: u64,
-    /// Records that stayed.
+    /// Records that were retained.
     pub records_kept: u64,
     /// Keys seen in the dirty part.
     pub keys: u64,
-    /// Segments before and after.
+    /// Number of segments before cleaning.
     pub segments_before: u32,
-    /// See `segments_before`.
+    /// Number of segments after cleaning.
     pub segments_after: u32,
 }
 
-/// What came of one step.
+/// The result of one step.
 #[derive(Debug)]
 pub enum JobStep {
     /// There is more to do.
     Working,
-    /// A new segment is complete and durable; it must take its place before the next step.
+    /// A new segment is complete and durable. It must be swapped in before the next step.
     Swap(CleanedGroup),
-    /// The round is over: everything below the offset is clean.
+    /// The round is finished: everything below the offset is clean.
     Finished {
         /// The first offset that is not compacted.
         clean_offset: i64,
@@ -111,7 +111,7 @@ pub enum JobStep {
 pub struct CleanJob {
     plan: CleanPlan,
     map: OffsetMap,
-    /// Everything at or below it is in the map.
+    /// The map covers all offsets up to and including this one.
     latest_offset: i64,
     transactions: CleanedTransactions,
     phase: Phase,
@@ -127,7 +127,7 @@ enum Phase {
     Finished,
 }
 
-/// The new segment of a group, and how far its sources are read.
+/// The new segment of a group, and the read position in its source segments.
 #[derive(Debug)]
 struct Output {
     source: usize,
@@ -140,9 +140,9 @@ struct Output {
 }
 
 impl CleanJob {
-    /// A round over `plan`, remembering keys in about `map_bytes` of memory.
+    /// Creates a round for `plan` whose offset map uses about `map_bytes` of memory.
     pub fn new(plan: CleanPlan, map_bytes: usize) -> Self {
-        // The first pass begins in the middle of the log: what ended before must not seem to go on.
+        // The first pass starts in the middle of the log, so transactions that ended earlier must not count as ongoing.
         let ongoing = plan
             .aborted
             .iter()
@@ -170,7 +170,7 @@ impl CleanJob {
         }
     }
 
-    /// What was done so far.
+    /// Returns the statistics so far.
     pub fn stats(&self) -> CleanStats {
         CleanStats {
             keys: self.map.len() as u64,
@@ -183,11 +183,10 @@ impl CleanJob {
         self.moved_bytes
     }
 
-    /// Do some work: about `budget_bytes` of reading and writing. After an error the job is to be given up
-    /// (`abandon`); the log is as it was.
+    /// Reads and writes about `budget_bytes`. After an error the log is unchanged, and the caller must call `abandon`.
     ///
     /// # Errors
-    /// `Storage`, `Corrupt` (names file and byte).
+    /// `Storage`, or `Corrupt` with the file and byte position.
     pub fn step(&mut self, files: &Files, budget_bytes: u64) -> Result<JobStep> {
         self.moved_bytes = 0;
         loop {
@@ -204,7 +203,7 @@ impl CleanJob {
         }
     }
 
-    /// Remove what an unfinished round left.
+    /// Removes the files of an unfinished round.
     pub fn abandon(&mut self, files: &Files) -> io::Result<()> {
         if let Phase::Clean { group, output: Some(_) } = &self.phase {
             let base_offset = self.base_offset_of(*group);
@@ -223,7 +222,7 @@ impl CleanJob {
         next.map_or(self.plan.end_offset, |next| next.segment.base_offset())
     }
 
-    /// Put keys into the map; `None`: this phase is over.
+    /// Adds keys to the offset map. Returns `None` when this phase is complete.
     fn map_some(&mut self, files: &Files, budget_bytes: u64) -> Result<Option<JobStep>> {
         let Phase::Map {
             segment: number,
@@ -264,7 +263,7 @@ impl CleanJob {
         }
         let position = walk.position();
         self.phase = if position >= size_bytes {
-            // What lies between the last batch and the next segment is covered, too.
+            // The map also covers the offset gap between the last batch and the next segment.
             self.latest_offset = self.latest_offset.max(self.end_of(number) - 1);
             Phase::Map {
                 segment: number + 1,
@@ -279,7 +278,7 @@ impl CleanJob {
         Ok((self.moved_bytes >= budget_bytes).then_some(JobStep::Working))
     }
 
-    /// Where in a segment the dirty part begins, or a little before.
+    /// Returns a position in the segment at or slightly before the start of the dirty part.
     fn dirty_position(&self, files: &Files, segment: &Arc<Segment>, size_bytes: u64) -> Result<u64> {
         let relative_offset = self.plan.first_dirty_offset - segment.base_offset();
         if relative_offset <= 0 || size_bytes == 0 {
@@ -291,7 +290,7 @@ impl CleanJob {
         Ok(u64::from(index.position_for(relative_offset)))
     }
 
-    /// Which segments become one: as many as surely fit (Kafka: `groupSegmentsBySize`).
+    /// Groups consecutive segments that are guaranteed to fit into one (Kafka: `groupSegmentsBySize`).
     fn group(&self) -> Vec<Range<usize>> {
         let config = &self.plan.config;
         let count = self
@@ -320,7 +319,7 @@ impl CleanJob {
         groups
     }
 
-    /// Copy what stays; `None`: this phase is over.
+    /// Copies retained records. Returns `None` when this phase is complete.
     fn clean_some(&mut self, files: &Files, budget_bytes: u64) -> Result<Option<JobStep>> {
         let Phase::Clean { group, output } = &mut self.phase else {
             return Ok(None);
@@ -334,7 +333,7 @@ impl CleanJob {
             Some(output) => output,
             None => Box::new(self.create_output(files, range.start)?),
         };
-        // From here on `abandon` knows that there are files.
+        // Every path below stores the output in `phase` or completes it, so that `abandon` finds its files.
         let result = self.copy(files, &mut output, &range, budget_bytes);
         let is_read = output.source >= range.end;
         let finished = match result {
@@ -369,7 +368,7 @@ impl CleanJob {
 
     fn create_output(&self, files: &Files, source: usize) -> Result<Output> {
         let base_offset = self.plan.segments[source].segment.base_offset();
-        // Of a round that was given up.
+        // Remove the leftovers of an abandoned round.
         swap::remove_files(files, &self.plan.dir, base_offset, CLEANED).map_err(writing)?;
         let file = files
             .fs
@@ -420,7 +419,7 @@ impl CleanJob {
                 }
                 self.stats.records_kept += outcome.records_kept as u64;
                 if let Cleaned::Kept(kept) = outcome.batch {
-                    // What stays whole stays in its format; what loses records is in v2 from now on, as with Kafka.
+                    // An unchanged batch keeps its format. A rewritten batch is converted to v2, as in Kafka.
                     let bytes = match &kept {
                         Cow::Borrowed(_) => stored.bytes(),
                         Cow::Owned(bytes) => bytes,

@@ -1,18 +1,18 @@
 //! The newest offset of each key in the part of a log that is being cleaned (Kafka: `SkimpyOffsetMap`).
 //!
-//! Keys are known by a hash of 128 bits. Two keys with the same one would cost the older record its life; among five
-//! million keys the odds of that are one in 10^25. Whoever writes keys with equal hashes on purpose can as well write the
-//! keys themselves. Memory is taken as keys come, up to a bound.
+//! Keys are identified by a 128-bit hash. A collision would delete the older record; with five million keys its
+//! probability is one in 10^25. A client that can craft collisions could equally overwrite the keys directly. Memory is
+//! allocated as keys are added, up to a limit.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
 use twox_hash::XxHash3_128;
 
-/// Bytes of an entry, with the room that the table leaves free.
+/// Bytes per entry, including the table's spare capacity.
 const ENTRY_BYTES: usize = 32;
 
-/// Takes a part of the key's hash as it is.
+/// A hasher that passes part of the key's hash through unchanged.
 #[derive(Clone, Default)]
 struct Identity(u64);
 
@@ -34,7 +34,7 @@ impl Hasher for Identity {
     }
 }
 
-/// See the module.
+/// A map from key hash to newest offset.
 #[derive(Debug)]
 pub(crate) struct OffsetMap {
     offsets: HashMap<KeyHash, i64, BuildHasherDefault<Identity>>,
@@ -51,7 +51,7 @@ impl std::hash::Hash for KeyHash {
 }
 
 impl OffsetMap {
-    /// A map that is full at about `memory_bytes`.
+    /// Creates a map that is full at about `memory_bytes`.
     pub(crate) fn new(memory_bytes: usize) -> Self {
         Self {
             offsets: HashMap::default(),
@@ -59,7 +59,7 @@ impl OffsetMap {
         }
     }
 
-    /// Note the newest offset of a key.
+    /// Records an offset of a key, unless a newer one is known.
     pub(crate) fn put(&mut self, key: &[u8], offset: i64) {
         let newest = self.offsets.entry(hash(key)).or_insert(offset);
         *newest = offset.max(*newest);
@@ -70,7 +70,7 @@ impl OffsetMap {
         self.offsets.get(&hash(key)).copied()
     }
 
-    /// Whether no more should be put in (it still can be).
+    /// Returns whether the memory limit is reached. The limit is soft: `put` still works.
     pub(crate) fn is_full(&self) -> bool {
         self.offsets.len() >= self.keys_max
     }

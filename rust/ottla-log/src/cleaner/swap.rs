@@ -1,12 +1,13 @@
-//! How a cleaned segment takes the place of those it was made from, so that a crash at any moment leaves one or the other.
+//! Crash-safe replacement of source segments by a cleaned segment: a crash leaves either the old or the new data.
 //!
-//! 1. `.cleaned` files are complete and synced. A crash before the end of the next step removes them at the next start.
-//! 2. They are renamed to `.swap`, and the names synced. From here on a start carries the swap to its end (`temp_files`).
-//! 3. In memory the new segment replaces the old ones. Readers that hold an old one keep its open file, or look again.
-//! 4. The old files are removed, and that is synced: none may come back beside the new segment.
-//! 5. The new files get their names.
+//! 1. The `.cleaned` files are completed and synced. After a crash before the end of step 2, startup removes them.
+//! 2. They are renamed to `.swap`, and the directory is synced. From here on, startup completes the swap
+//! (`temp_files`).
+//! 3. The new segment replaces the old ones in memory. Readers of an old segment keep its open file, or retry.
+//! 4. The old files are removed and the directory is synced, so that none can reappear next to the new segment.
+//! 5. The new files get their final names.
 //!
-//! Kafka does the same (`LocalLog.replaceSegments`) without the syncs of names.
+//! Kafka does the same (`LocalLog.replaceSegments`) without the directory syncs.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,14 +19,14 @@ use crate::segment::{CLEANED, Files, SWAP, Segment, file_name};
 use crate::time_index::TimeEntry;
 use crate::txn_index::AbortedTxnRow;
 
-/// The log is last: with its name the step from `.cleaned` to `.swap` is done.
+/// The log file comes last: renaming it commits the step from `.cleaned` to `.swap`.
 const SUFFIXES: [&str; 4] = [OffsetEntry::SUFFIX, TimeEntry::SUFFIX, AbortedTxnRow::SUFFIX, "log"];
 
 /// A complete and durable new segment, under `.cleaned` names.
 #[derive(Debug)]
 pub struct CleanedGroup {
     pub(crate) dir: Arc<Path>,
-    /// That of its first source.
+    /// Base offset of the first source segment.
     pub base_offset: i64,
     /// The segments that it replaces.
     pub sources: Vec<Arc<Segment>>,
@@ -33,7 +34,7 @@ pub struct CleanedGroup {
     pub size_bytes: u64,
     /// Whether it has a transaction index.
     pub has_aborted: bool,
-    /// Step 4 is done: files of the sources' names are the new ones from now on.
+    /// Step 4 is complete: any file that has a source's name now belongs to the new segment.
     pub(crate) sources_are_removed: bool,
 }
 
@@ -48,7 +49,7 @@ fn remove(files: &Files, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Remove the files of a segment that have these name ends.
+/// Removes the files of a segment that have the additional suffix `end`.
 pub(crate) fn remove_files(files: &Files, dir: &Path, base_offset: i64, end: &str) -> io::Result<()> {
     SUFFIXES
         .iter()
@@ -56,7 +57,7 @@ pub(crate) fn remove_files(files: &Files, dir: &Path, base_offset: i64, end: &st
 }
 
 impl CleanedGroup {
-    /// Step 2. The segment returned reads the `.swap` files.
+    /// Runs step 2. The returned segment reads the `.swap` files.
     pub fn begin(&self, files: &Files) -> io::Result<Arc<Segment>> {
         let mut suffixes = SUFFIXES.to_vec();
         suffixes.retain(|suffix| *suffix != AbortedTxnRow::SUFFIX || self.has_aborted);
@@ -70,8 +71,9 @@ impl CleanedGroup {
         Ok(Segment::new_swap(Arc::clone(&self.dir), self.base_offset, &suffixes))
     }
 
-    /// Take step 2 back: the sources are not what they were. The indexes go first and for sure: alone they would be given
-    /// to the old log at the next start.
+    /// Reverts step 2, for when the source segments have changed.
+    ///
+    /// The indexes are removed first, and durably: otherwise the next startup could attach them to the old log file.
     pub fn undo(&self, files: &Files) -> io::Result<()> {
         for suffix in &SUFFIXES[..3] {
             remove(files, &path(&self.dir, self.base_offset, suffix, SWAP))?;
@@ -81,11 +83,11 @@ impl CleanedGroup {
         remove_files(files, &self.dir, self.base_offset, CLEANED)
     }
 
-    /// Steps 4 and 5, after step 3. Can be repeated after an error.
+    /// Runs steps 4 and 5, after step 3. Can be retried after an error.
     pub fn finish(&mut self, files: &Files, new: &Segment) -> io::Result<()> {
         if !self.sources_are_removed {
             for source in &self.sources {
-                // Whoever opens a file of it from now on is told that it is gone.
+                // From now on, opening one of its files fails with `NotFound`.
                 source.retire();
                 remove_files(files, &self.dir, source.base_offset(), "")?;
                 if source.base_offset() != self.base_offset {

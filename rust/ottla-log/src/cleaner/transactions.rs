@@ -1,5 +1,5 @@
-//! Transactions as the cleaner passes them: which batches are aborted, and which markers have nothing left to mark
-//! (Kafka: `CleanedTransactionMetadata`).
+//! Transaction tracking for the cleaner: which batches are aborted, and which markers have no records left (Kafka:
+//! `CleanedTransactionMetadata`).
 
 use std::collections::{HashMap, HashSet};
 
@@ -10,32 +10,32 @@ use ottla_record::records::{Records, RecordsError};
 use super::filter::EXPANSION_LIMIT_BYTES;
 use crate::txn_index::AbortedTxnRow;
 
-/// Fed with the batches of a log in order.
+/// The transaction state during a pass over the batches of a log, in offset order.
 #[derive(Debug)]
 pub(crate) struct CleanedTransactions {
-    /// By first offset.
+    /// The aborted transactions, sorted by first offset.
     aborted: Vec<AbortedTxnRow>,
-    /// How many of them have begun.
+    /// Number of aborted transactions that the pass has reached.
     begun: usize,
     /// Producers within an aborted transaction, and whether a batch of it was seen.
     ongoing_aborted: HashMap<i64, (AbortedTxnRow, bool)>,
-    /// Producers of which a batch was seen since their last marker.
+    /// Producers that have a batch after their last marker.
     ongoing_committed: HashSet<i64>,
 }
 
-/// What a marker is still good for.
+/// Whether a marker is still needed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Marker {
     /// Batches of its transaction are, or just were, in the log.
     Needed,
-    /// It ends an aborted transaction of which batches were in the log: the row stays in the transaction index.
+    /// The marker ends an aborted transaction that still had batches, so its row stays in the transaction index.
     NeededWithRow(AbortedTxnRow),
-    /// Nothing of its transaction is left: it may go once its delete horizon is over.
+    /// No batch of the transaction remains. The marker may be removed after its delete horizon.
     Discardable,
 }
 
 impl CleanedTransactions {
-    /// The aborted transactions of the log, in any order.
+    /// Creates the state from the log's aborted transactions, in any order.
     pub(crate) fn new(mut aborted: Vec<AbortedTxnRow>) -> Self {
         aborted.sort_unstable_by_key(|row| (row.first_offset, row.producer_id));
         aborted.dedup();
@@ -54,7 +54,7 @@ impl CleanedTransactions {
         }
     }
 
-    /// A batch of records; whether it is part of an aborted transaction.
+    /// Processes a data batch. Returns whether it belongs to an aborted transaction.
     pub(crate) fn on_batch(&mut self, header: BatchHeader<'_>) -> bool {
         self.begin_up_to(header.last_offset());
         if !header.is_transactional() {
@@ -68,15 +68,15 @@ impl CleanedTransactions {
         true
     }
 
-    /// A control batch.
+    /// Processes a control batch.
     ///
     /// # Errors
-    /// Its record cannot be read.
+    /// Fails if the control record cannot be read.
     pub(crate) fn on_control_batch(&mut self, batch: &BatchView<'_>) -> Result<Marker, RecordsError> {
         self.begin_up_to(batch.last_offset());
         let payload = batch.decompressed(EXPANSION_LIMIT_BYTES)?;
         let Some(record) = Records::new(&payload, batch.record_count()).next() else {
-            return Ok(Marker::Discardable); // cleaned before
+            return Ok(Marker::Discardable); // emptied by an earlier round
         };
         let producer_id = batch.producer_id();
         Ok(match record?.key.and_then(ControlType::parse) {

@@ -1,4 +1,4 @@
-//! The checkpoints of a log directory: recovery points, log start offsets, high watermarks, how far logs are compacted.
+//! The checkpoints of a log directory: recovery points, log start offsets, high watermarks and cleaner offsets.
 
 use std::io;
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::fs::LogFs;
 
 const NAMES: [&str; 4] = [RECOVERY_POINT, LOG_START_OFFSET, HIGH_WATERMARK, CLEANER_OFFSET];
 
-/// What the directory's checkpoints say of one log.
+/// The checkpointed offsets of one log.
 #[derive(Debug)]
 pub struct CheckpointCell {
     /// -1 until a checkpoint names the log, or the log is opened.
@@ -24,13 +24,13 @@ pub struct CheckpointCell {
     pub log_start_offset: AtomicI64,
     /// The value for `replication-offset-checkpoint`.
     pub high_watermark: AtomicI64,
-    /// Below it, the log was compacted; -1 if it never was.
+    /// The offset below which the log is compacted; -1 if it was never compacted.
     clean_offset: AtomicI64,
     /// Rolled segments whose files are not known to be durable.
     pub(crate) rolls_outstanding: AtomicU32,
-    /// The log end offset at which the log was closed in order; -1 while it is open.
+    /// The log end offset at a clean close; -1 while the log is open.
     pub closed_at: AtomicI64,
-    /// A sync failed, and the log was not recovered since. Later syncs succeed without writing what that one dropped.
+    /// A sync failed, and the log has not been recovered since. Later syncs succeed without writing the dropped pages.
     pub has_sync_failed: AtomicBool,
 }
 
@@ -76,12 +76,12 @@ impl CheckpointCell {
         self.has_sync_failed.load(Ordering::Acquire)
     }
 
-    /// The log was closed in order, and no sync has failed since either.
+    /// Returns whether the log was closed cleanly and no sync has failed.
     pub(crate) fn is_closed_whole(&self) -> bool {
         self.closed_at.load(Ordering::Acquire) >= 0 && !self.has_sync_failed()
     }
 
-    /// Below it, the log was compacted.
+    /// Returns the offset below which the log is compacted.
     pub fn clean_offset(&self) -> Option<i64> {
         Some(self.clean_offset.load(Ordering::Acquire)).filter(|offset| *offset >= 0)
     }
@@ -91,7 +91,7 @@ impl CheckpointCell {
         self.clean_offset.store(offset, Ordering::Release);
     }
 
-    /// What the checkpoint of that name is to say of the log, if anything.
+    /// Returns this log's value for the checkpoint file `name`, or `None` if it needs no row.
     fn row(&self, name: &str) -> Option<i64> {
         match name {
             RECOVERY_POINT => self.has_recovery_point().then(|| self.recovery_point()),
@@ -103,7 +103,7 @@ impl CheckpointCell {
 }
 
 impl Inventory {
-    /// Take in what the files say of the partitions that were found.
+    /// Loads the checkpointed offsets of the partitions that were found.
     pub(crate) fn read_checkpoints(&self, warn: &dyn Fn(&str)) {
         for name in NAMES {
             let rows = read_checkpoint(&*self.fs, &self.path.join(name), warn);
@@ -126,8 +126,9 @@ impl Inventory {
         self.write_changed()
     }
 
-    /// Have a start know the log as ours, with a recovery point: only then does it take a gap between segments for a loss.
-    /// One call writes that down for all open logs.
+    /// Persists that this broker owns the log, with a recovery point. One call covers all open logs.
+    ///
+    /// Only for such a log does startup treat a gap between segments as data loss.
     pub(crate) fn claim(&self, topic_partition: &TopicPartition) -> io::Result<()> {
         let state = lock(&self.state);
         let has_taken_over = state.has_taken_over();
@@ -140,7 +141,7 @@ impl Inventory {
         if has_taken_over { self.write_note() } else { Ok(()) }
     }
 
-    /// Of the checkpoints, those that changed. The caller holds `replacing`.
+    /// Writes the checkpoints that changed. The caller holds `replacing`.
     fn write_changed(&self) -> Result<()> {
         let written = NAMES.into_iter().try_for_each(|name| self.write_if_changed(name));
         written.map_err(Error::storage("writing a checkpoint"))
@@ -163,19 +164,19 @@ impl Inventory {
         Ok(())
     }
 
-    /// The checkpointed offsets of a log, shared with whoever moves them.
+    /// Returns the checkpointed offsets of a log, shared with the code that updates them.
     pub fn cell(&self, topic_partition: &TopicPartition) -> Arc<CheckpointCell> {
         Arc::clone(lock(&self.state).cells.entry(topic_partition.clone()).or_default())
     }
 
-    /// A partition is to be made anew: what the checkpoints on disk say of an earlier one of its name must not be taken
-    /// for its own after a crash.
+    /// Resets the checkpoints of a partition that is about to be created, so that after a crash it does not inherit
+    /// those of an earlier partition with the same name.
     pub fn forget_checkpoints(&self, topic_partition: &TopicPartition) -> Result<()> {
         let _replacing = lock(&self.replacing);
         let is_known = {
             let mut state = lock(&self.state);
             state.found.insert(topic_partition.clone());
-            // With a recovery point at once, so that a row of 0 that `claim` finds is there to stay.
+            // Set the recovery point immediately, so that a row of 0 that `claim` finds is not removed later.
             let cell = CheckpointCell::default();
             cell.set_recovery_point(0);
             state.cells.insert(topic_partition.clone(), Arc::new(cell));
@@ -188,7 +189,7 @@ impl Inventory {
     }
 }
 
-/// A checkpoint that is missing or malformed counts as empty: recovery then looks at more, and loses nothing.
+/// Reads a checkpoint. A missing or malformed one counts as empty: recovery then scans more, and loses nothing.
 fn read_checkpoint(fs: &dyn LogFs, path: &Path, warn: &dyn Fn(&str)) -> OffsetCheckpoint {
     match fs.read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => OffsetCheckpoint::new(),
@@ -196,7 +197,7 @@ fn read_checkpoint(fs: &dyn LogFs, path: &Path, warn: &dyn Fn(&str)) -> OffsetCh
             warn(&format!("{} was not read: {error}", path.display()));
             OffsetCheckpoint::new()
         }
-        // Kafka makes its files empty, and writes into some of them much later
+        // Kafka creates these files empty, and fills some of them much later.
         Ok(content) if content.is_empty() => OffsetCheckpoint::new(),
         Ok(content) => checkpoint::decode_offsets(&String::from_utf8_lossy(&content)).unwrap_or_else(|reason| {
             warn(&format!(

@@ -1,8 +1,8 @@
 //! How the last run of a log directory ended, which determines what startup must check.
 //!
-//! `.kafka_cleanshutdown` (removed at start): nothing. The same boot of the machine: every completed write is there, only
-//! the unwritten tail of each log can be torn. Another boot: only what was synced is sure, and each log is checked from its
-//! recovery point on.
+//! - With `.kafka_cleanshutdown` (removed at startup), nothing is checked.
+//! - In the same boot of the host, every completed write is present and only the tail of each log can be torn.
+//! - After a reboot, only synced data is guaranteed, and each log is checked from its recovery point on.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -15,34 +15,36 @@ use crate::cache::lock;
 use crate::checkpoint::RECOVERY_POINT;
 use crate::error::{Error, Result};
 
-/// Left by a stop in order.
+/// The marker file written by a clean shutdown.
 pub(crate) const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
-/// The boot of the machine in which every log of the directory was last known to be whole, and on further lines those that
-/// were not: they could not be opened, or had failed. Apache Kafka leaves no such file.
+/// Holds the id of the boot in which all logs of the directory were last known to be intact. Further lines list the
+/// exceptions: logs that failed or could not be opened. Apache Kafka writes no such file.
 const BOOT_ID_FILE: &str = ".boot-id";
-/// Begins a line of that file that holds in every boot: another program wrote this log, and no start has opened it yet.
+/// Prefix of a line in that file for a log that another program wrote and this broker has not opened yet. Such a line
+/// stays valid across reboots.
 const FOREIGN: &str = "foreign ";
 
-/// How the last run ended, and so what a start must check.
+/// How the last run ended, which determines what startup must check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LastShutdown {
-    /// In order, in this boot of the machine: nothing needs a look.
+    /// A clean shutdown in the current boot: nothing needs checking.
     Clean,
-    /// In order, before the machine restarted: what was not synced may be missing all the same.
+    /// A clean shutdown before a reboot: unsynced data may still be missing.
     CleanEarlierBoot,
-    /// The process died: completed writes are all there.
+    /// The process crashed: all completed writes are present.
     ProcessDied,
-    /// The machine stopped: only what was synced is sure.
+    /// The host crashed or lost power: only synced data is guaranteed.
     PowerFailed,
 }
 
 impl Inventory {
-    /// Read how the last run ended, and whether it left failed logs. Remove the marker: it speaks of this start only.
+    /// Returns how the last run ended and whether it left failed logs. Removes the clean-shutdown marker, which is
+    /// valid for this startup only.
     pub(crate) fn take_last_shutdown(&self) -> Result<(LastShutdown, bool)> {
         let (fs, storage) = (&self.fs, Error::storage);
         let is_clean = match fs.remove_file(&self.path.join(CLEAN_SHUTDOWN_FILE)) {
             Ok(()) => {
-                // Else a power failure could bring it back.
+                // Otherwise a power failure could restore the marker.
                 fs.sync_dir(&self.path)
                     .map_err(storage("removing the clean-shutdown marker"))?;
                 true
@@ -53,7 +55,7 @@ impl Inventory {
         let boot_id = fs.boot_id().map_err(storage("reading the boot id"))?;
         let file = self.path.join(BOOT_ID_FILE);
         let is_ours = fs.file_size_bytes(&file).is_ok();
-        // Unreadable or half-written counts as another boot: that only costs a longer look.
+        // An unreadable or partial file counts as another boot, which only costs a longer scan.
         let noted = fs.read(&file).unwrap_or_default();
         let noted = String::from_utf8_lossy(&noted);
         let is_same_boot = noted.lines().next() == Some(&boot_id);
@@ -79,12 +81,14 @@ impl Inventory {
         Ok((last_shutdown, !failed.is_empty()))
     }
 
-    /// Whether the log is to be looked at in full: an earlier run in this boot refused it, or its disk has failed an opening.
+    /// Returns whether the log needs a full scan: an earlier run in this boot rejected it, or opening it hit a disk
+    /// error.
     pub fn is_suspect(&self, topic_partition: &TopicPartition) -> bool {
         lock(&self.state).suspect.contains_key(topic_partition)
     }
 
-    /// Whether a suspect log's tail is still to be written again. A corrupt log is tried every few seconds; once is enough.
+    /// Returns whether a suspect log's tail still has to be rewritten. Opening a corrupt log is retried every few
+    /// seconds, but one rewrite is enough.
     pub fn needs_rewrite(&self, topic_partition: &TopicPartition) -> bool {
         lock(&self.state).suspect.get(topic_partition) == Some(&false)
     }
@@ -93,26 +97,26 @@ impl Inventory {
         lock(&self.state).suspect.insert(topic_partition.clone(), is_rewritten);
     }
 
-    /// Whether another program wrote the log, and no start has opened it since.
+    /// Returns whether another program wrote the log and this broker has not opened it since.
     pub fn is_foreign(&self, topic_partition: &TopicPartition) -> bool {
         lock(&self.state).foreign.contains(topic_partition)
     }
 
-    /// A partition was opened (and recovered) or is gone.
+    /// Records that a partition was opened (and recovered) or removed.
     pub fn note_opened(&self, topic_partition: &TopicPartition) -> Result<()> {
         let is_due = {
             let mut state = lock(&self.state);
             state.foreign.remove(topic_partition);
             state.suspect.remove(topic_partition);
             let was_refused = state.refused.remove(topic_partition);
-            // Thousands may be opened before the last one.
+            // Write the file only after the last log has opened: there may be thousands.
             (state.unopened.remove(topic_partition) || was_refused) && state.unopened.is_empty()
         };
         if is_due { self.note() } else { Ok(()) }
     }
 
-    /// A partition is corrupt or has failed: the others need not be looked at again for its sake. A disk that fails may not
-    /// take the note.
+    /// Records that a partition is corrupt or has failed, so that startup need not rescan the others because of it.
+    /// Best effort: the write may fail on a failing disk.
     pub fn note_refused(&self, topic_partition: &TopicPartition) {
         {
             let mut state = lock(&self.state);
@@ -122,7 +126,7 @@ impl Inventory {
         let _ = self.note();
     }
 
-    /// The system may have dropped what these logs had not synced. A disk that fails may not take the note either.
+    /// Records that the kernel may have dropped the unsynced data of these logs. Best effort, like `note_refused`.
     pub(crate) fn note_failed(&self, has_failed: impl Fn(&CheckpointCell) -> bool) {
         {
             let state = &mut *lock(&self.state);
@@ -132,14 +136,14 @@ impl Inventory {
         let _ = self.note();
     }
 
-    /// Write `BOOT_ID_FILE`. It names this boot once no log is left that an earlier boot may have torn: if only the process
-    /// dies from then on, only the tails need a look.
+    /// Writes `BOOT_ID_FILE`. It names the current boot once every log that an earlier boot may have torn is checked.
+    /// From then on, a process crash requires only a check of the tails.
     pub(crate) fn note(&self) -> Result<()> {
         let _replacing = lock(&self.replacing);
         self.write_note().map_err(Error::storage("writing the boot id"))
     }
 
-    /// The caller holds `replacing`.
+    /// Like `note`, for a caller that holds `replacing`.
     pub(crate) fn write_note(&self) -> io::Result<()> {
         let mut note = self.fs.boot_id()?;
         let state = lock(&self.state);
@@ -155,7 +159,7 @@ impl Inventory {
         let (foreign, has_taken_over) = (state.foreign.clone(), state.has_taken_over());
         drop(state);
         if has_taken_over {
-            // A log is ours only with the recovery point that lies past its gaps.
+            // Before a log stops being foreign, persist its recovery point, which lies after its offset gaps.
             self.write_if_changed(RECOVERY_POINT)?;
         }
         let is_durable = has_taken_over || !foreign.is_empty();

@@ -1,4 +1,4 @@
-//! The segments of a log as it keeps them in memory.
+//! The in-memory state of a log's segments.
 
 use std::sync::Arc;
 
@@ -8,14 +8,14 @@ use crate::segment::{MaxTimestamp, Segment};
 use crate::time_index::TimeEntry;
 use crate::txn_index::AbortedTxnRow;
 
-/// Where an offset lies.
+/// The physical location of an offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogPosition {
     /// The record offset.
     pub offset: i64,
     /// Base offset of its segment.
     pub segment: i64,
-    /// In the segment's file, in bytes.
+    /// The byte position in the segment file.
     pub position: u64,
 }
 
@@ -28,7 +28,7 @@ pub struct ClosedSegment {
     pub size_bytes: u64,
     /// Whether it has a transaction index.
     pub has_aborted: bool,
-    /// Its indexes, until they are surely in their files.
+    /// Its indexes, until they are confirmed to be in their files.
     pub unsettled: Option<Arc<UnsettledIndexes>>,
 }
 
@@ -41,7 +41,7 @@ pub struct UnsettledIndexes {
     pub aborted: IndexTail<AbortedTxnRow>,
 }
 
-/// The segment that is written.
+/// The segment that receives appends.
 #[derive(Clone, Debug)]
 pub struct ActiveSegment {
     /// The segment's files.
@@ -55,16 +55,16 @@ pub struct ActiveSegment {
     pub aborted: IndexTail<AbortedTxnRow>,
     /// The greatest timestamp so far, and its offset.
     pub max_timestamp: MaxTimestamp,
-    /// The first batch's greatest timestamp: what `segment.ms` counts from.
+    /// The first batch's greatest timestamp, from which `segment.ms` is measured.
     pub(crate) first_timestamp: Option<i64>,
     pub(crate) bytes_since_entry: u32,
-    /// When it was made, in Unix ms: what `segment.ms` counts from if the first batch has no timestamp.
+    /// Creation time in Unix ms, from which `segment.ms` is measured if the first batch has no timestamp.
     pub(crate) created_ms: i64,
     pub(crate) index_flushed_at: u32,
     pub(crate) snapshot_at: u32,
-    /// Name of the snapshot made inside this segment, to be removed with the next one.
+    /// Offset of the snapshot taken within this segment. The next snapshot replaces it.
     pub(crate) inner_snapshot: Option<i64>,
-    /// Index lengths that are surely in the files once the written offset is above the offset.
+    /// An offset and three index lengths. The lengths are confirmed once the written offset exceeds that offset.
     pub(super) flush_in_flight: Option<(i64, usize, usize, usize)>,
 }
 
@@ -117,7 +117,7 @@ impl ActiveSegment {
         self.flush_in_flight = None;
     }
 
-    /// The writes that were queued for its indexes may have been dropped.
+    /// Marks unconfirmed index entries as unflushed, because their queued writes may have been dropped.
     pub(super) fn distrust_indexes(&mut self) {
         self.offsets.distrust();
         self.times.distrust();

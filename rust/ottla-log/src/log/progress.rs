@@ -1,4 +1,4 @@
-//! What becomes of appends: written, synced, taken back.
+//! The progress of appends: written, synced or rolled back.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,18 +7,18 @@ use super::{Log, LogParts, LogPosition};
 use crate::segment::Segment;
 use crate::writer::{BackgroundJob, LogIo, Work};
 
-/// Ended generations remembered, for appends that still ask.
+/// Number of ended generations retained, for appends whose outcome is still queried.
 const ROLLBACKS_MAX: usize = 16;
-/// Ends of appends that are remembered above the high watermark.
+/// Maximum number of append ends retained above the high watermark.
 const ENDS_MAX: usize = 4096;
 
 impl Log {
-    /// Whether readers must wait for the disk.
+    /// Returns whether records must be synced before readers may see them.
     fn sync_before_visible(&self) -> bool {
         self.config.flush_messages <= 1
     }
 
-    /// A completion of this generation; whether more became visible.
+    /// Handles a write completion of the current generation. Returns whether more records became visible.
     pub fn on_written(&mut self, next_offset: i64) -> bool {
         debug_assert!(next_offset <= self.next_offset);
         self.written_offset = self.written_offset.max(next_offset);
@@ -32,7 +32,7 @@ impl Log {
             active.times.confirm(times);
             active.aborted.confirm(aborted);
             if active.offsets.dropped_len() + active.times.dropped_len() > dropped {
-                // What was read of the files ends before what just left memory.
+                // The cached copy of the index files lacks the entries that were just evicted from memory.
                 active.segment.forget_indexes();
             }
         }
@@ -46,7 +46,7 @@ impl Log {
                 let mut closed = self.closed.iter_mut().rev();
                 if let Some(closed) = closed.find(|closed| Arc::ptr_eq(&closed.segment, &segment)) {
                     closed.unsettled = None;
-                    // What was read of the files before may end too early.
+                    // The cached copy of the index files may be incomplete.
                     segment.forget_indexes();
                 }
                 self.queue_segment_sync(segment, next_offset);
@@ -60,7 +60,7 @@ impl Log {
         self.advance_visible(limit)
     }
 
-    /// A completion of this generation; whether more became visible.
+    /// Handles a sync completion of the current generation. Returns whether more records became visible.
     pub fn on_synced(&mut self, next_offset: i64) -> bool {
         self.synced_offset = self.synced_offset.max(next_offset);
         self.on_written(next_offset)
@@ -76,7 +76,8 @@ impl Log {
             }
         }
         if let Some(ends) = self.ends.as_mut().filter(|ends| ends.len() > ENDS_MAX) {
-            // A follower that is far behind moves the high watermark in larger steps; the last end stays.
+            // Drop every second end but keep the last: a follower that lags far advances the high watermark in larger
+            // steps.
             let len = ends.len();
             let mut place = 0;
             ends.retain(|_| {
@@ -87,14 +88,14 @@ impl Log {
         self.visible.offset > before
     }
 
-    /// The last end of an append at or below `offset`, and forget those up to it.
+    /// Removes the append ends at or below `offset`, and returns the last of them.
     pub fn take_end(&mut self, offset: i64) -> Option<LogPosition> {
         let ends = self.ends.as_mut()?;
         let count = ends.partition_point(|end| end.offset <= offset);
         ends.drain(..count).next_back()
     }
 
-    /// Take in what the writer has done in this generation, before its completions come.
+    /// Applies the writer's progress in the current generation without waiting for its completions.
     pub fn on_progress(&mut self, written_offset: i64, is_synced: bool) {
         let written_offset = written_offset.min(self.next_offset);
         if is_synced {
@@ -104,7 +105,7 @@ impl Log {
         }
     }
 
-    /// The generation ended for want of space: take back what was not written and begin a new one.
+    /// Rolls back the unwritten appends and starts a new generation, after a write failed for lack of space.
     pub fn roll_back(&mut self) {
         while self
             .pending
@@ -123,7 +124,7 @@ impl Log {
             if let Some(rolled) = last.rolled
                 && self.written_offset < last.base_offset
             {
-                // Its last records are not written either: the segment is active again.
+                // The previous segment's last records are also unwritten, so it becomes the active segment again.
                 self.closed.pop();
                 if self.to_sync.pop_back().is_some() {
                     self.io.cell.rolls_outstanding.fetch_sub(1, Ordering::AcqRel);
@@ -138,9 +139,9 @@ impl Log {
         self.recent.clear();
         self.last_snapshot = None;
         self.end_generation();
-        // What the file says may be of the generation that ended.
+        // The epoch checkpoint may reflect appends that were rolled back.
         self.epochs_changed = true;
-        // So may be the sync that was asked for what stays, and somebody may wait for it.
+        // A sync requested for the remaining records may have been dropped, and a caller may be waiting for it.
         self.messages_since_sync = self.written_offset - self.synced_offset;
         if self.messages_since_sync >= self.config.flush_messages {
             self.request_sync();
@@ -156,13 +157,14 @@ impl Log {
         self.io.generation.store(self.generation, Ordering::Relaxed);
     }
 
-    /// Where the generation in which an append was taken was cut; `None`: it still lives. Long ended ones were cut below
-    /// everything.
+    /// Returns the offset to which `generation` was rolled back, or `None` for the current generation.
+    ///
+    /// Returns 0 for a generation that is too old to be retained.
     pub fn cut_of(&self, generation: u32) -> Option<i64> {
         if generation == self.generation {
             return None;
         }
-        // What a generation left behind, a later one may have lost too.
+        // Records that survived one generation may have been lost in a later one.
         Some(
             self.rollbacks
                 .iter()
@@ -175,7 +177,7 @@ impl Log {
         .or(Some(0))
     }
 
-    /// Start over from what recovery found, as a new generation.
+    /// Replaces the state with the result of a recovery, as a new generation.
     pub fn reload(&mut self, mut parts: LogParts, io: Arc<LogIo>) {
         parts.producers.recall(&self.producers);
         self.written_offset = self.written_offset.min(parts.next_offset);
@@ -197,14 +199,14 @@ impl Log {
         *self = fresh;
     }
 
-    /// Sync everything appended so far.
+    /// Queues a sync of everything appended so far.
     pub fn request_sync(&mut self) {
         self.messages_since_sync = 0;
         self.submit(Work::Sync);
     }
 
-    /// The log was just opened: what is in its files and not durable is still to be synced, closed segments with their
-    /// indexes in the background.
+    /// Registers the data that is written but not durable when a log is opened, so that it gets synced. Closed segments
+    /// and their indexes are synced in the background.
     pub fn adopt_unsynced(&mut self) {
         let recovery_point = self.io.cell.recovery_point();
         let ends: Vec<i64> = self
@@ -235,7 +237,7 @@ impl Log {
         });
     }
 
-    /// Records appended and not asked to be synced.
+    /// Returns the number of records appended since the last sync request.
     pub fn messages_since_sync(&self) -> i64 {
         self.messages_since_sync
     }

@@ -1,4 +1,4 @@
-//! The files beside the records: indexes, producer snapshots, leader epochs; and the roll to a new segment.
+//! Segment rolling, and the auxiliary files of a log: indexes, producer snapshots and leader epochs.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::txn_index::AbortedTxnRow;
 use crate::writer::Work;
 
 impl Log {
-    /// Close the active segment and begin one at the log end offset.
+    /// Closes the active segment and starts a new one at the log end offset.
     pub fn roll(&mut self, wall_ms: i64) {
         if self.active.size_bytes > 0 || self.active.base_offset() < self.next_offset {
             self.finish_active();
@@ -47,7 +47,7 @@ impl Log {
         self.recent.clear();
     }
 
-    /// The last entries of the active segment's indexes, as a rolled or closed segment has them.
+    /// Writes the final index entries of the active segment, on roll or close.
     pub(crate) fn finish_active(&mut self) {
         let active = &mut self.active;
         if let Some(entry) = time_entry(active.times.last(), active.max_timestamp, active.base_offset()) {
@@ -64,7 +64,7 @@ impl Log {
         let mut flush = |suffix, taken: Option<(u64, Vec<u8>)>, len: usize, size: usize| {
             let (position, bytes) = match taken {
                 Some(taken) => taken,
-                // An empty file says that there is nothing; without it the index would be rebuilt.
+                // An empty file means an empty index, whereas a missing file would trigger a rebuild.
                 None if closing && suffix != AbortedTxnRow::SUFFIX => ((len * size) as u64, Vec::new()),
                 None => return,
             };
@@ -80,7 +80,7 @@ impl Log {
         let offsets = active.offsets.take_unflushed();
         let times = active.times.take_unflushed();
         let aborted = active.aborted.take_unflushed();
-        // Times first: a start goes on from the last offset entry, and needs every earlier time entry.
+        // Write the time index first: startup resumes at the last offset entry and needs every earlier time entry.
         flush(TimeEntry::SUFFIX, times, active.times.len(), TimeEntry::SIZE_BYTES);
         flush(
             OffsetEntry::SUFFIX,
@@ -106,8 +106,10 @@ impl Log {
         }
     }
 
-    /// Have the last index entries of rolled segments written once more, ahead of everything that lets them count as
-    /// written: of the next records, and of the next producer snapshot. With something to append, as room may have come.
+    /// Queues the last index entries of rolled segments again, after a failed generation may have dropped them.
+    ///
+    /// They must precede the next records and the next producer snapshot, which imply that they are written. This is
+    /// deferred until the next append, when disk space may be available again.
     pub(super) fn requeue_indexes(&mut self) {
         if !std::mem::take(&mut self.requeues_indexes) {
             return;
@@ -134,8 +136,8 @@ impl Log {
         }
     }
 
-    /// All of an index, as nothing of it is in the file after a last write that failed. What is not in memory is read from
-    /// the records when it is first needed.
+    /// Queues a rewrite of a whole index, because a failed final write removes the file. If part of the index is no
+    /// longer in memory, removes the file instead, so that it is rebuilt from the records on first use.
     fn requeue_index<E: IndexEntry>(&self, segment: &Arc<Segment>, index: &IndexTail<E>) {
         let work = if index.dropped_len() > 0 {
             let path = segment.path(E::SUFFIX);
@@ -162,7 +164,7 @@ impl Log {
         });
     }
 
-    /// Write the producers as they are at the log end offset.
+    /// Queues a snapshot of the producer state at the log end offset.
     pub(crate) fn snapshot(&mut self) {
         if self.last_snapshot == Some(self.next_offset) {
             return;
@@ -185,8 +187,10 @@ impl Log {
         self.active.snapshot_at = self.active.size_bytes;
     }
 
-    /// A leader epoch begins at the log end offset. Thousands of partitions begin one at every start, so the file waits for
-    /// the first append: without one, nothing is in the epoch.
+    /// Starts a leader epoch at the log end offset.
+    ///
+    /// Thousands of partitions start an epoch at every startup, so the checkpoint is written only with the first
+    /// append. Until then the epoch is empty.
     pub fn begin_epoch(&mut self, leader_epoch: i32) {
         self.epochs_changed |= self.epochs.assign(leader_epoch, self.next_offset);
     }

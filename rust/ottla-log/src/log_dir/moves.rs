@@ -1,4 +1,4 @@
-//! The names of a partition that moves between log directories (see `partition::LogMove`).
+//! The directory renames of a partition that moves between log directories (see `LogMove` in `ottla-plane`).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::writer::BackgroundJob;
 
 impl LogDir {
-    /// Gives a complete, synced copy that ends at `end_offset` its checkpoints and the partition's name.
+    /// Checkpoints a complete, synced copy that ends at `end_offset`, and renames it to the partition's directory.
     pub fn move_in(
         &self,
         topic_partition: &TopicPartition,
@@ -36,8 +36,8 @@ impl LogDir {
         Ok(cell)
     }
 
-    /// Takes the original's name away durably, then has its files removed. After an error the partition is still here,
-    /// unless `contains` denies it.
+    /// Renames the original directory durably, then queues its removal. After an error, the partition is still in this
+    /// directory unless `contains` returns `false`.
     pub fn move_out(&self, topic_partition: &TopicPartition) -> Result<()> {
         let cell = self.inventory.cell(topic_partition);
         let renamed = self.move_away(topic_partition, DELETED_SUFFIX).inspect_err(|_| {

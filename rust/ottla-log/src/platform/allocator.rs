@@ -1,15 +1,17 @@
-//! What the C library's allocator does with memory that is freed.
+//! Tuning of how the C library's allocator returns freed memory.
 
-/// Freed memory at the end of the heap from which on it goes back to the system: what receiving and writing take and
-/// free many times a second is less.
+/// Free memory at the top of the heap above which it is returned to the system. It exceeds what the receive and write
+/// paths allocate and free many times per second.
 #[cfg(target_env = "gnu")]
 const KEPT_BYTES_MAX: libc::c_int = 16 << 20;
-/// Allocations from this size on are mapped, and unmapped when they are freed: a few large ones do not keep the heap large.
+/// Allocations of at least this size use `mmap` and are unmapped when freed, so that they do not keep the heap large.
 #[cfg(target_env = "gnu")]
 const MAPPED_BYTES_MIN: libc::c_int = 4 << 20;
 
-/// By default glibc gives the end of the heap back as soon as it exceeds twice the largest buffer freed so far: the
-/// kernel then cleared the pages of nearly every receive buffer again.
+/// Makes glibc retain freed memory. Returns whether the settings were applied.
+///
+/// By default glibc trims the heap once its free top exceeds twice the largest buffer freed so far. The kernel then has
+/// to zero the pages of nearly every receive buffer again.
 pub fn keep_freed_memory() -> bool {
     #[cfg(target_env = "gnu")]
     // SAFETY: both calls only set parameters, under the allocator's own lock.

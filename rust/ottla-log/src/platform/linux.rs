@@ -1,13 +1,13 @@
-//! The calls that only Linux has.
+//! Linux-specific system calls.
 
 use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
 
-/// Ranges are looked at in pieces of this size.
+/// Ranges are checked in chunks of this size.
 const PIECE_BYTES: u64 = 1024 * 1024;
-/// The smallest pages that there are.
+/// The smallest possible page size.
 const PAGE_BYTES_MIN: u64 = 4096;
-/// Pages of one piece at most, which may begin and end inside of one.
+/// Maximum number of pages in a chunk, which may start and end inside a page.
 const PIECE_PAGES_MAX: usize = (PIECE_BYTES / PAGE_BYTES_MIN) as usize + 2;
 /// `cachestat(2)`, since Linux 6.5: the number is the same on every architecture that has wheels.
 const SYS_CACHESTAT: libc::c_long = 451;
@@ -20,7 +20,7 @@ struct CachestatRange {
 
 #[repr(C)]
 #[derive(Default)]
-#[allow(clippy::struct_field_names)] // the kernel's
+#[allow(clippy::struct_field_names)] // the kernel's field names
 struct Cachestat {
     nr_cache: u64,
     nr_dirty: u64,
@@ -30,13 +30,13 @@ struct Cachestat {
 }
 
 fn page_bytes() -> u64 {
-    // SAFETY: a plain call.
+    // SAFETY: `sysconf` takes no pointers and has no preconditions.
     let found = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
     u64::try_from(found).unwrap_or(0).max(PAGE_BYTES_MIN)
 }
 
-/// Whether every page of a range is there. Those count, too, that are still being read from the disk; `None` where the
-/// system cannot tell.
+/// Returns whether every page of a range is in the page cache, including pages that are still being read from the disk.
+/// Returns `None` if the system cannot report it.
 pub fn has_pages(file: RawFd, position: u64, len: usize) -> Option<bool> {
     let page_bytes = page_bytes();
     let pages = (position + len as u64).div_ceil(page_bytes) - position / page_bytes;
@@ -50,12 +50,12 @@ pub fn has_pages(file: RawFd, position: u64, len: usize) -> Option<bool> {
         let result = unsafe { libc::syscall(SYS_CACHESTAT, file, &raw const range, &raw mut stat, 0) };
         (result == 0).then_some(stat.nr_cache)
     };
-    // Linux was seen (6.18) to count too few pages when the call is interrupted by another task: ask again before the long
-    // way is taken.
+    // Linux 6.18 was observed to undercount pages when the call is preempted, so retry once before taking the slow
+    // path.
     Some(count()? >= pages || count()? >= pages)
 }
 
-/// Whether every page of a range is there and holds what is on the disk. Costs several times as much as `has_pages`.
+/// Returns whether every page of a range is cached and fully read. Several times as expensive as `has_pages`.
 pub fn has_content(file: RawFd, position: u64, len: usize) -> bool {
     let (page_bytes, end) = (page_bytes(), position + len as u64);
     let mut start = position / page_bytes * page_bytes;
@@ -69,34 +69,35 @@ pub fn has_content(file: RawFd, position: u64, len: usize) -> bool {
     true
 }
 
-/// As `has_content` of at most `PIECE_BYTES`, which begin with a page.
+/// Like `has_content`, for a page-aligned range of at most `PIECE_BYTES`.
 fn piece_has_content(file: RawFd, start: u64, len: usize, page_bytes: u64) -> bool {
     let (protection, flags) = (libc::PROT_READ, libc::MAP_SHARED);
-    // SAFETY: a new mapping, into which nobody looks.
+    // SAFETY: this creates a new mapping, which is never dereferenced.
     let mapping = unsafe { libc::mmap(std::ptr::null_mut(), len, protection, flags, file, start as libc::off_t) };
     if mapping == libc::MAP_FAILED {
-        // A file that cannot be mapped: the first byte and the last one must do.
+        // The file cannot be mapped, so check only the first and the last byte.
         return is_readable(file, start) && is_readable(file, start + len as u64 - 1);
     }
     let mut pages = [0_u8; PIECE_PAGES_MAX];
-    // SAFETY: the kernel writes a byte for each page of the mapping, of which there are no more than `pages` has.
+    // SAFETY: the kernel writes one byte per page of the mapping, and `pages` has space for the maximum number.
     let result = unsafe { libc::mincore(mapping, len, pages.as_mut_ptr()) };
-    // SAFETY: the mapping from above, which nobody else knows.
+    // SAFETY: the mapping was created above, and there is no other reference to it.
     unsafe { libc::munmap(mapping, len) };
     let count = len.div_ceil(page_bytes as usize);
     result == 0 && pages[..count].iter().all(|page| page & 1 == 1)
 }
 
-/// Whether a byte can be read without waiting.
+/// Returns whether a byte can be read without blocking.
 fn is_readable(file: RawFd, position: u64) -> bool {
     let mut byte = [0];
     !matches!(read_without_waiting(file, &mut byte, position), Err(error) if error.kind() == io::ErrorKind::WouldBlock)
 }
 
-/// Read what can be read without waiting for the disk.
+/// Reads as much as is available without blocking on the disk.
 ///
 /// # Errors
-/// `WouldBlock` where nothing can; `Unsupported` on a file system that cannot tell (such as overlayfs on older kernels).
+/// `WouldBlock` if nothing is available; `Unsupported` on a file system without non-blocking reads (such as overlayfs
+/// on older kernels).
 pub fn read_without_waiting(file: RawFd, buffer: &mut [u8], position: u64) -> io::Result<usize> {
     let target = libc::iovec {
         iov_base: buffer.as_mut_ptr().cast(),
@@ -114,20 +115,22 @@ pub fn read_without_waiting(file: RawFd, buffer: &mut [u8], position: u64) -> io
     })
 }
 
-/// As `super::send_file`.
+/// Implements `super::send_file`.
 pub fn send_file(socket: BorrowedFd<'_>, file: BorrowedFd<'_>, position: u64, len: usize) -> io::Result<usize> {
     let mut position = position;
     Ok(rustix::fs::sendfile(socket, file, Some(&mut position), len)?)
 }
 
-/// An eventfd that nobody waits to read from.
+/// Creates a non-blocking eventfd.
 pub fn event_counter() -> io::Result<OwnedFd> {
     use rustix::event::{EventfdFlags, eventfd};
     Ok(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?)
 }
 
-/// An open-file-description lock. Unlike flock(2) it conflicts with the POSIX record lock that Apache Kafka takes on the
-/// same file. Unlike a POSIX lock it survives when another descriptor of the file is closed (fcntl(2)).
+/// Takes an open-file-description lock.
+///
+/// Unlike `flock(2)`, it conflicts with the POSIX record lock that Apache Kafka takes on the same file. Unlike a POSIX
+/// lock, it survives when another descriptor of the file is closed (`fcntl(2)`).
 pub fn lock_file(file: RawFd) -> io::Result<()> {
     // SAFETY: zero is a valid value for every field of flock.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };

@@ -1,6 +1,6 @@
-//! What only Linux has, and what is done instead elsewhere.
+//! Linux-specific system calls, and their portable fallbacks.
 //!
-//! `PLAIN_SYSTEM_CALLS=1` in the environment has Linux do as the others, so that the tests of Linux can run on that.
+//! Setting `PLAIN_SYSTEM_CALLS=1` in the environment selects the fallbacks on Linux, so that they can be tested there.
 
 mod allocator;
 #[cfg(target_os = "linux")]
@@ -15,17 +15,17 @@ use std::sync::OnceLock;
 
 pub use allocator::keep_freed_memory;
 
-/// The variable that turns `is_plain` on.
+/// The environment variable that enables `is_plain`.
 pub const PLAIN_VARIABLE: &str = "PLAIN_SYSTEM_CALLS";
 
-/// Whether nothing that only Linux has is used.
+/// Returns whether the portable fallbacks are used instead of Linux-specific calls.
 pub fn is_plain() -> bool {
     static IS_PLAIN: OnceLock<bool> = OnceLock::new();
     *IS_PLAIN.get_or_init(|| cfg!(not(target_os = "linux")) || env::var_os(PLAIN_VARIABLE).is_some_and(|it| it == "1"))
 }
 
-/// What the page cache holds of a file: what is read without waiting for its disk. Elsewhere nobody knows, and readers of
-/// their own wait for the disk each time.
+/// Page cache queries and non-blocking reads. The fallback reports nothing as cached, so that every read runs on a
+/// reader thread.
 pub(crate) mod page_cache {
     use std::io;
     use std::os::fd::RawFd;
@@ -33,8 +33,8 @@ pub(crate) mod page_cache {
     #[cfg(target_os = "linux")]
     use super::linux;
 
-    /// Whether every page of a range is there. Those count, too, that are still being read from the disk; `None` where the
-    /// system cannot tell.
+    /// Returns whether every page of a range is in the page cache, including pages that are still being read from the
+    /// disk. Returns `None` if the system cannot report it.
     pub fn has_pages(file: RawFd, position: u64, len: usize) -> Option<bool> {
         #[cfg(target_os = "linux")]
         if !super::is_plain() {
@@ -44,7 +44,7 @@ pub(crate) mod page_cache {
         Some(false)
     }
 
-    /// Whether every page of a range is there and holds what is on the disk. Costs several times as much as `has_pages`.
+    /// Returns whether every page of a range is cached and fully read. Several times as expensive as `has_pages`.
     pub fn has_content(file: RawFd, position: u64, len: usize) -> bool {
         #[cfg(target_os = "linux")]
         if !super::is_plain() {
@@ -54,10 +54,11 @@ pub(crate) mod page_cache {
         false
     }
 
-    /// Read what can be read without waiting for the disk.
+    /// Reads as much as is available without blocking on the disk.
     ///
     /// # Errors
-    /// `WouldBlock` where nothing can; `Unsupported` on a file system that cannot tell (such as overlayfs on older kernels).
+    /// `WouldBlock` if nothing is available; `Unsupported` on a file system without non-blocking reads (such as
+    /// overlayfs on older kernels).
     pub fn read_without_waiting(file: RawFd, buffer: &mut [u8], position: u64) -> io::Result<usize> {
         #[cfg(target_os = "linux")]
         if !super::is_plain() {
@@ -68,7 +69,7 @@ pub(crate) mod page_cache {
     }
 }
 
-/// Send a range of a file to a socket without copying it. `None`: the system cannot.
+/// Sends a range of a file to a socket without copying it. Returns `None` if the system does not support that.
 pub fn send_file(socket: BorrowedFd<'_>, file: BorrowedFd<'_>, position: u64, len: usize) -> Option<io::Result<usize>> {
     #[cfg(target_os = "linux")]
     if !is_plain() {
@@ -78,7 +79,7 @@ pub fn send_file(socket: BorrowedFd<'_>, file: BorrowedFd<'_>, position: u64, le
     None
 }
 
-/// Make all that was written to the file system of a directory durable.
+/// Syncs the whole file system that contains a directory.
 pub(crate) fn sync_file_system(directory: BorrowedFd<'_>) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     return Ok(rustix::fs::syncfs(directory)?);
@@ -89,8 +90,9 @@ pub(crate) fn sync_file_system(directory: BorrowedFd<'_>) -> io::Result<()> {
     }
 }
 
-/// Lock a file until its descriptor is closed; `WouldBlock` if another process has it. On BSD and macOS flock(2) conflicts
-/// with Apache Kafka's lock.
+/// Locks a file until its descriptor is closed. Fails with `WouldBlock` if another process holds the lock.
+///
+/// On BSD and macOS, `flock(2)` conflicts with Apache Kafka's lock.
 pub(crate) fn lock_file(file: BorrowedFd<'_>) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     return linux::lock_file(std::os::fd::AsRawFd::as_raw_fd(&file));
@@ -101,8 +103,10 @@ pub(crate) fn lock_file(file: BorrowedFd<'_>) -> io::Result<()> {
     )?)
 }
 
-/// A name for this boot of the machine. Where the system has none each process has its own, so that a crash counts as a
-/// power failure: recovery then reads more than it had to.
+/// Returns the id of the host's current boot.
+///
+/// If the system provides none, each process gets a random id. A crash then counts as a power failure, and recovery
+/// scans more than necessary.
 pub(crate) fn boot_id() -> &'static str {
     static BOOT_ID: OnceLock<String> = OnceLock::new();
     BOOT_ID.get_or_init(|| match std::fs::read_to_string("/proc/sys/kernel/random/boot_id") {
@@ -111,17 +115,17 @@ pub(crate) fn boot_id() -> &'static str {
     })
 }
 
-/// Makes a descriptor readable, for somebody who waits for it in an event loop of his own.
+/// Wakes an external event loop by making a descriptor readable.
 #[derive(Debug)]
 pub enum Notifier {
     /// An eventfd.
     Counter(OwnedFd),
-    /// Two ends: one is written to, the other is waited for.
+    /// A socket pair: the first socket is written to, and the event loop polls the second.
     Pair(UnixStream, UnixStream),
 }
 
 impl Notifier {
-    /// One whose descriptor is not readable.
+    /// Creates a notifier whose descriptor is not readable.
     pub fn new() -> io::Result<Self> {
         #[cfg(target_os = "linux")]
         if !is_plain() {
@@ -135,17 +139,17 @@ impl Notifier {
 
     /// Make the descriptor readable.
     pub fn notify(&self) {
-        // Neither fails but where it is readable already, as nothing more fits in.
+        // The write fails only if the buffer is full, and then the descriptor is already readable.
         match self {
             Self::Counter(counter) => rustix::io::write(counter, &1_u64.to_ne_bytes()).unwrap_or_default(),
             Self::Pair(write, _) => (&*write).write(&[1]).unwrap_or_default(),
         };
     }
 
-    /// Make it unreadable.
+    /// Clears the notification, so that the descriptor is no longer readable.
     pub fn clear(&self) {
         let mut buffer = [0; 64];
-        // Nothing to read is as good.
+        // A read that finds nothing is not an error.
         match self {
             Self::Counter(counter) => {
                 let _ = rustix::io::read(counter, &mut buffer[..8]);

@@ -1,4 +1,4 @@
-//! Producers in a `.snapshot` file: where recovery starts instead of at the first record.
+//! Producer snapshots (`.snapshot` files), which save recovery from replaying the whole log.
 
 use super::{ProducerBatch, ProducerEntry, ProducerState, is_expired};
 
@@ -8,8 +8,8 @@ const SNAPSHOT_HEADER_BYTES: usize = 10;
 const SNAPSHOT_ENTRY_BYTES: usize = 46;
 
 impl ProducerState {
-    /// The `.snapshot` file: `version i16, crc u32, entries`, with the last batch of each producer (Kafka:
-    /// `ProducerSnapshot` v1). The CRC-32C covers what follows it.
+    /// Encodes a `.snapshot` file: `version i16, crc u32, entries`, with the last batch of each producer (Kafka:
+    /// `ProducerSnapshot` v1). The CRC-32C covers the bytes after it.
     pub fn encode_snapshot(&self) -> Vec<u8> {
         let mut entries: Vec<_> = self.producers.iter().collect();
         entries.sort_unstable_by_key(|(producer_id, _)| **producer_id);
@@ -33,10 +33,10 @@ impl ProducerState {
         out
     }
 
-    /// Read a `.snapshot` file, leaving out producers whose time is over.
+    /// Decodes a `.snapshot` file, skipping expired producers.
     ///
     /// # Errors
-    /// What is wrong, in words.
+    /// A message that describes the malformed content.
     pub fn decode_snapshot(content: &[u8], wall_ms: i64, expiration_ms: i64) -> std::result::Result<Self, String> {
         if content.len() < SNAPSHOT_HEADER_BYTES {
             return Err(format!(
