@@ -1,11 +1,11 @@
-//! Each codec: hostile streams stay within the limit, and what was compressed comes back.
+//! Fuzzes each codec: malicious streams stay within the limit, and compressed data round-trips.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use ottla_record::compression::{Codec, Compression, Decoder, compress, decompress};
 
 const LIMIT_BYTES: usize = 1 << 20;
-/// What one piece may hold beyond the limit.
+/// Maximum size of one output chunk, which may exceed the limit.
 const PIECE_BYTES_MAX: usize = 5 << 20;
 
 fuzz_target!(|data: &[u8]| {

@@ -1,7 +1,7 @@
-//! A live data plane on a disk that may fail, and clients that send anything: nothing panics, answers leave in order, what
-//! was acknowledged is there, and when all connections are gone nothing is kept for them.
+//! Fuzzes a running data plane with a faulty disk and arbitrary requests. Nothing may panic, responses stay in order,
+//! acknowledged records persist, and closed connections leave no state.
 //!
-//! The input is a list of steps: a byte that names one, a byte for it, and what that step takes of the rest.
+//! The input is a list of steps. Each has an opcode byte, an argument byte, and any further bytes that it consumes.
 #![no_main]
 
 #[path = "../../ottla-plane/tests/data_plane/support.rs"]
@@ -83,7 +83,7 @@ fn world() -> (World, Vec<PartitionId>) {
     (world, ids)
 }
 
-/// Answer what Python owes.
+/// Responds to the requests that were passed to Python.
 fn answer(world: &mut World, client: SessionId) {
     for request in world.owed.remove(&client).unwrap_or_default() {
         let correlation_id = request.correlation_id.to_be_bytes();
@@ -94,7 +94,7 @@ fn answer(world: &mut World, client: SessionId) {
     }
 }
 
-/// Whole frames leave; returns what is left of one.
+/// Asserts that the output consists of complete frames.
 fn check_frames(bytes: &[u8]) {
     let mut rest = bytes;
     while let Some((size, tail)) = rest.split_first_chunk::<4>() {

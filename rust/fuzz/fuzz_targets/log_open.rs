@@ -1,5 +1,6 @@
-//! A partition's directory with arbitrary content: it opens or is refused, and what opened can be read and closed.
-//! The input is a list of files: a byte that names one, two bytes of length, the content.
+//! Fuzzes a partition's directory: it either opens or is rejected, and an opened log can be read and closed.
+//!
+//! The input is a list of files. Each has a byte that selects the name, a two-byte length, and the content.
 #![no_main]
 
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Messages whose schemas are known at run time. The input says the schema first, and then the bytes.
+//! Fuzzes the decoder of messages with run-time schemas. The input encodes a schema, followed by the message.
 #![no_main]
 
 use std::cell::Cell;
@@ -10,7 +10,7 @@ use ottla_record::wire::Reader;
 const FIELDS_MAX: u8 = 6;
 const DEPTH_MAX: usize = 3;
 
-/// Makes nothing, and counts what it would have made.
+/// A builder that only counts the values it would create.
 struct Counted(Cell<usize>);
 
 impl Build for Counted {
@@ -80,7 +80,7 @@ fuzz_target!(|data: &[u8]| {
     if read(&shape, &mut reader, &made).is_ok() {
         assert!(reader.position() <= body.len());
     }
-    // Whatever has no parts takes a byte, and each struct has a first field that may be a struct again.
+    // Each primitive takes at least one byte, and the first field of each struct may be another struct.
     assert!(
         made.0.get() <= (body.len() + 1) * (DEPTH_MAX + 2),
         "more was made than the bytes can say"

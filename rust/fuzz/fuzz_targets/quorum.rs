@@ -1,4 +1,4 @@
-//! What other voters send and what lies in the metadata log's directory.
+//! Fuzzes the messages from other voters and the files in the metadata log's directory.
 #![no_main]
 
 use bytes::Bytes;

@@ -1,5 +1,6 @@
-//! What a client produces: a batch that is accepted can be read back whole, with as many records as it says.
-//! The checksum is put right, or nothing behind it would ever be reached.
+//! Fuzzes produced batches: an accepted batch must be fully readable and match its record count.
+//!
+//! The checksum is corrected first; otherwise no input would reach the later checks.
 #![no_main]
 
 use bytes::BytesMut;

@@ -1,4 +1,4 @@
-//! Frames, request headers, and the bodies that are read natively: Produce and Fetch.
+//! Fuzzes frames, request headers, and the bodies that are decoded in Rust: Produce and Fetch.
 #![no_main]
 
 use bytes::BytesMut;

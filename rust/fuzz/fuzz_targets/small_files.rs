@@ -1,4 +1,4 @@
-//! Files beside a log: checkpoints, indexes, producer snapshots.
+//! Fuzzes a log's auxiliary files: checkpoints, indexes and producer snapshots.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

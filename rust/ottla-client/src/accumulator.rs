@@ -1,11 +1,10 @@
-//! Records of a producer that wait to be sent: a queue of batches for each partition.
+//! The producer's record accumulator: a queue of unsent batches for each partition.
 //!
-//! A batch is ready when it is full, has lingered, follows another one, or when memory runs out. One batch of a
-//! partition is under way at a time, so that the sequences of an idempotent producer stay in order whatever is sent
-//! again. (Kafka allows five. Batches that grow meanwhile make up for it.)
+//! A batch is ready when it is full, its linger time has elapsed, another batch is queued after it, or memory is
+//! exhausted. Each partition has at most one batch in flight, so that an idempotent producer's sequences stay in order
+//! across retries. (Kafka allows five. Batches grow while they wait, which compensates for that.)
 //!
-//! Records without a key go to one partition until it has got as much as a batch, then to another one by chance
-//! (KIP-794).
+//! Records without a key stick to one partition for about one batch, then switch to a random other partition (KIP-794).
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -15,46 +14,46 @@ use ottla_record::builder::NewRecord;
 use crate::partitioner::murmur2;
 pub use crate::producer_batch::ProducerBatch;
 
-/// More than length, deltas and counts of a record take.
+/// An upper bound of the size of a record's length, delta and count fields.
 const RECORD_OVERHEAD_BYTES: usize = 32;
-/// After so many bytes at most, records without a key go elsewhere (Kafka: the default of `batch.size`).
+/// Maximum bytes of keyless records before the sticky partition changes (Kafka: the default of `batch.size`).
 const STICKY_BYTES_MAX: usize = 16 << 10;
 
 /// Limits of an accumulator.
 #[derive(Clone, Copy, Debug)]
 pub struct AccumulatorOptions {
-    /// A batch takes no more records from here on; a single record may be larger.
+    /// Maximum size of a batch. A batch of a single record may be larger.
     pub batch_bytes_max: usize,
-    /// `append` says `Full` from here on.
+    /// The buffered bytes at which `append` fails with `Full`.
     pub memory_bytes_max: usize,
-    /// Larger records are refused.
+    /// Maximum size of a record.
     pub record_bytes_max: usize,
-    /// How long a batch waits for more records.
+    /// Maximum time a batch waits for more records.
     pub linger_ms: i64,
-    /// After so long a batch is given up.
+    /// Time after its creation at which an unacknowledged batch fails.
     pub delivery_timeout_ms: i64,
 }
 
-/// Why a record was not taken.
+/// The reason why a record was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refusal {
-    /// `set_leaders` has not told of the topic.
+    /// `set_leaders` has not reported any partitions for the topic.
     UnknownTopic,
     /// The topic has no such partition.
     UnknownPartition,
-    /// There is no room until a batch is acknowledged or given up.
+    /// The buffer is full until a batch is acknowledged or fails.
     Full,
     /// The record alone exceeds `record_bytes_max`.
     TooLarge,
 }
 
-/// Where a record went.
+/// The location of an appended record.
 pub struct Appended<'a, H> {
-    /// Of the batch.
+    /// The batch's handle.
     pub handle: &'a H,
-    /// Of the record in the batch.
+    /// The record's index in the batch.
     pub index: i32,
-    /// There is something to send earlier than `next_ready_ms` said last.
+    /// Whether a batch is now ready earlier than `next_ready_ms` last reported.
     pub is_earlier: bool,
 }
 
@@ -67,21 +66,21 @@ struct Queue<H> {
 
 struct Topic<H> {
     name: Arc<str>,
-    /// 0: metadata does not name it. Its batches wait, and it takes no more.
+    /// 0 if the topic is not in the metadata: its batches wait, and new records are rejected.
     partition_count: usize,
     queues: Vec<Queue<H>>,
     sticky: usize,
     sticky_bytes: usize,
 }
 
-/// See the head of this file.
+/// Collects records into batches, by partition. `H` is the caller's handle for a batch.
 pub struct Accumulator<H> {
     options: AccumulatorOptions,
     topics: Vec<Topic<H>>,
     by_name: HashMap<Arc<str>, usize>,
     last_topic: usize,
     buffered_bytes: usize,
-    /// Batches that are neither acknowledged nor given up, by serial.
+    /// The number of batches that are neither acknowledged nor failed, by serial.
     live: BTreeMap<u64, u32>,
     next_serial: u64,
     is_exhausted: bool,
@@ -90,7 +89,7 @@ pub struct Accumulator<H> {
 }
 
 impl<H> Accumulator<H> {
-    /// An empty one. `seed` chooses the partitions of records without a key.
+    /// Creates an empty accumulator. `seed` seeds the choice of partitions for records without a key.
     pub fn new(options: AccumulatorOptions, seed: u64) -> Self {
         Self {
             options,
@@ -106,7 +105,7 @@ impl<H> Accumulator<H> {
         }
     }
 
-    /// Takes metadata in: the leader of each partition, -1 where there is none. No partitions: the topic is gone.
+    /// Sets the leader of each partition, with -1 for no leader. An empty slice means that the topic no longer exists.
     pub fn set_leaders(&mut self, topic: &str, leader_ids: &[i32]) {
         let index = self.by_name.get(topic).copied().unwrap_or_else(|| {
             let name: Arc<str> = topic.into();
@@ -147,10 +146,10 @@ impl<H> Accumulator<H> {
         (self.topics[self.last_topic].partition_count > 0).then_some(self.last_topic)
     }
 
-    /// Takes a record. `handle` makes that of a new batch, from topic and partition.
+    /// Appends a record. If that starts a new batch, `handle` creates its handle from the topic and partition.
     ///
     /// # Errors
-    /// See `Refusal`; nothing was taken then.
+    /// See `Refusal`. The record is then not appended.
     pub fn append(
         &mut self,
         topic: &str,
@@ -186,7 +185,7 @@ impl<H> Accumulator<H> {
         }
         let queue = &mut topic.queues[partition];
         let has_room = queue.batches.back().is_some_and(|batch| {
-            // What was sent once has its sequence: nothing may be added to it.
+            // A batch that was already sent has its sequence numbers, so it must not grow.
             batch.attempts == 0 && batch.size_bytes() + size_bytes <= self.options.batch_bytes_max
         });
         if !has_room {
@@ -222,7 +221,7 @@ impl<H> Accumulator<H> {
         })
     }
 
-    /// The partition for a record without a key.
+    /// Returns the sticky partition for a record without a key.
     fn stick(&mut self, index: usize, size_bytes: usize) -> usize {
         let topic = &mut self.topics[index];
         if topic.sticky_bytes >= self.options.batch_bytes_max.min(STICKY_BYTES_MAX) {
@@ -255,7 +254,7 @@ impl<H> Accumulator<H> {
         Some(lingered_ms.max(batch.not_before_ms))
     }
 
-    /// Takes out what is ready and whose partition has a leader. `flush`: lingering is over.
+    /// Removes and returns the ready batches whose partitions have a leader. `flush` ignores the linger time.
     pub fn drain(&mut self, now_ms: i64, flush: bool) -> Vec<ProducerBatch<H>> {
         let mut drained = Vec::new();
         for t in 0..self.topics.len() {
@@ -270,7 +269,8 @@ impl<H> Accumulator<H> {
         drained
     }
 
-    /// As `drain`, but only of a partition of the last `append`'s topic, and if `accepts` its leader and size in bytes.
+    /// Like `drain`, for one partition of the last `append`'s topic. `accepts` must approve its leader and size in
+    /// bytes.
     pub fn drain_appended(
         &mut self,
         partition: i32,
@@ -296,7 +296,8 @@ impl<H> Accumulator<H> {
         batch
     }
 
-    /// When `drain` or `expire` may have something next; None: nothing waits. `append` says when it becomes earlier.
+    /// Returns when `drain` or `expire` may next return a batch, or `None` if no batch waits. `append` reports when
+    /// that time moves earlier.
     pub fn next_ready_ms(&mut self, flush: bool) -> Option<i64> {
         let queues = || self.topics.iter().flat_map(|topic| &topic.queues);
         let ready_ms = queues()
@@ -323,7 +324,7 @@ impl<H> Accumulator<H> {
         &mut self.topics[self.by_name[&batch.topic]].queues[batch.partition as usize]
     }
 
-    /// A batch that `drain` gave out was acknowledged or given up.
+    /// Releases a drained batch after it was acknowledged or has failed.
     pub fn release(&mut self, batch: &ProducerBatch<H>) {
         self.queue_of(batch).in_flight = false;
         self.forget(batch);
@@ -339,7 +340,8 @@ impl<H> Accumulator<H> {
         self.is_exhausted &= self.buffered_bytes >= self.options.memory_bytes_max;
     }
 
-    /// Puts a batch that `drain` gave out back in front, unless its time is over: then it is returned, to be released.
+    /// Requeues a drained batch at the front. If its delivery timeout has expired, returns it for the caller to
+    /// release.
     pub fn retry(&mut self, mut batch: ProducerBatch<H>, now_ms: i64, backoff_ms: i64) -> Option<ProducerBatch<H>> {
         if now_ms - batch.created_ms >= self.options.delivery_timeout_ms {
             return Some(batch);
@@ -351,8 +353,8 @@ impl<H> Accumulator<H> {
         None
     }
 
-    /// Puts two halves back in front in place of a batch that a broker found too large; returns the second's first
-    /// index and the handles of both.
+    /// Splits a batch that a broker rejected as too large, and requeues both halves at the front. Returns the index of
+    /// the second half's first record, and the handles of both halves.
     ///
     /// # Panics
     /// If the batch has fewer than two records.
@@ -371,7 +373,7 @@ impl<H> Accumulator<H> {
         split
     }
 
-    /// Takes out what waited longer than the delivery timeout.
+    /// Removes and returns the batches whose delivery timeout has expired.
     pub fn expire(&mut self, now_ms: i64) -> Vec<ProducerBatch<H>> {
         let timeout_ms = self.options.delivery_timeout_ms;
         let mut expired = Vec::new();
@@ -391,7 +393,7 @@ impl<H> Accumulator<H> {
         expired
     }
 
-    /// Takes out everything that waits and is not under way: for a transaction that is aborted, or the end.
+    /// Removes and returns all batches that are not in flight, on a transaction abort or on close.
     pub fn clear(&mut self) -> Vec<ProducerBatch<H>> {
         let queues = self.topics.iter_mut().flat_map(|topic| &mut topic.queues);
         let cleared: Vec<_> = queues.flat_map(|queue| queue.batches.drain(..)).collect();
@@ -401,22 +403,22 @@ impl<H> Accumulator<H> {
         cleared
     }
 
-    /// Whether nothing waits and nothing is under way.
+    /// Returns whether no batch is queued or in flight.
     pub fn is_empty(&self) -> bool {
         self.live.is_empty()
     }
 
-    /// What `is_settled` takes, to ask for all records that were taken until now.
+    /// Returns a mark for `is_settled` that covers all records appended so far.
     pub fn mark(&self) -> u64 {
         self.next_serial
     }
 
-    /// Whether all records before this mark were acknowledged or given up.
+    /// Returns whether all records before `mark` were acknowledged or have failed.
     pub fn is_settled(&self, mark: u64) -> bool {
         self.live.first_key_value().is_none_or(|(&serial, _)| serial >= mark)
     }
 
-    /// Bytes of all batches that were neither acknowledged nor given up, not compressed.
+    /// Returns the uncompressed size of all queued and in-flight batches.
     pub fn buffered_bytes(&self) -> usize {
         self.buffered_bytes
     }
@@ -449,7 +451,7 @@ mod tests {
         }
     }
 
-    /// Appends to partition 0; says whether the sender has to look earlier.
+    /// Appends to partition 0. Returns whether the sender must wake up earlier.
     fn add(out: &mut Accumulator<u32>, bytes: usize, now_ms: i64) -> bool {
         let value = vec![0; bytes];
         let appended = out.append("t", Some(0), &record(&value), now_ms, |_, _| 0);

@@ -18,7 +18,7 @@ pub struct Cursor<B> {
 }
 
 impl<B: AsRef<FetchedBatch>> Cursor<B> {
-    /// A cursor before the first record of `batches`, which were fetched at `fetch_offset`.
+    /// Creates a cursor before the first record of `batches`, which were fetched at `fetch_offset`.
     ///
     /// `next_offset` is the offset of the next fetch. It is past any control batches and aborted records at the end.
     pub fn new(batches: impl IntoIterator<Item = B>, fetch_offset: i64, next_offset: i64) -> Self {

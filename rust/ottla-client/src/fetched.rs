@@ -1,4 +1,4 @@
-//! What a consumer makes of the batches of a Fetch response: records that stay in their batch until they are looked at.
+//! Decoding of the batches in a Fetch response. Records stay in their batch's buffer until they are accessed.
 
 use std::collections::HashSet;
 
@@ -11,12 +11,12 @@ use ottla_record::records::{Record, Records, RecordsError};
 pub struct FetchedBatch {
     base_offset: i64,
     base_timestamp: i64,
-    /// The timestamp of all records, where the broker set it.
+    /// The timestamp of all records, if the batch uses `LogAppendTime`.
     log_append_time: Option<i64>,
     /// Epoch of the leader that appended them.
     pub partition_leader_epoch: i32,
     payload: Vec<u8>,
-    /// Where each record begins.
+    /// The byte position of each record in `payload`.
     starts: Vec<u32>,
 }
 
@@ -25,7 +25,7 @@ impl FetchedBatch {
         let payload = batch.decompressed(limit_bytes)?.into_owned();
         let mut starts = Vec::with_capacity(batch.record_count().clamp(0, payload.len() as i32) as usize);
         let mut records = Records::new(&payload, batch.record_count());
-        // `read` costs less than the iterator, whose result has room for every error.
+        // `read` is cheaper than the iterator, whose item type is large enough for every error.
         for index in 0..batch.record_count() {
             let start = records.position();
             let record = records.read().map_err(|what| RecordsError::Malformed { index, what })?;
@@ -56,16 +56,16 @@ impl FetchedBatch {
         self.starts.len()
     }
 
-    /// Whether it has none.
+    /// Returns whether the batch has no records.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.starts.is_empty()
     }
 
-    /// A record.
+    /// Returns the record at `index`.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If `index` is out of range.
     #[inline]
     pub fn record(&self, index: usize) -> Record<'_> {
         let record = Records::new(&self.payload[self.starts[index] as usize..], 1).read();
@@ -86,21 +86,21 @@ impl FetchedBatch {
     }
 }
 
-/// What a Fetch response brought of one partition.
+/// One partition's decoded data from a Fetch response.
 #[derive(Debug)]
 pub struct Fetched {
-    /// Batches with records that the consumer shall see.
+    /// The batches with records that are visible to the consumer.
     pub batches: Vec<FetchedBatch>,
-    /// Where to go on.
+    /// The offset of the next fetch.
     pub next_offset: i64,
-    /// What is wrong with the batch at `next_offset`.
+    /// The error in the batch at `next_offset`, if any.
     pub error: Option<String>,
 }
 
-/// Reads records from `fetch_offset` on; a cut last batch, as fetches bring it, is passed over.
+/// Decodes the records from `fetch_offset` on. Ignores a truncated last batch, which is normal in a Fetch response.
 ///
-/// Control batches are left out, and what belongs to `aborted` transactions: (producer id, first offset), sorted by
-/// offset. A producer's transaction ends at its abort marker (KIP-98). No batch may expand beyond `limit_bytes`.
+/// Skips control batches and the batches of `aborted` transactions, given as (producer id, first offset) and sorted by
+/// offset. An aborted transaction ends at its abort marker (KIP-98). No batch may decompress beyond `limit_bytes`.
 pub fn read_fetched(data: &[u8], fetch_offset: i64, aborted: &[(i64, i64)], limit_bytes: usize) -> Fetched {
     let mut fetched = Fetched {
         batches: Vec::new(),
@@ -125,7 +125,7 @@ pub fn read_fetched(data: &[u8], fetch_offset: i64, aborted: &[(i64, i64)], limi
                     let read = FetchedBatch::read(&batch, fetch_offset, limit_bytes)?;
                     fetched.batches.extend((!read.is_empty()).then_some(read));
                 }
-                // Offsets vanish by compaction: the last offset counts, not the records.
+                // Compaction removes records, so continue after the batch's last offset rather than its last record.
                 fetched.next_offset = fetched.next_offset.max(batch.next_offset());
                 Ok(())
             }),

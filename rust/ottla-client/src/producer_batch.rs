@@ -1,5 +1,5 @@
-//! A batch on its way out of a producer. Each record is written once, when it comes; the header follows when the batch
-//! is sent, and again whenever it is sent again.
+//! A producer's outgoing batch. Each record is encoded once, when it is appended. The header is written on every send,
+//! including retries.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ pub(crate) struct Numbering {
     pub base_sequence: i32,
 }
 
-/// Records of one partition that are sent together. `H` is what the owner ties to the batch, such as its outcome.
+/// Records of one partition that are sent together. `H` is the caller's data for the batch, such as its result.
 pub struct ProducerBatch<H> {
     /// Name of the topic.
     pub topic: Arc<str>,
@@ -24,17 +24,17 @@ pub struct ProducerBatch<H> {
     pub partition: i32,
     /// The node to send it to, as of the last `drain`.
     pub leader_id: i32,
-    /// The owner's.
+    /// The caller's data for the batch.
     pub handle: H,
-    /// How often it was sent.
+    /// The number of send attempts.
     pub attempts: u32,
-    /// When its first record came, in ms of the caller's clock.
+    /// The time of the first append, in ms of the caller's clock.
     pub created_ms: i64,
     pub(crate) not_before_ms: i64,
-    /// Grows from batch to batch; halves keep that of the whole.
+    /// Increases with each new batch. Both halves of a split batch keep the original's serial.
     pub(crate) serial: u64,
     pub(crate) numbering: Option<Numbering>,
-    /// Room for the header, and the records, not compressed.
+    /// Space for the header, followed by the uncompressed records.
     bytes: Vec<u8>,
     compressed: Option<Vec<u8>>,
     base_timestamp: i64,
@@ -74,7 +74,7 @@ impl<H> ProducerBatch<H> {
         self.record_count += 1;
     }
 
-    /// Size as if it were not compressed.
+    /// Returns the uncompressed size.
     pub fn size_bytes(&self) -> usize {
         self.bytes.len()
     }
@@ -84,7 +84,7 @@ impl<H> ProducerBatch<H> {
         self.record_count
     }
 
-    /// The batch as a produce request carries it. Of `options`, the codec must stay the same from call to call.
+    /// Returns the batch encoded for a Produce request. The codec in `options` must be the same in every call.
     ///
     /// # Errors
     /// `InvalidLevel`.
@@ -119,7 +119,7 @@ impl<H> ProducerBatch<H> {
         Ok(batch)
     }
 
-    /// A whole Produce request (versions 9 to 12) for this batch alone, with its size in front.
+    /// Builds a size-prefixed Produce request (versions 9 to 12) that holds only this batch.
     ///
     /// `prefix` is the request's header and its fields before the topics.
     ///
@@ -141,7 +141,8 @@ impl<H> ProducerBatch<H> {
         Ok(out.into_bytes())
     }
 
-    /// Base offset and log append time, if `frame` is the whole response to `request_frame` and reports no error.
+    /// Returns the base offset and the log append time if `frame` is the complete, successful response to
+    /// `request_frame`.
     pub fn acknowledgement(&self, frame: &[u8], correlation_id: i32) -> Option<(i64, i64)> {
         let mut input = Reader::new(frame);
         let is_written = usize::try_from(input.i32().ok()?) == Ok(input.left())
@@ -154,7 +155,7 @@ impl<H> ProducerBatch<H> {
         is_written.then_some((input.i64().ok()?, input.i64().ok()?))
     }
 
-    /// Two batches with half of the records each, in order: for a broker that finds the whole too large.
+    /// Splits the records into two batches, in order, after a broker rejected the batch as too large.
     ///
     /// # Panics
     /// If there are fewer than two records.
@@ -197,7 +198,7 @@ mod tests {
 
     use super::*;
 
-    /// What a batch says, whatever its codec made of it.
+    /// Returns a batch's decompressed records and its header fields.
     fn content(batch: &[u8]) -> (Vec<u8>, Vec<i64>) {
         let batch = BatchView::parse(batch).unwrap();
         batch.verify_crc().unwrap();

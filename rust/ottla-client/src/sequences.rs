@@ -1,4 +1,4 @@
-//! How an idempotent producer numbers its records in each partition (KIP-98).
+//! The per-partition sequence numbers of an idempotent producer (KIP-98).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,22 +7,23 @@ use ottla_record::builder::BatchOptions;
 
 use crate::producer_batch::{Numbering, ProducerBatch};
 
-/// The next sequence of each partition. Without a producer id, batches get no numbers.
+/// The next sequence number of each partition. Without a producer id, batches get no sequence numbers.
 #[derive(Debug, Default)]
 pub struct Sequences {
-    /// Id and epoch.
+    /// The producer id and epoch.
     producer: Option<(i64, i16)>,
     next: HashMap<(Arc<str>, i32), i32>,
 }
 
 impl Sequences {
-    /// Numbers records from 0 on as this producer. A negative id means none.
+    /// Sets the producer id and epoch, and restarts all sequences at 0. A negative id means no producer id.
     pub fn restart(&mut self, producer_id: i64, producer_epoch: i16) {
         self.producer = (producer_id >= 0).then_some((producer_id, producer_epoch));
         self.next.clear();
     }
 
-    /// The producer's fields of a batch's header. A batch that is sent again keeps the ones it had.
+    /// Assigns a batch's producer id, epoch and base sequence, and returns them. A retried batch keeps its earlier
+    /// ones.
     pub fn number<H>(&mut self, batch: &mut ProducerBatch<H>) -> BatchOptions {
         if let (None, Some(producer)) = (batch.numbering, self.producer) {
             let next = self
@@ -45,9 +46,10 @@ impl Sequences {
             })
     }
 
-    /// Takes a batch's numbers away, and says whether it had any.
+    /// Clears a batch's sequence numbers, and returns whether it had any.
     ///
-    /// `is_refused`: the broker has certainly not written the batch, so the next one gets the same numbers.
+    /// With `is_refused`, the broker definitely has not written the batch, so the next batch reuses its sequence
+    /// numbers.
     pub fn unnumber<H>(&mut self, batch: &mut ProducerBatch<H>, is_refused: bool) -> bool {
         let Some(numbering) = batch.numbering.take() else {
             return false;

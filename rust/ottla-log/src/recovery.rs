@@ -1,9 +1,13 @@
 //! Opens a partition's directory: temporary files, segments, the end of the log, producers and epochs.
 //!
-//! How much is looked at depends on the last shutdown (see `log_dir`): after a clean one only the end of the last segment is
-//! walked; after the process died, the last segment from its last index entry on, with checksums; after a power failure,
-//! everything from the recovery point on. Bad bytes at the very end are a torn write: cut, and reported. Bad bytes with
-//! whole batches behind them are corruption: the partition stays closed, so that nobody decides silently what is lost.
+//! The extent of the scan depends on the last shutdown (see `log_dir`):
+//!
+//! - After a clean shutdown, only the batch headers at the end of the last segment are read.
+//! - After a process crash, the last segment is verified with checksums from its last index entry on.
+//! - After a power failure, everything from the recovery point on is verified.
+//!
+//! Invalid bytes at the very end are a torn write, which is truncated and reported. Invalid bytes followed by complete
+//! batches are corruption: the partition stays closed, so that no data is discarded silently.
 
 mod end_of_log;
 mod progress;
@@ -36,7 +40,7 @@ use crate::txn_index::AbortedTxnRow;
 use crate::walk::{Walk, WalkError};
 use crate::writer::is_no_space;
 
-/// What is known before a look into the directory.
+/// The inputs for opening a log.
 pub struct LoadContext<'a> {
     /// The log directory's file system and caches.
     pub files: &'a Files,
@@ -48,32 +52,32 @@ pub struct LoadContext<'a> {
     pub config: &'a LogConfig,
     /// How the previous run ended.
     pub last_shutdown: LastShutdown,
-    /// From the checkpoints.
+    /// The log start offset, from the checkpoints.
     pub log_start_offset: i64,
     /// The offset below which the log is durable, from the checkpoints.
     pub recovery_point: i64,
-    /// Offsets may be missing above the recovery point, as another program wrote the log: Apache Kafka compacts what is
-    /// not durable yet, too, and what its topic's policy was then, nobody knows.
+    /// Whether offset gaps above the recovery point are valid, because another program wrote the log. Apache Kafka also
+    /// compacts segments that are not durable yet, and the topic's policy at that time is unknown.
     pub may_have_gaps: bool,
     /// The current time, in Unix ms.
     pub wall_ms: i64,
-    /// Where others see how far this is.
+    /// The registry in which the recovery publishes its progress.
     pub recoveries: &'a Recoveries,
 }
 
-/// What was found and done, for the broker's log.
+/// The findings and repairs of a recovery, for the broker's log.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RecoveryReport {
-    /// Bytes that were read with their checksums.
+    /// Bytes that were read and verified against their checksums.
     pub scanned_bytes: u64,
-    /// Torn writes that were cut off: file, where, how many bytes.
+    /// The torn writes that were truncated.
     pub cut: Vec<CutTail>,
-    /// Other things worth a line.
+    /// Other messages to log.
     pub notes: Vec<String>,
 }
 
 impl RecoveryReport {
-    /// Once for each file and format.
+    /// Reports a legacy message format, once per file and format.
     fn note_old_format(&mut self, file: &str, magic: i8) {
         let note =
             format!("{file} holds messages of format v{magic}, from before Kafka 0.11: they are served as they are");
@@ -82,7 +86,7 @@ impl RecoveryReport {
         }
     }
 
-    /// Each thing in a line.
+    /// Returns one log line per finding.
     pub fn lines(&self) -> impl Iterator<Item = String> {
         let cut = self.cut.iter().map(|tail| {
             let CutTail {
@@ -102,11 +106,11 @@ impl RecoveryReport {
 pub struct CutTail {
     /// The file, without its directory.
     pub file: String,
-    /// Where it was cut, in bytes.
+    /// The byte position at which the file was truncated.
     pub position: u64,
-    /// How many bytes were cut off.
+    /// The number of bytes removed.
     pub size_bytes: u64,
-    /// What was wrong with them.
+    /// Why the bytes were invalid.
     pub reason: String,
 }
 
@@ -121,8 +125,8 @@ pub fn load(context: &LoadContext<'_>) -> Result<(LogParts, RecoveryReport)> {
         progress: None,
     };
     let parts = loader.load()?;
-    // What comes back would be taken for a part of what is written from now on. A recovery that was interrupted may have
-    // cut and removed before, without a trace but in memory.
+    // Data that reappeared after another power failure would be mixed with new appends. Sync even if this recovery
+    // changed nothing: an earlier, interrupted one may have truncated or removed files without syncing.
     if loader.is_after_power_failure {
         match parts.active.segment.file(context.files, false) {
             Ok(file) => file.sync_data().map_err(reading)?,
@@ -136,7 +140,7 @@ pub fn load(context: &LoadContext<'_>) -> Result<(LogParts, RecoveryReport)> {
     Ok((parts, loader.report))
 }
 
-/// The log of a directory that was just made.
+/// Returns the state of an empty log, for a newly created directory.
 pub fn empty(context: &LoadContext<'_>) -> (LogParts, RecoveryReport) {
     let base_offset = context.log_start_offset;
     let segment = Segment::new(Arc::clone(context.dir), base_offset);
@@ -159,9 +163,9 @@ struct Loader<'a> {
     has_removed: bool,
     /// The directory has `GAPS_FILE`.
     has_copied_gaps: bool,
-    /// What was not synced may be missing, so everything from the recovery point on was checked.
+    /// Unsynced data may be missing, so everything from the recovery point on was checked.
     is_after_power_failure: bool,
-    /// Once there is something to look at.
+    /// The published progress, once there is something to scan.
     progress: Option<Arc<Progress>>,
 }
 
@@ -185,14 +189,14 @@ impl Loader<'_> {
         let mut is_unsure = self.context.last_shutdown != LastShutdown::Clean;
         let mut tail = None;
         if self.context.last_shutdown == LastShutdown::CleanEarlierBoot {
-            // A clean stop syncs everything and leaves the recovery point at the end. If that is where the log ends, the stop
-            // is as good as one of this boot; a longer log was not synced, of a shorter one the disk has lost a part.
+            // A clean shutdown syncs everything and sets the recovery point to the log end offset. If the log ends
+            // there, the reboot makes no difference. A longer log was not synced; a shorter one has lost data.
             tail = self
                 .open_last(&segments, false)?
                 .filter(|tail| tail.next_offset == self.context.recovery_point);
             is_unsure = tail.is_none();
         }
-        // Everything from here on is walked again for producers and transactions.
+        // Batches from this offset on are replayed to rebuild producer and transaction state.
         let mut checked_from = i64::MAX;
         self.is_after_power_failure = is_unsure && self.context.last_shutdown != LastShutdown::ProcessDied;
         if self.is_after_power_failure {
@@ -202,7 +206,7 @@ impl Loader<'_> {
             Some(tail) => tail,
             None => match self.open_last(&segments, is_unsure)? {
                 Some(tail) => tail,
-                // The end is not what a clean stop leaves: look at it as after a crash.
+                // The end of the log is inconsistent with a clean shutdown, so check it as after a crash.
                 None => self
                     .open_last(&segments, true)?
                     .ok_or_else(|| reading(io::ErrorKind::InvalidData.into()))?,
@@ -210,7 +214,7 @@ impl Loader<'_> {
         };
         segments.pop();
         if tail.next_offset < log_start_offset {
-            // Kafka starts over at the log start offset: everything below it is deleted already.
+            // Like Kafka, restart the log at the log start offset: everything below it is already deleted.
             self.report.notes.push(format!(
                 "the log ends at {}, below its start offset {log_start_offset}, and starts over there",
                 tail.next_offset
@@ -263,7 +267,7 @@ impl Loader<'_> {
         self.replay(&names, closed, tail, log_start_offset, checked_from)
     }
 
-    /// The segments by their `.log` files, and what those hold in bytes; at least one. Indexes without a log go.
+    /// Returns the segments (at least one) and the sizes of their `.log` files. Removes indexes that have no log file.
     fn list_segments(&mut self, names: &[String]) -> io::Result<Vec<(Arc<Segment>, u64)>> {
         let LoadContext { files, dir, .. } = *self.context;
         let mut segments = BTreeMap::new();
@@ -290,8 +294,8 @@ impl Loader<'_> {
         Ok(segments.into_values().collect())
     }
 
-    /// Check, with checksums, every segment that ends above the recovery point, rebuilding its indexes. Whatever follows a
-    /// torn write goes. Returns the base offset of the first segment checked.
+    /// Verifies every segment that ends above the recovery point and rebuilds its indexes. Removes everything after a
+    /// torn write. Returns the base offset of the first segment checked.
     fn check_from_recovery_point(&mut self, segments: &mut Vec<(Arc<Segment>, u64)>) -> Result<i64> {
         let recovery_point = self.context.recovery_point;
         let first = segments
@@ -301,8 +305,8 @@ impl Loader<'_> {
         let checked_from = segments[first].0.base_offset();
         let mut kept = first;
         let mut next_offset = checked_from;
-        // Segments above the recovery point follow each other without a gap (only durable ones are compacted here): one
-        // that does not lost its predecessor's end.
+        // Segments above the recovery point are contiguous, because this broker compacts only durable ones. A gap means
+        // that the previous segment lost its tail.
         let may_have_gaps = self.context.may_have_gaps;
         while let Some((segment, size_bytes)) = segments
             .get(kept)
@@ -312,7 +316,7 @@ impl Loader<'_> {
             kept += 1;
             next_offset = next_offset.max(segment.base_offset());
             if size_bytes == 0 {
-                // Indexes of records that are lost would be taken for those of the next ones.
+                // Otherwise the indexes of the lost records would be applied to new records.
                 for suffix in [TimeEntry::SUFFIX, OffsetEntry::SUFFIX] {
                     remove_if_there(&*self.context.files.fs, &segment.path(suffix)).map_err(reading)?;
                 }
@@ -340,15 +344,15 @@ impl Loader<'_> {
         Ok(checked_from)
     }
 
-    /// There is this much to look at, for those who wait.
+    /// Adds `bytes` to the total of the published progress.
     fn expect(&mut self, bytes: u64) {
         let context = self.context;
         let begin = || context.recoveries.begin(context.topic_partition);
         self.progress.get_or_insert_with(begin).expect(bytes);
     }
 
-    /// Walk whole batches from `position` on, feeding the index; returns where good bytes end. What is behind them was cut
-    /// off if it was a torn write.
+    /// Verifies the batches from `position` on and adds them to the index. Truncates a torn write after them. Returns
+    /// the position at which the valid bytes end.
     fn check(
         &mut self,
         segment: &Arc<Segment>,
@@ -403,7 +407,7 @@ impl Loader<'_> {
                 self.context.recovery_point
             ))
         } else if is_whole && !after_power_failure {
-            // No write that was interrupted leaves a batch with a good checksum and another one's offset.
+            // An interrupted write cannot leave a batch with a valid checksum and a wrong offset.
             Verdict::Corrupt("its checksum is good".to_owned())
         } else {
             corruption::judge(
@@ -424,18 +428,19 @@ impl Loader<'_> {
             });
         }
         if !self.is_after_power_failure {
-            // Were this start interrupted before the cut is durable, the next one would find nothing to cut. And the torn
-            // batch may lack only zeros, by which a file grows in a power failure: it must not become whole then.
+            // Overwrite the torn batch's header first. If this startup is interrupted before the truncation is durable,
+            // the next one finds nothing to truncate. The torn batch may lack only trailing zeros, and a power failure
+            // can extend a file with zeros, which must not make the batch valid.
             let spoilt = [0xff; BATCH_OVERHEAD];
             let spoilt = &spoilt[..spoilt.len().min((size_bytes - bad_at) as usize)];
             let written = file.write_all_at(&[io::IoSlice::new(spoilt)], bad_at);
             match written.and_then(|()| file.sync_data()) {
-                // Where overwriting takes room: the cut makes some.
+                // On some file systems overwriting needs free space. The truncation frees some.
                 Err(error) if is_no_space(&error) => {}
                 written => written.map_err(Error::storage("spoiling a torn write"))?,
             }
         }
-        // Behind what is written from now on, whole batches of a torn write would be taken for its continuation.
+        // Otherwise complete batches from the torn write could later be mistaken for the continuation of new appends.
         file.truncate(bad_at)
             .and_then(|()| file.sync_data())
             .map_err(Error::storage("cutting off a torn write"))?;
@@ -470,11 +475,13 @@ fn reading(source: io::Error) -> Error {
     }
 }
 
-/// Why a batch that is whole cannot be at this place, if so. Offsets are covered by no checksum, but follow each other
-/// unless the topic is compacted. Below the recovery point it may have been compacted once.
+/// Returns why a batch with a valid checksum cannot be at this position, or `None` if it can.
+///
+/// The checksum does not cover offsets, but they are consecutive unless the topic is compacted. Below the recovery
+/// point, it may have been compacted in the past.
 fn misplaced(batch: BatchHeader<'_>, base_offset: i64, next_offset: i64, may_have_gaps: bool) -> Option<String> {
     let found = batch.base_offset();
-    // The header of compressed messages from before v2 knows only the last offset.
+    // The header of a compressed v0 or v1 message holds only the last offset.
     let may_have_gaps = may_have_gaps || batch.magic() < MAGIC;
     if found < next_offset || (found > next_offset && !may_have_gaps) {
         return Some(format!("base offset {found}, {next_offset} expected"));

@@ -1,4 +1,4 @@
-//! Changes to the files of a log that nobody serves at the moment: cutting it, and writing again what was not synced.
+//! Changes to the files of a log that is not being served: truncation, and rewriting unsynced data.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -29,8 +29,10 @@ fn base_offsets(files: &Files, dir: &Path) -> io::Result<Vec<i64>> {
     Ok(found)
 }
 
-/// Write everything above the recovery point once more and sync it. After a failed sync the system counts pages as clean
-/// that never reached the disk; only writing them makes a sync mean something again.
+/// Rewrites and syncs everything above the recovery point.
+///
+/// After a failed sync, the kernel marks pages as clean that never reached the disk. A later sync covers them only if
+/// they are written again.
 ///
 /// # Errors
 /// `Storage`.
@@ -58,8 +60,8 @@ pub fn rewrite_unsynced(files: &Files, dir: &Path, recovery_point: i64) -> Resul
     rewrite().map_err(Error::storage("writing again what was not synced"))
 }
 
-/// Cut a log so that it ends at `offset` or at the start of the batch that contains it. The segment in which that lies
-/// stays, even if empty: its name says where the log ends.
+/// Truncates a log to `offset`, or to the start of the batch that contains it. The segment that contains the offset is
+/// kept even if it is empty, because its name preserves the log end offset.
 ///
 /// # Errors
 /// `Storage`.
@@ -67,7 +69,7 @@ pub fn cut_at(files: &Files, dir: &Arc<Path>, offset: i64) -> Result<()> {
     let cut = || {
         let bases = base_offsets(files, dir)?;
         let kept = bases.partition_point(|base| *base <= offset).max(1);
-        // From the end, so that a crash in between leaves a log without a hole.
+        // Remove the newest segment first, so that a crash leaves no gap in the log.
         for base_offset in bases.iter().skip(kept).rev() {
             let segment = Segment::new(Arc::clone(dir), *base_offset);
             for suffix in [
@@ -99,14 +101,14 @@ pub fn cut_at(files: &Files, dir: &Arc<Path>, offset: i64) -> Result<()> {
         if let Some(position) = find_offset(Reach::Disk, &*file, from, size_bytes, offset)? {
             file.truncate(position)?;
         }
-        // What comes back would be taken for a continuation of what is written from now on.
+        // Truncated data that reappeared after a power failure would be mistaken for the continuation of new appends.
         file.sync_data()?;
         files.fs.sync_dir(dir)
     };
     cut().map_err(Error::storage("cutting a log"))
 }
 
-/// Remove all records of a log, from the end, and what is known of its producers and epochs.
+/// Removes all segments of a log, newest first, and its producer snapshots and leader epochs.
 ///
 /// # Errors
 /// `Storage`.

@@ -1,8 +1,8 @@
 //! Disk space that a log directory reserves in a file, and releases when startup finds the disk full.
 //!
-//! A running broker stops taking records while there is still room for all else (`reserved_bytes`). Others may fill the
-//! disk to its last byte, though, and a start must write a little before it can serve what it has: the quorum's state,
-//! the leader epochs that it raises, checkpoints.
+//! A running broker rejects records while there is still space for other writes (`reserved_bytes`). But other programs
+//! may fill the disk completely, and startup must write a little before it can serve reads: the quorum state, the new
+//! leader epochs and the checkpoints.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -13,7 +13,7 @@ pub(crate) const RESERVE_FILE: &str = ".ballast";
 pub(crate) const RESERVE_FILE_BYTES: usize = 4 << 20;
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Give the space away if there is none left. True: so it was.
+/// Removes the reserve file if the disk is full. Returns whether it was removed.
 pub(crate) fn release_if_full(fs: &dyn LogFs, dir: &Path) -> io::Result<bool> {
     if fs.available_bytes(dir)? >= RESERVE_FILE_BYTES as u64 {
         return Ok(false);
@@ -25,7 +25,7 @@ pub(crate) fn release_if_full(fs: &dyn LogFs, dir: &Path) -> io::Result<bool> {
     }
 }
 
-/// Take the space, if it is not taken and there is so much beside `reserved_bytes`. False: there is not.
+/// Creates the reserve file unless it exists. Returns `false` if it does not fit in addition to `reserved_bytes`.
 pub(crate) fn take(fs: &dyn LogFs, dir: &Path, reserved_bytes: u64) -> io::Result<bool> {
     let path = dir.join(RESERVE_FILE);
     let is_taken = fs
@@ -41,7 +41,7 @@ pub(crate) fn take(fs: &dyn LogFs, dir: &Path, reserved_bytes: u64) -> io::Resul
     let mut state = 1_u64;
     let mut piece = vec![0; PIECE_BYTES];
     for position in (0..RESERVE_FILE_BYTES).step_by(PIECE_BYTES) {
-        // Of bytes that could be compressed a file system may keep little.
+        // Use incompressible bytes, so that a compressing file system allocates the full size.
         for byte in piece.chunks_exact_mut(8) {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             byte.copy_from_slice(&state.to_le_bytes());

@@ -1,24 +1,24 @@
-//! Which of the oldest segments are to be deleted (Kafka: `UnifiedLog.deleteOldSegments`). Decisions only.
+//! Decides which of the oldest segments to delete (Kafka: `UnifiedLog.deleteOldSegments`). This module does no I/O.
 
 use crate::config::LogConfig;
 
-/// What retention needs to know of a segment, oldest first; the last one is the active segment.
+/// A segment as seen by retention. Segments are listed oldest first, and the last one is the active segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RetentionSegment {
-    /// Base offset of the next segment; of the active one, the log end offset.
+    /// Base offset of the next segment, or the log end offset for the active segment.
     pub end_offset: i64,
-    /// Its size.
+    /// Size of the `.log` file.
     pub size_bytes: u64,
-    /// Its greatest timestamp, or when it was last written to if its records have none, in Unix ms; `None`: not known,
-    /// time deletes neither it nor what follows.
+    /// The greatest timestamp, or the modification time if the records have none, in Unix ms. `None` if unknown:
+    /// time-based retention then stops at this segment.
     pub newest_ms: Option<i64>,
 }
 
-/// How many of the oldest segments go. If that includes the active one, it must be rolled first.
+/// Returns how many of the oldest segments to delete. If that includes the active segment, it must be rolled first.
 ///
-/// Nothing at or above the high watermark goes, nor a last segment that is empty. Segments below the log start offset go
-/// whatever the policy says; with `delete`, also while the log without the next segment still has `retention.bytes`, and
-/// those whose newest record is older than `retention.ms`.
+/// Records at or above the high watermark and an empty last segment are never deleted. Segments below the log start
+/// offset are deleted under any policy. With `delete`, a segment is also deleted if the remaining log still has
+/// `retention.bytes`, or if its newest record is older than `retention.ms`.
 pub fn count_deletable(
     segments: &[RetentionSegment],
     config: &LogConfig,

@@ -1,7 +1,8 @@
-//! A segment's files: names, the open log file, and the indexes of a segment that is no longer written.
+//! A segment's files: their names, the open log file, and the indexes of a closed segment.
 //!
-//! Nothing is opened before it is needed, and what is open is bounded by two caches that all partitions of a directory
-//! share. Indexes have no checksum: one that is missing, of a wrong size or out of order is rebuilt from the log.
+//! Files are opened on demand, and two caches shared by all partitions of a directory bound the open files and the
+//! loaded indexes. Indexes have no checksum: one that is missing, has a wrong size or is out of order is rebuilt from
+//! the log.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -23,7 +24,7 @@ pub(crate) const CLEANED: &str = ".cleaned";
 /// Suffix of complete cleaned files that are about to replace their sources.
 pub(crate) const SWAP: &str = ".swap";
 
-/// What all segments of a log directory share.
+/// The file system and caches shared by all segments of a log directory.
 #[derive(Debug)]
 pub struct Files {
     /// The real or simulated file system.
@@ -58,9 +59,9 @@ pub struct Segment {
     offset_index: Slot<Arc<IndexEntries<OffsetEntry>>>,
     time_index: Slot<Arc<IndexEntries<TimeEntry>>>,
     max_timestamp: OnceLock<MaxTimestamp>,
-    /// Which of its files are still under `.swap` names, by bits of their suffixes: the cleaner is putting them in place.
+    /// Bit set (see `suffix_bit`) of the files that still have `.swap` names while the cleaner swaps the segment in.
     swap_names: AtomicU8,
-    /// The cleaner put another segment in its place: its files are gone, whatever bears their names.
+    /// The cleaner has replaced this segment. Any file with one of its names belongs to the replacement.
     is_retired: AtomicBool,
 }
 
@@ -79,7 +80,7 @@ pub(crate) fn file_name(base_offset: i64, suffix: &str) -> String {
     format!("{base_offset:020}.{suffix}")
 }
 
-/// The offset and the suffix of a file name of a partition's directory.
+/// Parses a file name in a partition's directory into its offset and suffix.
 pub(crate) fn parse_file_name(name: &str) -> Option<(i64, &str)> {
     let (digits, suffix) = name.split_once('.')?;
     let well_formed = digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit());
@@ -90,7 +91,7 @@ pub(crate) fn parse_file_name(name: &str) -> Option<(i64, &str)> {
 }
 
 impl Segment {
-    /// The segment of that base offset in a partition's directory; touches no file.
+    /// Creates the handle of the segment at `base_offset` in a partition's directory. Does no I/O.
     pub(crate) fn new(dir: Arc<Path>, base_offset: i64) -> Arc<Self> {
         Arc::new(Self {
             dir,
@@ -104,7 +105,7 @@ impl Segment {
         })
     }
 
-    /// A segment whose files of these suffixes are under `.swap` names until `take_final_names`.
+    /// Creates a segment whose files with these suffixes have `.swap` names until `take_final_names`.
     pub(crate) fn new_swap(dir: Arc<Path>, base_offset: i64, suffixes: &[&str]) -> Arc<Self> {
         let segment = Self::new(dir, base_offset);
         let names = suffixes
@@ -115,7 +116,7 @@ impl Segment {
         segment
     }
 
-    /// Rename its files from their `.swap` names, the log first; nobody opens one meanwhile. Can be repeated after an error.
+    /// Renames the `.swap` files, the log first, and blocks opens meanwhile. Can be retried after an error.
     pub(crate) fn take_final_names(&self, fs: &dyn LogFs) -> io::Result<()> {
         let _held = self.hold();
         for suffix in ["log", AbortedTxnRow::SUFFIX, TimeEntry::SUFFIX, OffsetEntry::SUFFIX] {
@@ -125,7 +126,7 @@ impl Segment {
                 continue;
             }
             match fs.rename(&from, &self.dir.join(file_name(self.base_offset, suffix))) {
-                // It was renamed, though the call failed.
+                // An earlier call renamed the file although it reported an error.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 result => result?,
             }
@@ -134,13 +135,14 @@ impl Segment {
         Ok(())
     }
 
-    /// Its files are about to go. What is open or in memory stays usable; anything else is `NotFound` from now on.
+    /// Marks the files as about to be removed. Open files and loaded indexes stay usable; other access fails with
+    /// `NotFound`.
     pub(crate) fn retire(&self) {
         let _held = self.hold();
         self.is_retired.store(true, Ordering::Release);
     }
 
-    /// Keep everyone from opening its files. The log comes last: an index that is being rebuilt wants it.
+    /// Blocks opens of the segment's files. The log is locked last, because an index rebuild opens it.
     fn hold(&self) -> impl Sized {
         (self.offset_index.hold(), self.time_index.hold(), self.log.hold())
     }
@@ -169,7 +171,7 @@ impl Segment {
         self.dir.join(file_name(self.base_offset, suffix) + end)
     }
 
-    /// The open log file; created with `create`.
+    /// Returns the open log file. With `create`, creates it if it is missing.
     pub fn file(self: &Arc<Self>, files: &Files, create: bool) -> io::Result<Arc<dyn LogFile>> {
         let mode = if create { OpenMode::Create } else { OpenMode::ReadWrite };
         let (file, opened) = self.log.get_or_fetch(|| {
@@ -192,8 +194,8 @@ impl Segment {
         self.offset_index.peek()
     }
 
-    /// The offset index as far as it is in its file; for a segment that is no longer written (`size_bytes` long) it is
-    /// checked, and rebuilt if it cannot be right.
+    /// Returns the offset index of a closed segment of `size_bytes`. Loads it on demand, and rebuilds it if it is
+    /// invalid.
     pub fn offset_index(
         self: &Arc<Self>,
         files: &Files,
@@ -220,7 +222,7 @@ impl Segment {
         Ok(index)
     }
 
-    /// Of the active segment: the `entries` that are known to be in its index file (more may be, and may be half written).
+    /// Returns the first `entries` of the active segment's offset index file. Later entries may be partially written.
     pub fn flushed_offset_index(
         self: &Arc<Self>,
         files: &Files,
@@ -229,7 +231,7 @@ impl Segment {
         let (index, loaded) = self.offset_index.get_or_fetch(|| {
             let mut bytes = self.read_if_there(files, OffsetEntry::SUFFIX)?;
             bytes.truncate(entries * OffsetEntry::SIZE_BYTES);
-            // Without them a search starts at the beginning of the segment.
+            // With an empty index, a lookup scans from the start of the segment.
             let index = IndexEntries::from_bytes(bytes)
                 .filter(|index: &IndexEntries<OffsetEntry>| index.is_sane(u64::MAX))
                 .unwrap_or_default();
@@ -245,7 +247,7 @@ impl Segment {
         Ok(index)
     }
 
-    /// Of the active segment: the `entries` that are known to be in its time index file.
+    /// Returns the first `entries` of the active segment's time index file.
     pub fn flushed_time_index(
         self: &Arc<Self>,
         files: &Files,
@@ -293,7 +295,7 @@ impl Segment {
         Ok(index)
     }
 
-    /// A file of the segment: nothing if there is none, as where its last write failed.
+    /// Reads one of the segment's files. A missing file, as left by a failed final write, reads as empty.
     fn read_if_there(&self, files: &Files, suffix: &str) -> io::Result<Vec<u8>> {
         match files.fs.read(&self.path(suffix)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -301,7 +303,7 @@ impl Segment {
         }
     }
 
-    /// Rows of the transaction index; none if there is no such file. A last one that is half written is left out.
+    /// Reads the rows of the transaction index, if the file exists. Skips a partially written last row.
     pub fn aborted_rows(&self, files: &Files) -> io::Result<Vec<AbortedTxnRow>> {
         let mut bytes = self.read_if_there(files, AbortedTxnRow::SUFFIX)?;
         bytes.truncate(bytes.len() / AbortedTxnRow::SIZE_BYTES * AbortedTxnRow::SIZE_BYTES);
@@ -315,7 +317,7 @@ impl Segment {
         }
     }
 
-    /// The greatest timestamp of a segment that is no longer written: the last entry of its time index.
+    /// Returns the greatest timestamp of a closed segment, from the last entry of its time index.
     pub fn max_timestamp(
         self: &Arc<Self>,
         files: &Files,
@@ -332,14 +334,14 @@ impl Segment {
         Ok(*self.max_timestamp.get_or_init(|| found))
     }
 
-    /// The greatest timestamp, if it was noted or read.
+    /// Returns the greatest timestamp if it is cached.
     pub fn known_max_timestamp(&self) -> Option<MaxTimestamp> {
         self.max_timestamp.get().copied()
     }
 
-    /// Note the greatest timestamp at the moment the segment stops being written.
+    /// Caches the greatest timestamp when the segment is rolled or closed.
     pub(crate) fn set_max_timestamp(&self, found: MaxTimestamp) {
-        // Set before: a segment that was rolled, taken back and rolled again may know a smaller one; see `new_life`.
+        // Only the first value is kept. A segment whose roll is rolled back gets a new handle; see `new_life`.
         let _ = self.max_timestamp.set(found);
     }
 
@@ -350,12 +352,12 @@ impl Segment {
         }
     }
 
-    /// The same files under a fresh identity: nothing remembered of what they held.
+    /// Returns a new handle to the same files, with nothing cached.
     pub(crate) fn new_life(&self) -> Arc<Self> {
         Self::new(Arc::clone(&self.dir), self.base_offset)
     }
 
-    /// Forget indexes read before more was written to their files.
+    /// Invalidates the cached indexes, after their files have grown.
     pub(crate) fn forget_indexes(&self) {
         self.offset_index.clear();
         self.time_index.clear();
@@ -377,8 +379,8 @@ impl Segment {
             indexes.add(position as u32, header);
         }
         let indexes = indexes.finish();
-        // Whole or not at all, and for sure: nobody looks at this segment again, and half of it may look like an index. On
-        // a full disk readers go on all the same.
+        // Replace the files atomically and durably: this segment is not checked again, and a partial file could pass as
+        // a valid index. Errors are ignored, so that reads still work on a full disk.
         let replace = |suffix, content| files.fs.replace(&self.path(suffix), content, true);
         let _ = replace(TimeEntry::SUFFIX, indexes.times.bytes_from(0))
             .and_then(|()| replace(OffsetEntry::SUFFIX, indexes.offsets.bytes_from(0)));
@@ -404,25 +406,28 @@ pub(crate) struct Indexes {
 }
 
 impl Indexes {
-    /// Replace both files. Times first: a start goes on from the last offset entry, and needs every earlier time entry.
+    /// Replaces both files. The time index is first: startup resumes at the last offset entry and needs every earlier
+    /// time entry.
     pub fn write(&self, fs: &dyn LogFs, segment: &Segment) -> io::Result<()> {
         write_whole(fs, &segment.path(TimeEntry::SUFFIX), self.times.bytes_from(0))?;
         write_whole(fs, &segment.path(OffsetEntry::SUFFIX), self.offsets.bytes_from(0))
     }
 }
 
-/// Give a file exactly this content, not atomically (it can be made again).
+/// Replaces a file's content non-atomically. For files that can be rebuilt.
 pub fn write_whole(fs: &dyn LogFs, path: &Path, content: &[u8]) -> io::Result<()> {
     let file = fs.open(path, OpenMode::Create)?;
     file.truncate(0)?;
     file.write_all_at(&[IoSlice::new(content)], 0)
 }
 
-/// Give a file this content without making it empty first: file systems take that for a replacement that must reach the
-/// disk at once (ext4's `auto_da_alloc`), and thousands of partitions begin an epoch at every start.
+/// Overwrites a file in place.
 ///
-/// The first byte comes last, and no file begins with the one that stands there meanwhile: what an interrupted call leaves
-/// is never taken for whole, however well the new content's beginning goes with the old one's end.
+/// Truncating it first would make file systems flush it immediately (ext4's `auto_da_alloc`), which is too slow when
+/// thousands of partitions start an epoch at every startup.
+///
+/// The first byte is set to an invalid value and written last, so that an interrupted call never leaves a mix of new
+/// and old content that looks valid.
 pub(crate) fn overwrite(fs: &dyn LogFs, path: &Path, content: &[u8]) -> io::Result<()> {
     let file = fs.open(path, OpenMode::Create)?;
     let size_bytes = file.size_bytes()?;
@@ -438,7 +443,7 @@ pub(crate) fn overwrite(fs: &dyn LogFs, path: &Path, content: &[u8]) -> io::Resu
     write(&[*first], 0)
 }
 
-/// Remove a file that may be gone already.
+/// Removes a file if it exists.
 pub(crate) fn remove_if_there(fs: &dyn LogFs, path: &Path) -> io::Result<()> {
     match fs.remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -446,7 +451,7 @@ pub(crate) fn remove_if_there(fs: &dyn LogFs, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes the indexes that appending the same batches one by one would have made (Kafka: `LogSegment.append`, `recover`).
+/// Builds the same indexes as appending the batches one by one (Kafka: `LogSegment.append`, `recover`).
 #[derive(Debug)]
 pub(crate) struct IndexBuilder {
     pub indexes: Indexes,
@@ -475,13 +480,13 @@ impl IndexBuilder {
         }
     }
 
-    /// Entries up to the batch that comes first are made already.
+    /// Continues existing indexes, which cover everything before the first added batch.
     pub fn continue_from(&mut self, last_time: Option<TimeEntry>, max_timestamp: MaxTimestamp) {
         self.last_time = last_time;
         self.max_timestamp = max_timestamp;
     }
 
-    /// The batch at `position`.
+    /// Indexes the batch at `position`.
     pub fn add(&mut self, position: u32, header: BatchHeader<'_>) {
         let last_offset = header.last_offset();
         self.next_offset = Some(last_offset + 1);
@@ -511,7 +516,7 @@ impl IndexBuilder {
         }
     }
 
-    /// The indexes with the final time entry that a rolled or closed segment has.
+    /// Adds the final time entry of a rolled or closed segment, and returns the indexes.
     pub fn finish(mut self) -> Indexes {
         self.add_time();
         self.indexes
@@ -527,7 +532,7 @@ pub(crate) fn time_entry(last: Option<TimeEntry>, max: MaxTimestamp, base_offset
     })
 }
 
-/// The first batch at or after `position` whose last offset is at or above `offset`: its position.
+/// Returns the position of the first batch at or after `position` whose last offset is at or above `offset`.
 pub fn find_offset(
     reach: Reach,
     file: &dyn LogFile,

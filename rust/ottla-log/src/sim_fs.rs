@@ -1,9 +1,10 @@
-//! A simulated disk: deterministic from a seed, faulty on demand, and able to crash in two ways.
+//! A simulated disk that is deterministic for a seed, injects faults, and crashes in two ways.
 //!
-//! *The process dies*: every completed write is there afterwards, the one that was under way may be there in part. *The power
-//! fails*: only what was synced is sure. Of each file, any of the sectors written since its last sync may be missing (zeros,
-//! or what was there before), and the file may be any length between its synced and its last one; of each directory, the
-//! names changed since its last `sync_dir` survive up to any point.
+//! After a *process crash*, every completed write is present, and the write in progress may be partial.
+//!
+//! After a *power failure*, only synced data is guaranteed. In each file, any sector written since the last sync may be
+//! lost (it holds zeros or its old content), and the length may be anything between the synced and the latest one. In
+//! each directory, any prefix of the changes since the last `sync_dir` survives.
 
 mod fault;
 mod state;
@@ -32,7 +33,7 @@ struct Disk {
 }
 
 impl SimFs {
-    /// An empty disk. The seed decides what survives crashes and how much of a failing write is made.
+    /// Creates an empty disk. The seed decides what survives crashes and how much of a failing write is applied.
     pub fn new(seed: u64) -> Self {
         let state = State {
             rng: seed,
@@ -50,7 +51,7 @@ impl SimFs {
         lock(&self.disk.state)
     }
 
-    /// An independent copy, as a starting point for several endings.
+    /// Returns an independent copy, to test several outcomes from the same state.
     #[must_use]
     pub fn fork(&self, seed: u64) -> Self {
         let state = self.state();
@@ -75,22 +76,22 @@ impl SimFs {
         }
     }
 
-    /// Changes of the disk so far: each write, truncation, name change and sync is one.
+    /// Returns the number of mutations so far. Each write, truncation, directory change and sync counts as one.
     pub fn changes(&self) -> u64 {
         self.state().changes
     }
 
-    /// Crash in the middle of the change that comes after `changes`; everything fails from then on.
+    /// Schedules a crash during the mutation that follows the first `changes`. All later calls fail.
     pub fn crash_after(&self, changes: u64) {
         self.state().crash_at = Some(changes);
     }
 
-    /// Whether the machine is down.
+    /// Returns whether the simulated host has crashed.
     pub fn is_down(&self) -> bool {
         self.state().is_down
     }
 
-    /// Crash, if that has not happened yet, and come up again. Files opened before are dead.
+    /// Crashes the host, unless it is already down, and restarts it. Files opened earlier become unusable.
     pub fn restart(&self, crash: Crash) {
         let mut state = self.state();
         if crash == Crash::PowerFails {
@@ -104,39 +105,39 @@ impl SimFs {
         state.faults.clear();
     }
 
-    /// Let some calls fail.
+    /// Injects a fault.
     pub fn inject(&self, fault: Fault) {
         self.state().faults.push(fault);
     }
 
-    /// All injected faults are over.
+    /// Removes all injected faults.
     pub fn heal(&self) {
         self.state().faults.clear();
     }
 
-    /// Nothing of any file is in memory any more.
+    /// Drops all files from the simulated page cache.
     pub fn chill(&self) {
         let mut state = self.state();
         state.cold = state.inodes.keys().copied().collect();
     }
 
-    /// How often somebody had to wait for the disk: opened a file, or read one that was not in memory.
+    /// Returns the number of blocking disk accesses: opens, and reads of uncached files.
     pub fn visits(&self) -> u64 {
         self.state().visits
     }
 
-    /// How many calls wait for `release_stalled`.
+    /// Returns the number of calls that wait for `release_stalled`.
     pub fn stalled(&self) -> u32 {
         self.state().stalled
     }
 
-    /// Stalled calls go on, and later ones are not stalled.
+    /// Resumes the stalled calls and removes the stall faults.
     pub fn release_stalled(&self) {
         self.state().faults.retain(|fault| fault.effect != Effect::Stalls);
         self.disk.released.notify_all();
     }
 
-    /// Bound the bytes in all files; `None`: no bound.
+    /// Limits the total size of all files. `None` removes the limit.
     pub fn set_capacity(&self, capacity_bytes: Option<u64>) {
         self.state().capacity_bytes = capacity_bytes;
     }
@@ -172,7 +173,8 @@ impl SimFs {
         Ok(())
     }
 
-    /// Wait out a stall, or fail, as an injected fault says. `Ok(true)`: the call is to do nothing and succeed.
+    /// Applies a matching injected fault by stalling or failing. `Ok(true)` means that the call must succeed without
+    /// effect.
     fn meet_fault<'a>(
         &'a self,
         mut state: MutexGuard<'a, State>,
@@ -205,7 +207,7 @@ impl SimFs {
         }
     }
 
-    /// Change names after the checks that all such calls share; in a crash any change either happens or not.
+    /// Renames or removes a path after the common checks. The change is atomic in a crash.
     fn rename_or_remove(&self, path: &Path, operation: Operation, change: NameChange) -> io::Result<()> {
         let state = self.state();
         let run = state.run;
@@ -309,7 +311,7 @@ impl LogFile for SimFile {
         {
             let old_len = inode.data.len();
             inode.data.resize(len, 0);
-            // What is cut and grows again comes back as zeros.
+            // A range that is truncated and extended again reads as zeros.
             inode
                 .dirty_sectors
                 .extend(len.min(old_len) / SECTOR_BYTES..old_len.max(len).div_ceil(SECTOR_BYTES));
@@ -433,7 +435,8 @@ impl LogFs for SimFs {
         let crashes = state.change();
         if !crashes || state.random(2) == 0 {
             let changes = std::mem::take(&mut state.unsynced_names);
-            // Names are kept by their paths: an earlier directory of this name must go first, or it takes these files along.
+            // Entries are keyed by path, so first apply the removal of an earlier directory with this name. Applied
+            // later, it would remove these files too.
             let replaced = changes.iter().rposition(
                 |(_, change)| matches!(change, NameChange::Rename(gone, _) | NameChange::Unlink(gone) if gone == path),
             );

@@ -1,7 +1,8 @@
-//! Files that an interrupted operation left in a partition's directory, dealt with as Kafka does (`LogLoader`).
+//! Cleanup of the files that an interrupted operation left in a partition's directory (Kafka: `LogLoader`).
 //!
-//! The cleaner writes `.cleaned` files; when they are complete they become `.swap`, the segments that they replace go, and
-//! they get their real names. `.cleaned` is therefore worthless after a crash, and `.swap` is to be taken to its end.
+//! The cleaner writes `.cleaned` files, renames them to `.swap` when they are complete, removes the segments that they
+//! replace, and gives them their final names. After a crash, `.cleaned` files are therefore removed and swaps are
+//! completed.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,7 +16,7 @@ use crate::walk::Walk;
 pub(crate) const DELETED: &str = ".deleted";
 const TEMPORARY: &str = ".tmp";
 
-/// Clear up and return the names that remain.
+/// Removes temporary files, completes swaps, and returns the remaining file names.
 pub(crate) fn clear(files: &Files, dir: &Arc<Path>, notes: &mut Vec<String>) -> io::Result<Vec<String>> {
     let mut names: BTreeSet<String> = files.fs.read_dir(dir)?.into_iter().map(|entry| entry.name).collect();
     let remove = |name: &str| files.fs.remove_file(&dir.join(name));
@@ -25,7 +26,7 @@ pub(crate) fn clear(files: &Files, dir: &Arc<Path>, notes: &mut Vec<String>) -> 
         let is_temporary = [CLEANED, DELETED, TEMPORARY]
             .iter()
             .any(|suffix| name.ends_with(suffix));
-        // A split of one segment into several was interrupted: none of its parts counts (KAFKA-6264).
+        // A segment split was interrupted, so all of its parts are discarded (KAFKA-6264).
         let is_partial = base_of(&name, SWAP)
             .zip(first_cleaned)
             .is_some_and(|(base, first)| base >= first);
@@ -40,7 +41,7 @@ pub(crate) fn clear(files: &Files, dir: &Arc<Path>, notes: &mut Vec<String>) -> 
     if swaps.is_empty() {
         return Ok(names.into_iter().collect());
     }
-    // What the swapped-in segments cover was to be removed before they get their names.
+    // Remove the segments that the `.swap` files cover before renaming those.
     let (mut first, mut end) = (i64::MAX, i64::MIN);
     for name in &swaps {
         if let Some((base_offset, "log")) = name.strip_suffix(SWAP).and_then(parse_file_name) {
@@ -74,7 +75,7 @@ fn base_of(name: &str, suffix: &str) -> Option<i64> {
         .map(|(base_offset, _)| base_offset)
 }
 
-/// The offset after the last record of a segment under another name.
+/// Returns the offset after the last record in the segment file `name`.
 fn end_offset(files: &Files, dir: &Path, name: &str, base_offset: i64) -> io::Result<i64> {
     let file = files.fs.open(&dir.join(name), crate::fs::OpenMode::Read)?;
     let mut end_offset = base_offset;

@@ -1,7 +1,7 @@
 //! `.timeindex`: the greatest timestamp so far and the last offset of the batch that holds it (relative to the base).
 //!
-//! An entry is tried whenever the offset index gets one, and once more when the segment is rolled or closed; it is made
-//! only if its timestamp is greater than the last one's (Kafka: `TimeIndex.maybeAppend`).
+//! An entry is added whenever the offset index gets one, and when the segment is rolled or closed, but only if its
+//! timestamp is greater than that of the last entry (Kafka: `TimeIndex.maybeAppend`).
 
 use crate::index::{IndexEntries, IndexEntry};
 
@@ -38,7 +38,7 @@ impl IndexEntries<TimeEntry> {
         self.floor(|entry| entry.timestamp <= timestamp)
     }
 
-    /// Whether timestamps strictly ascend and offsets do not fall.
+    /// Returns whether timestamps strictly ascend and offsets never decrease.
     pub fn is_sane(&self) -> bool {
         let mut last: Option<TimeEntry> = None;
         self.iter().all(|entry| {

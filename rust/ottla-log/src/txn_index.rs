@@ -13,7 +13,7 @@ pub struct AbortedTxnRow {
     pub first_offset: i64,
     /// Offset of the abort marker.
     pub last_offset: i64,
-    /// The last stable offset once this transaction was over.
+    /// The last stable offset after this transaction ended.
     pub last_stable_offset: i64,
 }
 
@@ -48,8 +48,9 @@ impl IndexEntry for AbortedTxnRow {
 }
 
 impl IndexEntries<AbortedTxnRow> {
-    /// Whether each row is a transaction that can have ended in a segment that begins at `base_offset`, in this order. A row
-    /// of zeros, as a power failure leaves it, is none: a transaction has a record before its marker.
+    /// Returns whether the rows are ordered and plausible for a segment that starts at `base_offset`.
+    ///
+    /// A zeroed row, as left by a power failure, is invalid: a transaction has a record before its marker.
     pub fn is_sane(&self, base_offset: i64) -> bool {
         let mut before = base_offset - 1;
         self.bytes_from(0)

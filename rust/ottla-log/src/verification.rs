@@ -1,52 +1,54 @@
-//! Transactions that their coordinator is being asked about (KIP-890).
+//! Verification of transactions with their coordinator (KIP-890).
 //!
-//! The first batch of a transaction is appended only once the coordinator has said that the partition belongs to it. Between
-//! question and answer the transaction may end and another begin (ABA), so the answer counts for one *guard* only, which any
-//! batch of the producer takes away, and any marker but that of the transaction before (Kafka: `VerificationStateEntry`,
+//! The first batch of a transaction is appended only after the coordinator confirms that the partition is part of it.
+//! While the request is in flight, the transaction may end and another begin (the ABA problem), so a response is valid
+//! only for the *guard* that was issued with its request. Any transactional batch of the producer invalidates the
+//! guard, as does any marker except that of the previous transaction (Kafka: `VerificationStateEntry`,
 //! `VerificationGuard`).
 
 use std::collections::HashMap;
 
-/// Names one question to the coordinator; never used twice while a log is open.
+/// Identifies one verification. It is never reused while the log is open.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Guard(u64);
 
 impl Guard {
-    /// A guard as a caller kept it.
+    /// Restores a guard from its `number`.
     pub const fn from_number(number: u64) -> Self {
         Self(number)
     }
 
-    /// From 1 on.
+    /// Returns the guard's number, which is at least 1.
     pub const fn number(self) -> u64 {
         self.0
     }
 }
 
-/// What an appender knows of its transaction.
+/// The verification status of a transactional append.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verified {
-    /// Nobody wants to know (`transaction.partition.verification.enable=false`).
+    /// Verification is disabled (`transaction.partition.verification.enable=false`).
     NotRequired,
-    /// The transaction was open here when it was looked for, so that nobody was asked.
+    /// The transaction was already open in this partition, so the coordinator was not queried.
     Open,
-    /// The coordinator knows of it.
+    /// The coordinator confirmed the transaction.
     By(Guard),
 }
 
-/// A question that is not settled by an append.
+/// A verification that no append has completed yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Verification {
     guard: Guard,
-    /// The lowest first sequence of the batches that were asked for: none above it may be the first.
+    /// The lowest base sequence of the batches under verification. The first appended batch must not start above it.
     pub lowest_sequence: i32,
     epoch: i16,
-    /// Whether the producer's epoch rises with each transaction (transaction.version 2), so that each begins at sequence 0.
+    /// Whether the producer bumps its epoch with each transaction (`transaction.version` 2), so that each starts at
+    /// sequence 0.
     pub supports_epoch_bump: bool,
     started_ms: i64,
 }
 
-/// The questions of a partition, by producer.
+/// The pending verifications of a partition, by producer id.
 #[derive(Clone, Debug, Default)]
 pub struct Verifications {
     by_producer: HashMap<i64, Verification>,
@@ -54,17 +56,17 @@ pub struct Verifications {
 }
 
 impl Verifications {
-    /// The question about a producer, if there is one.
+    /// Returns the producer's pending verification, if any.
     pub fn get(&self, producer_id: i64) -> Option<&Verification> {
         self.by_producer.get(&producer_id)
     }
 
-    /// Whether `guard` is the one of the question about a producer.
+    /// Returns whether `guard` belongs to the producer's pending verification.
     pub fn is_current(&self, producer_id: i64, guard: Guard) -> bool {
         self.get(producer_id).is_some_and(|found| found.guard == guard)
     }
 
-    /// Ask, or join whoever asks already; `now_ms` is monotonic.
+    /// Starts a verification, or joins the pending one. `now_ms` is monotonic.
     pub fn begin(
         &mut self,
         producer_id: i64,
@@ -93,9 +95,10 @@ impl Verifications {
         found.guard
     }
 
-    /// The producer wrote to its transaction, or it ended, by a marker of that epoch: later batches must ask anew, or find it
-    /// open. The marker that ends a transaction bears the epoch of the next one, where the epoch rises with each: what is
-    /// asked about that one goes on (Kafka: `UnifiedLog.updateProducers`).
+    /// Clears the producer's verification after a transactional batch, or after a marker with `marker_epoch`.
+    ///
+    /// Later batches need a new verification unless the transaction is open. With epoch bumps, a marker has the epoch
+    /// of the next transaction, and a verification of that one is kept (Kafka: `UnifiedLog.updateProducers`).
     pub fn settle(&mut self, producer_id: i64, marker_epoch: Option<i16>) {
         if self.by_producer.is_empty() {
             return;
@@ -108,7 +111,7 @@ impl Verifications {
         }
     }
 
-    /// Forget questions that were never settled.
+    /// Expires verifications that were never completed.
     pub fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
         self.by_producer
             .retain(|_, found| now_ms.saturating_sub(found.started_ms) < expiration_ms);
@@ -116,7 +119,7 @@ impl Verifications {
     }
 }
 
-/// Let go of what a table had to hold once: it never becomes smaller by itself.
+/// Shrinks a mostly empty map, which never releases capacity by itself.
 pub(crate) fn give_back<V>(by_producer: &mut HashMap<i64, V>) {
     if by_producer.len() < by_producer.capacity() / 4 {
         by_producer.shrink_to(by_producer.len() * 2);

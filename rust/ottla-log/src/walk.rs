@@ -1,4 +1,4 @@
-//! Walking the batches of a segment file from one position to another. Messages of older formats are batches like others.
+//! Iteration over the batches in a byte range of a segment file. Messages in legacy formats count as batches.
 
 use std::io;
 
@@ -7,12 +7,12 @@ use ottla_record::legacy::{HeaderBuffer, StoredBatch, header_of};
 
 use crate::fs::LogFile;
 
-/// Why a walk cannot go on.
+/// The error that ends a walk.
 #[derive(Debug)]
 pub enum WalkError {
     /// The file could not be read.
     Io(io::Error),
-    /// The bytes at `position` are no batch.
+    /// The bytes at `position` are not a valid batch.
     Bad {
         /// Where the batch should start.
         position: u64,
@@ -27,7 +27,7 @@ impl From<io::Error> for WalkError {
     }
 }
 
-/// `WalkError::Bad` as the cause of an `io::Error`, so that who knows the file can name it.
+/// `WalkError::Bad` as the source of an `io::Error`, so that a caller can add the file name.
 #[derive(Debug, thiserror::Error)]
 #[error("at byte {position}: {error}")]
 pub struct BadBatch {
@@ -53,16 +53,16 @@ const HEADER_BUFFER_BYTES: usize = 4096;
 /// Whole batches are read through a buffer of this size, or of a batch if that is larger.
 const BATCH_BUFFER_BYTES: usize = 1 << 20;
 
-/// How far a read may go for what it needs.
+/// Whether a read may block on the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reach {
-    /// As far as nothing has to be waited for; else it fails with `WouldBlock`.
+    /// Reads only cached data, and otherwise fails with `WouldBlock`.
     Memory,
-    /// To the disk.
+    /// May block on the disk.
     Disk,
 }
 
-/// A position in a file, moving from batch to batch.
+/// A cursor over the batches of a file.
 #[derive(Debug)]
 pub struct Walk<'f> {
     reach: Reach,
@@ -71,17 +71,17 @@ pub struct Walk<'f> {
     end: u64,
     buffer: Vec<u8>,
     buffer_start: u64,
-    /// Of a message of an old format.
+    /// Holds the v2 header synthesized for a legacy message.
     header: HeaderBuffer,
 }
 
 impl<'f> Walk<'f> {
-    /// Walk the batches from `position` (where one starts) to `end`, both in bytes.
+    /// Creates a walk from `position`, which must be the start of a batch, to `end`. Both are in bytes.
     pub fn new(file: &'f dyn LogFile, position: u64, end: u64) -> Self {
         Self::within(Reach::Disk, file, position, end)
     }
 
-    /// As `new`; a walk that stays in memory ends with `WouldBlock` where it would leave it.
+    /// Like `new`, with a `Reach`. With `Reach::Memory`, the walk fails with `WouldBlock` at uncached data.
     pub fn within(reach: Reach, file: &'f dyn LogFile, position: u64, end: u64) -> Self {
         Self {
             reach,
@@ -145,7 +145,7 @@ impl<'f> Walk<'f> {
         Ok(Some((position, batch)))
     }
 
-    /// Have `needed` bytes from the current position on in the buffer, as far as there are; returns where they start.
+    /// Buffers `needed` bytes from the current position, or as many as remain. Returns their index in the buffer.
     fn fill(&mut self, needed: usize, chunk_bytes: usize) -> io::Result<usize> {
         let offset = (self.position - self.buffer_start) as usize;
         let left = usize::try_from(self.end - self.position).unwrap_or(usize::MAX);
@@ -157,7 +157,7 @@ impl<'f> Walk<'f> {
             Reach::Disk => self.file.read_at(&mut self.buffer, self.position)?,
             Reach::Memory => {
                 let read = self.file.read_cached_at(&mut self.buffer, self.position);
-                // What the buffer holds now is of nowhere: a walk that fails does not go on.
+                // An error leaves the buffer invalid, which is harmless because a failed walk is not resumed.
                 read?.ok_or(io::ErrorKind::WouldBlock)?
             }
         };

@@ -1,8 +1,8 @@
-//! The write queue of a log directory: jobs in, completions out, one writer.
+//! The write queue of a log directory, whose single writer runs jobs and reports completions.
 //!
-//! Jobs of one log are carried out in the order in which they were queued; many appends become one `pwritev` (and, where
-//! asked, one sync). After a failure every queued job of that log's generation is dropped, so nothing is ever written behind
-//! a hole; the log starts a new generation once it has taken the lost appends back.
+//! The jobs of one log run in queue order. Consecutive appends are coalesced into one `pwritev` and, if requested, one
+//! sync. After a failure, every queued job of that log's generation is dropped, so nothing is ever written after a gap.
+//! The log starts a new generation once it has rolled back the lost appends.
 
 mod background_jobs;
 mod job;
@@ -30,27 +30,27 @@ use crate::segment::{Files, Segment, overwrite, remove_if_there};
 use crate::temp_files;
 use crate::txn_index::AbortedTxnRow;
 
-/// Completions leave at the latest after this many bytes, however long the queue is.
+/// Completions are posted at least once per this many written bytes, however long the queue is.
 const COMPLETION_INTERVAL_BYTES: usize = 1 << 20;
-/// Bytes written to find out whether there is room again.
+/// Bytes written to probe whether a full disk has free space again.
 const PROBE_BYTES: usize = 64 << 10;
-/// How much is written before the file system is asked again how much room there is: others write to it, too.
+/// Maximum bytes written between checks of the free space, which other programs also consume.
 const ROOM_CHECK_INTERVAL_BYTES: u64 = 1 << 20;
-/// Name of the file they are written to.
+/// Name of the file that the free-space probe writes.
 pub(crate) const PROBE_FILE: &str = ".room-probe";
 
-/// The queue, what comes out of it, and what the writer needs.
+/// The job queue, the completions and the writer's state.
 pub struct WriteQueue {
     pub(crate) files: Arc<Files>,
     inventory: Arc<Inventory>,
     dir: PathBuf,
     reserved_bytes: u64,
-    /// What may be written before the room is looked at again.
+    /// Bytes that may be written before the free space is checked again.
     unchecked_bytes: AtomicU64,
     /// There was no free space for the reserve file.
     pub(crate) lacks_reserve_file: AtomicBool,
     waker: Arc<dyn Fn() + Send + Sync>,
-    /// Called in the waker's place by a writer that holds nothing: it may then do itself what it would wake the owner for.
+    /// Called instead of the waker when the writer holds no lock, so it may process the completions directly.
     pub(crate) passes_on: OnceLock<Box<dyn Fn() + Send + Sync>>,
     queue: Mutex<Queue>,
     queued: Condvar,
@@ -59,7 +59,7 @@ pub struct WriteQueue {
     completions: Mutex<Vec<Completion>>,
     tail_bytes: AtomicU64,
     full: AtomicBool,
-    /// Errors of work whose failure changes nothing for readers and writers (a checkpoint, a removal).
+    /// Errors that affect neither reads nor appends, such as a failed checkpoint or file removal.
     pub(crate) warnings: Mutex<Vec<String>>,
 }
 
@@ -71,7 +71,7 @@ impl std::fmt::Debug for WriteQueue {
     }
 }
 
-/// Whether the system says that there is no room (and not that the disk is broken).
+/// Returns whether the error means a full disk or an exceeded quota, rather than a disk failure.
 pub(crate) fn is_no_space(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
 }
@@ -117,7 +117,7 @@ impl WriteQueue {
         self.full.load(Ordering::Relaxed)
     }
 
-    /// Something that the owner is to hear of, beside what the writer did.
+    /// Posts a completion that does not come from the writer, and wakes the owner.
     pub fn tell(&self, completion: Completion) {
         lock(&self.completions).push(completion);
         self.wake_owner();
@@ -127,7 +127,7 @@ impl WriteQueue {
         std::mem::take(&mut *lock(&self.completions))
     }
 
-    /// Carry out what is queued; `false` if nothing was.
+    /// Runs the queued jobs. Returns `false` if there were none.
     pub(crate) fn step(&self) -> bool {
         if self.is_full() {
             self.probe();
@@ -138,7 +138,7 @@ impl WriteQueue {
         any
     }
 
-    /// The writer thread: until `stop`, and then whatever is left.
+    /// Runs the writer thread until `stop` is called and the queue is empty.
     pub(crate) fn run_until_stopped(&self) {
         loop {
             let mut queue = lock(&self.queue);
@@ -170,7 +170,7 @@ impl WriteQueue {
 
     fn run(&self, mut jobs: Vec<Job>) {
         if jobs.len() > 1 {
-            // Stable: the order within a log stays, and its appends come together.
+            // The stable sort groups each log's jobs and preserves their order.
             jobs.sort_by_key(|job| job.log.partition);
         }
         let mut batch = Batch::default();
@@ -214,7 +214,7 @@ impl WriteQueue {
                     self.tail_bytes.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
                     Ok(())
                 }
-                // Retiring files needs no room and follows nothing that failed.
+                // Retiring files needs no free space and does not depend on the failed jobs.
                 Work::Retire(paths) => {
                     self.retire(paths);
                     Ok(())
@@ -263,7 +263,7 @@ impl WriteQueue {
         }
     }
 
-    /// Write appends that follow each other in one segment.
+    /// Writes contiguous appends to one segment.
     fn append(&self, log: &Arc<LogIo>, state: &mut IoState, jobs: &[Job], batch: &mut Batch) -> io::Result<()> {
         let mut slices = Vec::with_capacity(jobs.len());
         let (mut start, mut written_offset, mut sync) = (None, 0, false);
@@ -294,7 +294,7 @@ impl WriteQueue {
         let file = segment.file(&self.files, position == 0)?;
         if let Err(error) = file.write_all_at(&slices, u64::from(position)) {
             if is_no_space(&error) {
-                // Cut the partial append off. If even that fails the log must be recovered before it is written again.
+                // Truncate the partial append. If that fails too, the log must be recovered before the next write.
                 file.truncate(u64::from(position))?;
             }
             return Err(error);
@@ -321,7 +321,7 @@ impl WriteQueue {
         Ok(())
     }
 
-    /// Whether so many bytes may be written without touching what is kept back.
+    /// Returns whether `size_bytes` can be written without using the reserved space.
     fn has_room(&self, size_bytes: u64) -> io::Result<bool> {
         if self.reserved_bytes == 0 {
             return Ok(true);
@@ -333,7 +333,7 @@ impl WriteQueue {
         }
         let available_bytes = self.files.fs.available_bytes(&self.dir)?;
         let room_bytes = available_bytes.checked_sub(self.reserved_bytes);
-        // The less room there is, the closer it is watched.
+        // Check more often as the free space shrinks.
         let unchecked_bytes = room_bytes.map_or(0, |room| (room / 2).min(ROOM_CHECK_INTERVAL_BYTES));
         self.unchecked_bytes.store(unchecked_bytes, Ordering::Relaxed);
         if room_bytes.is_some_and(|room| room >= RESERVE_FILE_BYTES as u64)
@@ -357,14 +357,14 @@ impl WriteQueue {
             let file = self.files.fs.open(&path, OpenMode::Create)?;
             file.write_all_at(&[IoSlice::new(bytes)], position)?;
             if closing {
-                // A longer one of a life that ended may lie beneath.
+                // The file may still hold a longer index from an ended generation.
                 file.truncate(position + bytes.len() as u64)?;
             }
             Ok(())
         };
         let result: io::Result<()> = write();
         if closing && result.is_err() && suffix != AbortedTxnRow::SUFFIX {
-            // Nobody would write it again; without it, it is rebuilt when it is first needed.
+            // The write is not retried, so remove the file: a missing index is rebuilt on first use.
             remove_if_there(&*self.files.fs, &path)?;
         }
         result
@@ -379,7 +379,7 @@ impl WriteQueue {
             for segment in &state.unsynced {
                 match segment.file(&self.files, false) {
                     Ok(file) => file.sync_data()?,
-                    // Removed by retention: nothing is left to be lost.
+                    // Retention removed the segment, so there is nothing to sync.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     Err(error) => return Err(error),
                 }
@@ -396,7 +396,7 @@ impl WriteQueue {
             Ok(()) => {
                 state.unsynced.clear();
                 state.new_names = false;
-                // Behind a rolled segment the recovery point waits until that one's indexes are durable too.
+                // The recovery point must not pass a rolled segment until that segment's indexes are durable too.
                 if log.cell.rolls_outstanding.load(Ordering::Acquire) == 0 {
                     log.cell.advance_recovery_point(state.written_offset);
                 }
@@ -409,15 +409,16 @@ impl WriteQueue {
                 });
             }
             Err(error) => {
-                // A failed sync says nothing about what is on the disk, and the next one would succeed without
-                // having written it (fsync(2), "errors are reported once"): never repeated, always recovered from.
+                // After a failed sync the state on disk is unknown, and a retry would succeed without writing the data
+                // (fsync(2), "errors are reported once"). So never retry: always recover the log.
                 drop(state);
                 self.on_sync_failed(log, generation, &error, batch);
             }
         }
     }
 
-    /// The owner hears of it first, as the disk may hang. The note is for a start that comes before the owner acts.
+    /// Notifies the owner first, because the disk may hang. Then persists the failure, in case the broker restarts
+    /// before the owner handles it.
     fn on_sync_failed(&self, log: &LogIo, generation: u32, error: &io::Error, batch: &mut Batch) {
         log.cell.has_sync_failed.store(true, Ordering::Release);
         lock(&log.state).failed = Some(generation);
@@ -438,20 +439,20 @@ impl WriteQueue {
         } else {
             self.warn(&format!("writing a log in {} failed: {error}", self.dir.display()));
         }
-        // Without a descriptor nothing was written: that passes, like a full disk.
+        // Without a descriptor nothing was written, so the failure is transient, like a full disk.
         let no_space = is_no_space(error) || is_out_of_files(error);
         state.failed = Some(generation);
         batch.completions.push(failure(log, generation, no_space, error));
     }
 
-    /// Tell the owner what is complete.
+    /// Publishes the batch's completions and wakes the owner.
     fn post(&self, batch: &mut Batch) {
         if self.hand_over(batch) {
             self.wake_owner();
         }
     }
 
-    /// Put completions where the owner finds them; false: there are none.
+    /// Publishes the batch's completions. Returns `false` if there were none.
     fn hand_over(&self, batch: &mut Batch) -> bool {
         batch.written_bytes = 0;
         if batch.completions.is_empty() {
@@ -459,7 +460,7 @@ impl WriteQueue {
         }
         let mut completions = lock(&self.completions);
         for completion in batch.completions.drain(..) {
-            // The newest of a kind says it all.
+            // A newer completion of the same kind supersedes the previous one.
             match completions.last_mut() {
                 Some(last) if last.is_followed_by(&completion) => *last = completion,
                 _ => completions.push(completion),
@@ -468,7 +469,8 @@ impl WriteQueue {
         true
     }
 
-    /// Whether there is room again: by the file system's word, and by writing (a quota is not in its word).
+    /// Checks whether a full disk has free space again. Also writes a probe file, because the reported space ignores
+    /// quotas.
     fn probe(&self) {
         let fs = &self.files.fs;
         let path = self.dir.join(PROBE_FILE);
@@ -513,7 +515,7 @@ impl WriteQueue {
 
     pub(crate) fn warn(&self, warning: &str) {
         let mut warnings = lock(&self.warnings);
-        // Whoever drains them is slow: the first ones tell the story.
+        // If warnings are drained slowly, keep the earliest ones, which show the cause.
         if warnings.len() < 1000 {
             warnings.push(warning.to_owned());
         }

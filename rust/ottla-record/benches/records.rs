@@ -1,4 +1,4 @@
-//! What checking a produced batch costs, by codec, beside the checksum alone.
+//! The cost of validating a produced batch, by codec, compared with the checksum alone.
 #![allow(missing_docs, reason = "a program that measures time")]
 
 use std::hint::black_box;
@@ -25,7 +25,7 @@ const CONTEXT: ValidateContext = ValidateContext {
     expansion_limit_bytes: 1 << 30,
 };
 
-/// 600 records of 100 bytes, half of them the same everywhere.
+/// Builds a batch of 600 records with 100-byte values. Half of each value is constant.
 fn batch(codec: Codec) -> Vec<u8> {
     let values: Vec<[u8; 100]> = (0..600_u32)
         .map(|number| {

@@ -1,4 +1,4 @@
-//! A whole record batch in a buffer: its bytes, its checksum, and changes in place.
+//! A complete record batch in a buffer: its bytes, its checksum, and in-place updates.
 
 use crate::header::{ATTRIBUTES_AT, LEADER_EPOCH_AT, MAX_TIMESTAMP_AT, TIMESTAMP_TYPE_FLAG};
 pub use crate::header::{
@@ -82,8 +82,8 @@ impl std::fmt::Debug for BatchView<'_> {
     }
 }
 
-/// The batches of a buffer, one after the other. Ends at the end of the buffer or after the first error; bytes that
-/// do not make a whole batch are reported as `Truncated`.
+/// An iterator over the batches of a buffer. It stops after the first error, and reports an incomplete batch as
+/// `Truncated`.
 #[derive(Debug, Clone)]
 pub struct Batches<'a> {
     bytes: &'a [u8],
@@ -92,7 +92,7 @@ pub struct Batches<'a> {
 }
 
 impl<'a> Batches<'a> {
-    /// Walks `bytes` from its start.
+    /// Creates an iterator from the start of `bytes`.
     #[inline]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self {
@@ -127,7 +127,7 @@ impl<'a> Iterator for Batches<'a> {
     }
 }
 
-/// Stamps what the leader assigns; the CRC covers neither field.
+/// Sets the base offset and the leader epoch, which the leader assigns. The CRC covers neither field.
 ///
 /// # Panics
 /// If `batch` is shorter than a header.

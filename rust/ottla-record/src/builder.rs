@@ -7,26 +7,26 @@ use crate::batch::{
 use crate::compression::{Compression, CompressionError, Encoder};
 use crate::varint;
 
-/// What a batch's header shall say beyond its records.
+/// The header fields of a batch that do not derive from its records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchOptions {
     /// Offset of the first record; 0 for a produce request.
     pub base_offset: i64,
-    /// -1 for a produce request.
+    /// The leader epoch; -1 for a produce request.
     pub partition_leader_epoch: i32,
     /// Codec and level.
     pub compression: Compression,
-    /// Who set the timestamps. Under `LogAppendTime` the max timestamp is the time of the append.
+    /// The timestamp type. With `LogAppendTime`, the max timestamp is the time of the append.
     pub timestamp_type: TimestampType,
-    /// -1: none.
+    /// The producer id, or -1.
     pub producer_id: i64,
-    /// -1: none.
+    /// The producer epoch, or -1.
     pub producer_epoch: i16,
-    /// -1: none.
+    /// The first record's sequence number, or -1.
     pub base_sequence: i32,
-    /// Part of a transaction.
+    /// Whether the batch is part of a transaction.
     pub transactional: bool,
-    /// Control records.
+    /// Whether the batch holds control records.
     pub control: bool,
     /// Marks the batch with a delete horizon (KIP-534), in Unix ms: record timestamps are then relative to it.
     pub delete_horizon_ms: Option<i64>,
@@ -52,13 +52,13 @@ impl Default for BatchOptions {
 /// One record to be written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NewRecord<'a> {
-    /// In Unix ms; -1: none.
+    /// The timestamp in Unix ms, or -1.
     pub timestamp_ms: i64,
-    /// None: null.
+    /// The key; `None` is null.
     pub key: Option<&'a [u8]>,
-    /// None: null.
+    /// The value; `None` is null.
     pub value: Option<&'a [u8]>,
-    /// Key and value of each.
+    /// The headers, as key-value pairs.
     pub headers: &'a [(&'a [u8], Option<&'a [u8]>)],
 }
 
@@ -75,7 +75,7 @@ pub struct BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// An empty batch.
+    /// Creates an empty batch.
     ///
     /// # Errors
     /// `InvalidLevel`.
@@ -100,13 +100,13 @@ impl BatchBuilder {
         self.append_at(self.last_offset_delta + 1, record)
     }
 
-    /// Adds a record at an offset relative to the base offset, larger than that of the one before.
+    /// Adds a record at `offset_delta`, which must be greater than that of the previous record.
     ///
     /// # Errors
     /// As [`Encoder::write`].
     ///
     /// # Panics
-    /// If the offset does not grow, or the record has 2 GiB or more.
+    /// If the offset does not increase, or the record is 2 GiB or larger.
     pub fn append_at(&mut self, offset_delta: i32, record: &NewRecord<'_>) -> Result<(), CompressionError> {
         assert!(offset_delta > self.last_offset_delta, "offsets grow");
         let base_timestamp = *self.base_timestamp.get_or_insert(record.timestamp_ms);
@@ -121,7 +121,7 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// Bytes of the batch so far, as if it were not compressed.
+    /// Returns the uncompressed size of the batch so far.
     pub fn uncompressed_size_bytes(&self) -> usize {
         BATCH_OVERHEAD + self.uncompressed_bytes
     }
@@ -136,7 +136,7 @@ impl BatchBuilder {
         self.record_count
     }
 
-    /// The batch.
+    /// Returns the encoded batch.
     ///
     /// # Errors
     /// As [`Encoder::finish`].
@@ -145,13 +145,13 @@ impl BatchBuilder {
         self.finish_with(last_offset_delta, max_timestamp)
     }
 
-    /// The batch, with a last offset and max timestamp of its own: what compaction has to keep.
+    /// Returns the encoded batch with an explicit last offset and max timestamp, which compaction must preserve.
     ///
     /// # Errors
     /// As [`Encoder::finish`].
     ///
     /// # Panics
-    /// If the last offset is below that of a record, or the batch has 2 GiB or more.
+    /// If the last offset is below that of a record, or the batch is 2 GiB or larger.
     pub fn finish_with(self, last_offset_delta: i32, max_timestamp: i64) -> Result<Vec<u8>, CompressionError> {
         assert!(
             last_offset_delta >= self.last_offset_delta,
@@ -179,7 +179,7 @@ impl BatchBuilder {
     }
 }
 
-/// A batch of `records`, at successive offsets.
+/// Builds a batch of `records` at consecutive offsets.
 ///
 /// # Errors
 /// `InvalidLevel`.

@@ -1,8 +1,8 @@
 //! Record timestamps on a broker whose clock a test has advanced.
 //!
-//! Producers stamp records with the machine's clock. A broker that is 50 minutes ahead would take each new record for
-//! 50 minutes old, in retention, compaction and timestamp validation. So it translates those timestamps to its own
-//! clock, whatever the client. A broker whose clock was never advanced stores every timestamp as it was sent.
+//! Producers stamp records with the host's clock. A broker that is 50 minutes ahead would treat each new record as 50
+//! minutes old in retention, compaction and timestamp validation. It therefore translates those timestamps to its own
+//! clock, for every client. A broker whose clock was never advanced stores timestamps unchanged.
 
 use std::sync::Arc;
 
@@ -12,24 +12,24 @@ use crate::batch::TimestampType;
 use crate::compression::Compression;
 use crate::validate::{ProduceRejection, ValidateContext, ValidatedBatch, rebuild, validate_produce};
 
-/// A timestamp of at most this age counts as a reading of the machine's clock. Records wait in producers for less.
+/// Maximum age of a timestamp that counts as a reading of the host's clock. Producers buffer records for less time.
 const READING_AGE_MS_MAX: i64 = 10_000;
-/// The broker reads its clock once per iteration, so a record in that iteration may be younger by this much.
+/// The broker reads its clock once per iteration, so a record's timestamp may be ahead of it by this much.
 const READING_LEAD_MS_MAX: i64 = 500;
 
-/// How the broker's clock has moved against the machine's. Oldest first: the Unix ms on the machine's clock at which an
-/// advance took effect, and how far the broker has been ahead from then on.
+/// The advances of the broker's clock relative to the host's, oldest first. Each is the host time at which it took
+/// effect, in Unix ms, and the broker's total lead from then on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClockShift(pub Arc<[(i64, i64)]>);
 
 impl ClockShift {
-    /// How far the broker's clock was ahead when the machine's showed `machine_ms`; `i64::MAX` stands for now.
+    /// Returns how far the broker's clock was ahead at host time `machine_ms`. Pass `i64::MAX` for the current lead.
     pub fn ahead_ms(&self, machine_ms: i64) -> i64 {
         let advances = &self.0[..self.0.partition_point(|(since_ms, _)| *since_ms <= machine_ms)];
         advances.last().map_or(0, |(_, ahead_ms)| *ahead_ms)
     }
 
-    /// As [`validate_produce`], and replaces each recent reading of the machine's clock by the broker's time then.
+    /// Like [`validate_produce`], but also translates recent host timestamps to the broker's clock.
     ///
     /// # Errors
     /// The rejection to respond with.

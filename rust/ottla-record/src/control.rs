@@ -1,4 +1,4 @@
-//! Control records: transaction markers and the note of a new leader in the metadata log.
+//! Control records: transaction markers, and leader changes in the metadata log.
 //!
 //! Key: version i16 (0), type i16. Value of a marker: version i16 (0), coordinator epoch i32 (Kafka:
 //! `ControlRecordType`, `EndTransactionMarker`, `LeaderChangeMessage`).
@@ -11,9 +11,9 @@ use crate::records::{Records, RecordsError};
 /// How a transaction ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum MarkerType {
-    /// Its records are dropped by consumers that read committed data.
+    /// Aborted: `read_committed` consumers skip its records.
     Abort,
-    /// Its records count.
+    /// Committed: its records are visible to all consumers.
     Commit,
 }
 
@@ -32,12 +32,12 @@ pub enum ControlType {
     KraftVersion,
     /// The quorum's voters.
     KraftVoters,
-    /// A type of a later version; readers pass over it.
+    /// A type from a later version, which readers skip.
     Unknown(i16),
 }
 
 impl ControlType {
-    /// The type in the key of a control record; None: not such a key.
+    /// Parses the key of a control record. Returns `None` if it is malformed.
     pub fn parse(key: &[u8]) -> Option<Self> {
         let [v0, v1, t0, t1, ..] = *key else { return None };
         if i16::from_be_bytes([v0, v1]) < 0 {
@@ -78,18 +78,18 @@ impl ControlType {
 /// The end of a transaction, as a partition's log holds it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TransactionMarker {
-    /// Whose transaction.
+    /// The transaction's producer.
     pub producer_id: i64,
-    /// With transaction.version 2 already the bumped epoch.
+    /// The producer epoch. With `transaction.version` 2, this is the bumped epoch.
     pub producer_epoch: i16,
     /// Abort or commit.
     pub marker_type: MarkerType,
-    /// Epoch of the coordinator that wrote it; guards against late coordinators.
+    /// Epoch of the coordinator that wrote the marker, which fences older coordinators.
     pub coordinator_epoch: i32,
 }
 
 impl TransactionMarker {
-    /// The marker as a control batch of one record.
+    /// Encodes the marker as a control batch of one record.
     ///
     /// # Panics
     /// Never: an uncompressed batch of one small record can always be built.
@@ -141,19 +141,19 @@ impl TransactionMarker {
 /// Control records are small; more than this in one batch is corruption.
 const CONTROL_BYTES_MAX: usize = 1 << 20;
 
-/// A leader of the metadata log and who made it leader (Kafka: `LeaderChangeMessage`, version 0).
+/// A new leader of the metadata log and the votes that elected it (Kafka: `LeaderChangeMessage`, version 0).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderChange {
     /// The new leader.
     pub leader_id: i32,
     /// All voters of the epoch.
     pub voters: Vec<i32>,
-    /// Those that voted for the leader.
+    /// The voters that voted for the leader.
     pub granting_voters: Vec<i32>,
 }
 
 impl LeaderChange {
-    /// The note as a control batch of one record.
+    /// Encodes the leader change as a control batch of one record.
     ///
     /// # Panics
     /// With 2^32 or more voters.

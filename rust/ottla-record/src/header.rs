@@ -1,4 +1,4 @@
-//! The header of a record batch: what its fields say, and writing them.
+//! Reading and writing the header of a record batch.
 //!
 //! Layout (big-endian; Kafka: `DefaultRecordBatch`):
 //!
@@ -15,7 +15,7 @@
 
 use crate::compression::Codec;
 
-/// Bytes before a batch's length counts: base offset and length.
+/// Size of the base offset and length fields, which the batch length does not include.
 pub const LOG_OVERHEAD: usize = 12;
 /// Bytes of a batch's header; the records follow.
 pub const BATCH_OVERHEAD: usize = 61;
@@ -51,7 +51,7 @@ const TRANSACTIONAL_FLAG: i16 = 0x10;
 const CONTROL_FLAG: i16 = 0x20;
 const DELETE_HORIZON_FLAG: i16 = 0x40;
 
-/// Who set the timestamps of a batch (Kafka: `TimestampType`).
+/// The source of a batch's timestamps (Kafka: `TimestampType`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum TimestampType {
     /// The producer.
@@ -61,27 +61,27 @@ pub enum TimestampType {
     LogAppendTime,
 }
 
-/// What is wrong with the bytes of a batch.
+/// An error in the encoding of a batch.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
-    /// The bytes end before the batch does: a cut tail, or a read that was too short.
+    /// The bytes end before the batch does: a truncated tail, or a short read.
     #[error("batch cut short: {needed} bytes needed, {available} available")]
     Truncated {
-        /// Bytes that the batch (or its first fields) takes.
+        /// Bytes required for the batch, or for its first fields.
         needed: usize,
-        /// Bytes that were there.
+        /// Bytes available.
         available: usize,
     },
-    /// The length field cannot be that of a batch.
+    /// The length field is too small for a batch.
     #[error("batch length field is {length}: no batch is that short")]
     InvalidLength {
-        /// What the field says.
+        /// The value of the length field.
         length: i32,
     },
     /// Not format v2.
     #[error("batch magic is {magic}, expected 2")]
     UnsupportedMagic {
-        /// What the field says.
+        /// The value of the magic byte.
         magic: i8,
     },
     /// The checksum does not match.
@@ -130,7 +130,7 @@ impl<'a> BatchHeader<'a> {
         Ok(view)
     }
 
-    /// The header made for a message of an older format: its length may be shorter than a batch can be.
+    /// Wraps a header synthesized for a legacy message, whose length may be below the minimum for a batch.
     pub(crate) fn of_legacy(bytes: &'a [u8; BATCH_OVERHEAD]) -> Self {
         Self { bytes }
     }
@@ -178,7 +178,7 @@ impl<'a> BatchHeader<'a> {
     /// Size of the whole batch, header included.
     #[inline]
     pub fn size_bytes(self) -> usize {
-        // `parse` saw a positive length
+        // `parse` checked that the length is positive.
         LOG_OVERHEAD + self.i32_at(LENGTH_AT) as usize
     }
 
@@ -188,7 +188,7 @@ impl<'a> BatchHeader<'a> {
         self.i32_at(LEADER_EPOCH_AT)
     }
 
-    /// Format version: 2, or that of the older message for which the header was made.
+    /// Returns the format version: 2, or 0 or 1 in a header synthesized for a legacy message.
     #[inline]
     pub fn magic(self) -> i8 {
         self.bytes[MAGIC_AT] as i8
@@ -216,7 +216,7 @@ impl<'a> BatchHeader<'a> {
         Codec::from_id(id).ok_or(BatchError::UnknownCodec { id })
     }
 
-    /// Who set the timestamps.
+    /// Returns the timestamp type.
     #[inline]
     pub fn timestamp_type(self) -> TimestampType {
         if self.attributes() & TIMESTAMP_TYPE_FLAG == 0 {
@@ -232,7 +232,7 @@ impl<'a> BatchHeader<'a> {
         self.attributes() & TRANSACTIONAL_FLAG != 0
     }
 
-    /// Whether the records are control records (transaction markers, the quorum's own).
+    /// Returns whether the batch holds control records: transaction markers or the quorum's records.
     #[inline]
     pub fn is_control(self) -> bool {
         self.attributes() & CONTROL_FLAG != 0
@@ -245,13 +245,13 @@ impl<'a> BatchHeader<'a> {
         (self.attributes() & DELETE_HORIZON_FLAG != 0).then(|| self.base_timestamp())
     }
 
-    /// Last offset minus base offset; also the last sequence's distance.
+    /// Returns the last offset minus the base offset, which is also the last sequence minus the base sequence.
     #[inline]
     pub fn last_offset_delta(self) -> i32 {
         self.i32_at(LAST_OFFSET_DELTA_AT)
     }
 
-    /// What record timestamps are relative to, in Unix ms.
+    /// Returns the timestamp that record timestamps are relative to, in Unix ms.
     #[inline]
     pub fn base_timestamp(self) -> i64 {
         self.i64_at(BASE_TIMESTAMP_AT)
@@ -296,14 +296,14 @@ impl<'a> BatchHeader<'a> {
         }
     }
 
-    /// Number of records in the batch; after compaction less than the offsets span, possibly 0.
+    /// Returns the number of records. After compaction it may be less than the offset range, or even 0.
     #[inline]
     pub fn record_count(self) -> i32 {
         self.i32_at(RECORD_COUNT_AT)
     }
 }
 
-/// `sequence` moved on by `increment` >= 0, wrapping from `i32::MAX` to 0 (Kafka: `incrementSequence`).
+/// Adds a non-negative `increment` to `sequence`, wrapping from `i32::MAX` to 0 (Kafka: `incrementSequence`).
 #[inline]
 pub fn increment_sequence(sequence: i32, increment: i32) -> i32 {
     (i64::from(sequence) + i64::from(increment)).rem_euclid(1 << 31) as i32
@@ -314,29 +314,29 @@ pub fn increment_sequence(sequence: i32, increment: i32) -> i32 {
 pub struct HeaderFields {
     /// Offset of the first record.
     pub base_offset: i64,
-    /// -1 from producers.
+    /// The leader epoch; -1 from producers.
     pub partition_leader_epoch: i32,
     /// How the payload is compressed.
     pub codec: Codec,
-    /// Who set the timestamps.
+    /// The timestamp type.
     pub timestamp_type: TimestampType,
-    /// Part of a transaction.
+    /// Whether the batch is part of a transaction.
     pub transactional: bool,
-    /// Control records.
+    /// Whether the batch holds control records.
     pub control: bool,
     /// The base timestamp is a delete horizon (KIP-534).
     pub delete_horizon: bool,
     /// Last offset minus base offset.
     pub last_offset_delta: i32,
-    /// What record timestamps are relative to, in Unix ms.
+    /// The timestamp that record timestamps are relative to, in Unix ms.
     pub base_timestamp: i64,
     /// Largest timestamp, in Unix ms.
     pub max_timestamp: i64,
-    /// -1: none.
+    /// The producer id, or -1.
     pub producer_id: i64,
-    /// -1: none.
+    /// The producer epoch, or -1.
     pub producer_epoch: i16,
-    /// -1: none.
+    /// The first record's sequence number, or -1.
     pub base_sequence: i32,
     /// Records in the payload.
     pub record_count: i32,
@@ -380,7 +380,7 @@ impl HeaderFields {
     /// its payload already in place.
     ///
     /// # Panics
-    /// If `batch` is shorter than a header or longer than a length field can say.
+    /// If `batch` is shorter than a header or too long for the length field.
     pub fn write(&self, batch: &mut [u8]) {
         assert!(batch.len() >= BATCH_OVERHEAD, "a batch has a header");
         let length = i32::try_from(batch.len() - LOG_OVERHEAD).expect("a batch is smaller than 2 GiB");

@@ -6,12 +6,12 @@
 //! ```text
 //!  0 offset i64                            17 attributes i8 (0 to 2: codec, 3: LogAppendTime)
 //!  8 length i32 (from 12)                  18 timestamp i64 (v1 only)
-//! 12 crc u32 (CRC-32 of all behind it)        key length i32, key (-1: null)
+//! 12 crc u32 (CRC-32 of all that follows)     key length i32, key (-1: null)
 //! 16 magic i8 (0 or 1)                        value length i32, value (-1: null)
 //! ```
 //!
-//! A message with a codec wraps others: they are its value, compressed together, and its offset is that of the last of
-//! them. The offsets within are absolute in v0; in v1 they count from the first one.
+//! A compressed message is a wrapper: its value holds the compressed inner messages, and its offset is that of the
+//! last of them. Inner offsets are absolute in v0, and relative to the first inner message in v1.
 
 use std::borrow::Cow;
 
@@ -31,17 +31,17 @@ const V1: i8 = 1;
 const CODEC_MASK: u8 = 0x07;
 const LOG_APPEND_TIME: u8 = 0x08;
 
-/// Room for the header that a message of an old format would have in v2.
+/// A buffer for the v2 header that is synthesized for a legacy message.
 pub type HeaderBuffer = [u8; BATCH_OVERHEAD];
 
-/// Whether an entry of a log is in one of the old formats, by its magic. Zeros are, too, until they are parsed.
+/// Returns whether a log entry's magic byte is that of a legacy format. This is also true of zeroed bytes.
 pub fn is_legacy(entry: &[u8]) -> bool {
     entry.get(MAGIC_AT).is_some_and(|&magic| magic < MAGIC as u8)
 }
 
-/// The header of an entry of a log in any format, from its first bytes; `buffer` holds what is made for an old one.
+/// Parses the header of a log entry in any format. For a legacy message, synthesizes a v2 header in `buffer`.
 ///
-/// Of a compressed old message only the last offset is known: it stands for the first one, too.
+/// A compressed legacy message holds only its last offset, which is also used as the base offset.
 ///
 /// # Errors
 /// As [`BatchHeader::parse`].
@@ -75,7 +75,7 @@ pub fn header_of<'a>(entry: &'a [u8], buffer: &'a mut HeaderBuffer) -> Result<Ba
     fields.write(buffer);
     buffer[LENGTH_AT..LOG_OVERHEAD].copy_from_slice(&((size_bytes - LOG_OVERHEAD) as i32).to_be_bytes());
     buffer[MAGIC_AT] = magic as u8;
-    // They mean the same in v2. Others were never in use.
+    // These bits have the same meaning in v2. The others were never used.
     buffer[V2_ATTRIBUTES_AT + 1] = attributes & (CODEC_MASK | LOG_APPEND_TIME);
     buffer[CRC_AT..CRC_AT + 4].copy_from_slice(&entry[MESSAGE_CRC_AT..MESSAGE_CRC_AT + 4]);
     Ok(BatchHeader::of_legacy(buffer))
@@ -97,10 +97,10 @@ impl<'a> std::ops::Deref for StoredBatch<'a> {
 }
 
 impl<'a> StoredBatch<'a> {
-    /// The entry at the start of `bytes`; more may follow it. Its checksum is verified.
+    /// Parses the entry at the start of `bytes` and verifies its checksum. More entries may follow it.
     ///
     /// # Errors
-    /// Truncated, `InvalidLength`, `UnsupportedMagic`, `CrcMismatch`.
+    /// `Truncated`, `InvalidLength`, `UnsupportedMagic`, `CrcMismatch`.
     pub fn parse(bytes: &'a [u8], buffer: &'a mut HeaderBuffer) -> Result<Self, BatchError> {
         let is_legacy = is_legacy(bytes);
         let header = header_of(bytes, buffer)?;
@@ -115,15 +115,15 @@ impl<'a> StoredBatch<'a> {
         Ok(Self { header, bytes })
     }
 
-    /// As it is in the log.
+    /// Returns the entry as it is stored in the log.
     pub fn bytes(self) -> &'a [u8] {
         self.bytes
     }
 
-    /// The same records as a batch of format v2; those of an old message may expand to `limit_bytes`.
+    /// Returns the entry as a v2 batch. A legacy message may decompress to at most `limit_bytes`.
     ///
     /// # Errors
-    /// The records of an old message cannot be read.
+    /// Fails if the records of a legacy message cannot be read.
     pub fn to_v2(self, limit_bytes: usize) -> Result<Cow<'a, [u8]>, RecordsError> {
         if is_legacy(self.bytes) {
             convert(self.bytes, limit_bytes).map(Cow::Owned)
@@ -133,8 +133,9 @@ impl<'a> StoredBatch<'a> {
     }
 }
 
-/// What was read from a log, with every old message made into a batch of format v2; and what is wrong with the first one
-/// that cannot be, if any: from there on the bytes are as they were. Each may expand to `limit_bytes`.
+/// Converts every legacy message in `bytes` to a v2 batch. Each may decompress to at most `limit_bytes`.
+///
+/// Also returns the error of the first message that cannot be converted. The bytes from there on are unchanged.
 pub fn all_to_v2(bytes: &[u8], limit_bytes: usize) -> (Cow<'_, [u8]>, Option<RecordsError>) {
     let (mut made, mut copied_to, mut position) = (Vec::new(), 0, 0);
     let mut failed = None;
@@ -170,8 +171,8 @@ pub fn all_to_v2(bytes: &[u8], limit_bytes: usize) -> (Cow<'_, [u8]>, Option<Rec
     (Cow::Owned(made), failed)
 }
 
-/// The size of the message whose first bytes these may be; None: they cannot be. Nearly anything else that begins with a
-/// few zeros fails.
+/// Returns the size of the legacy message at the start of `bytes`, or `None` if its header is implausible. This rejects
+/// nearly all other data that starts with zeros.
 pub fn possible_size(bytes: &[u8]) -> Option<usize> {
     let frame = Frame::parse(bytes).ok()?;
     let key_at = key_at(frame.magic);
@@ -181,7 +182,7 @@ pub fn possible_size(bytes: &[u8]) -> Option<usize> {
     (has_attributes && (-1..=rest_bytes).contains(&i64::from(key_length))).then_some(frame.size_bytes)
 }
 
-/// Whether these bytes are exactly one message with a good checksum.
+/// Returns whether the bytes are exactly one message with a valid checksum.
 pub fn is_message(entry: &[u8]) -> bool {
     Message::parse(entry).is_some() && verify_crc(entry).is_ok()
 }
@@ -238,7 +239,7 @@ fn key_at(magic: i8) -> usize {
 
 fn codec_of(attributes: u8) -> Result<Codec, BatchError> {
     let id = attributes & CODEC_MASK;
-    // The old formats were gone when zstd came.
+    // zstd was introduced after the legacy formats.
     Codec::from_id(id)
         .filter(|codec| *codec != Codec::Zstd)
         .ok_or(BatchError::UnknownCodec { id })
@@ -252,7 +253,7 @@ fn timestamp_type_of(attributes: u8) -> TimestampType {
     }
 }
 
-/// Of one whole message.
+/// Verifies the checksum of one complete message.
 fn verify_crc(entry: &[u8]) -> Result<(), BatchError> {
     let (_, checked) = entry.split_at(MAGIC_AT);
     let mut crc = flate2::Crc::new();
@@ -276,7 +277,7 @@ struct Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    /// The message that `entry` is; None if its fields do not fill it exactly.
+    /// Parses `entry` as one message. Returns `None` unless the fields fill it exactly.
     fn parse(entry: &'a [u8]) -> Option<Self> {
         let frame = Frame::parse(entry).ok()?;
         let mut rest = entry.get(key_at(frame.magic)..)?;
@@ -295,7 +296,7 @@ impl<'a> Message<'a> {
     }
 }
 
-/// One whole message, with a good checksum, as a batch of format v2: the same offsets, timestamps and codec.
+/// Converts one complete, verified message to a v2 batch with the same offsets, timestamps and codec.
 fn convert(entry: &[u8], limit_bytes: usize) -> Result<Vec<u8>, RecordsError> {
     let malformed = |index, what| RecordsError::Malformed { index, what };
     let outer = Message::parse(entry).ok_or(malformed(0, "length"))?;
@@ -316,7 +317,8 @@ fn convert(entry: &[u8], limit_bytes: usize) -> Result<Vec<u8>, RecordsError> {
     };
     let last = messages.last().map(|message| message.frame.offset);
     let last = last.ok_or(malformed(0, "no messages"))?;
-    // Relative offsets end with the wrapper's own. Some producers left that at 0 (Kafka: `DeepRecordsIterator`).
+    // The last relative offset maps to the wrapper's offset, which some producers left at 0 (Kafka:
+    // `DeepRecordsIterator`).
     let shift = if codec != Codec::None && is_v1 && outer_offset != 0 {
         outer_offset.wrapping_sub(last)
     } else {

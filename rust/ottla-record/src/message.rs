@@ -1,10 +1,12 @@
-//! Messages whose schemas are known at run time: those of every API that Python answers, and records of internal topics.
+//! Messages whose schemas are loaded at run time: those of the APIs that Python handles, and records of internal
+//! topics.
 //!
-//! A [`Shape`] says what is where. [`read`] has [`Build`] make something of the bytes, [`write`] has [`Inspect`] tell what
-//! there is to write: here is only the wire. What arrives from outside is never trusted, as `wire` has it.
+//! A [`Shape`] describes the layout. [`read()`] decodes bytes into values through [`Build`], and [`write()`] encodes
+//! values through [`Inspect`], so this module handles only the wire format. As in `wire`, input is never trusted.
 //!
-//! Rules as in the classes that Kafka generates from its schemas: a negative length is a null, a null where none may be
-//! ends the connection, unknown tagged fields are skipped. Source: KIP-482, KIP-893 and Kafka's `MessageDataGenerator`.
+//! The rules match the classes that Kafka generates from its schemas: a negative length means null, a null in a
+//! non-nullable field closes the connection, and unknown tagged fields are skipped. Source: KIP-482, KIP-893 and
+//! Kafka's `MessageDataGenerator`.
 
 mod read;
 mod write;
@@ -17,7 +19,7 @@ use crate::wire::WireError;
 /// A message that cannot be read or written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
-    /// The bytes are not what they claim to be.
+    /// The bytes do not match the schema.
     #[error("{field}: {source}")]
     Malformed {
         /// Name of the field.
@@ -25,13 +27,13 @@ pub enum MessageError {
         /// What is wrong with it.
         source: WireError,
     },
-    /// Nothing, where there must be something.
+    /// A non-nullable field is null.
     #[error("{field} is null")]
     Null {
         /// Name of the field.
         field: String,
     },
-    /// The wire has no place for so much.
+    /// A number or a length does not fit its wire type.
     #[error("{field} cannot be {value}")]
     TooLarge {
         /// Name of the field.
@@ -41,14 +43,14 @@ pub enum MessageError {
     },
 }
 
-/// The type of a field, or of an array's items. Numbers are given by their bytes, at most eight.
+/// The type of a field, or of an array's items. Integer types carry their width in bytes, at most eight.
 #[derive(Debug)]
 pub enum Kind<C> {
     /// One byte.
     Bool,
     /// A number in two's complement.
     Signed(usize),
-    /// A number without a sign.
+    /// An unsigned integer.
     Unsigned(usize),
     /// A double.
     Float,
@@ -60,12 +62,12 @@ pub enum Kind<C> {
     String,
     /// Bytes, also records.
     Bytes,
-    /// Fields of its own.
+    /// A nested struct.
     Struct(Shape<C>),
 }
 
 impl<C> Kind<C> {
-    /// The fewest bytes that a value takes.
+    /// Returns the minimum encoded size of a value.
     fn bytes_min(&self, is_flexible: bool) -> usize {
         match self {
             Self::Bool => 1,
@@ -83,31 +85,31 @@ impl<C> Kind<C> {
 /// One field.
 #[derive(Debug)]
 pub struct Field<C> {
-    /// For what is said of errors.
+    /// The field's name, for error messages.
     pub name: String,
     /// Its type.
     pub kind: Kind<C>,
-    /// Whether it is an array of that.
+    /// Whether the field is an array of `kind`.
     pub is_array: bool,
-    /// Whether it may be null; of an array, the array itself.
+    /// Whether the field may be null. For an array, this applies to the array, not to its items.
     pub is_nullable: bool,
-    /// The number of a tagged field.
+    /// The tag, for a tagged field.
     pub tag: Option<u32>,
 }
 
-/// What a message, or a struct in one, consists of.
+/// The schema of a message or of a nested struct.
 #[derive(Debug)]
 pub struct Shape<C> {
     class: C,
     fields: Vec<Field<C>>,
-    /// Places of the tagged ones, by rising tag.
+    /// Indexes of the tagged fields, in ascending tag order.
     tagged: Vec<usize>,
     is_flexible: bool,
     bytes_min: usize,
 }
 
 impl<C> Shape<C> {
-    /// `class` is what stands for it outside; fields are in the order of the wire.
+    /// Creates a schema from `fields` in wire order. `class` identifies the caller's type for this struct.
     pub fn new(class: C, fields: Vec<Field<C>>, is_flexible: bool) -> Self {
         let mut tagged: Vec<usize> = (0..fields.len()).filter(|&at| fields[at].tag.is_some()).collect();
         tagged.sort_by_key(|&at| fields[at].tag);
@@ -119,7 +121,7 @@ impl<C> Shape<C> {
         let ordinary = fields.iter().filter(|field| field.tag.is_none());
         let bytes = ordinary.map(of_field).sum::<usize>() + usize::from(is_flexible);
         Self {
-            // At least one, so that the count of an array's items can be judged by what is left.
+            // At least 1, so that an array's length can be checked against the remaining bytes.
             bytes_min: bytes.max(1),
             class,
             fields,

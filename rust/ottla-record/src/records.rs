@@ -13,10 +13,10 @@ use crate::varint;
 /// Why a batch's records cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordsError {
-    /// The header is at fault.
+    /// The batch header is invalid.
     #[error(transparent)]
     Batch(#[from] BatchError),
-    /// The payload cannot be expanded.
+    /// The payload cannot be decompressed.
     #[error(transparent)]
     Compression(#[from] CompressionError),
     /// A record's fields do not fit its length.
@@ -24,19 +24,19 @@ pub enum RecordsError {
     Malformed {
         /// Index of the record in the batch.
         index: i32,
-        /// Which field.
+        /// The malformed field.
         what: &'static str,
     },
     /// The payload holds more bytes than the records counted in the header.
     #[error("bytes are left after {count} records")]
     TrailingBytes {
-        /// What the header counts.
+        /// The record count in the header.
         count: i32,
     },
-    /// The header counts fewer than no records.
+    /// The record count in the header is negative.
     #[error("the batch counts {count} records")]
     NegativeCount {
-        /// What the header counts.
+        /// The record count in the header.
         count: i32,
     },
 }
@@ -48,11 +48,11 @@ pub struct Record<'a> {
     pub offset_delta: i32,
     /// Relative to the batch's base timestamp, in ms.
     pub timestamp_delta: i64,
-    /// None: null.
+    /// The key; `None` is null.
     pub key: Option<&'a [u8]>,
-    /// None: null, on a compacted topic a tombstone.
+    /// The value; `None` is null, which is a tombstone on a compacted topic.
     pub value: Option<&'a [u8]>,
-    /// In the order in which the producer set them.
+    /// The headers, in the order in which the producer set them.
     pub headers: Headers<'a>,
 }
 
@@ -63,7 +63,7 @@ impl Record<'_> {
         batch.base_offset().wrapping_add(i64::from(self.offset_delta))
     }
 
-    /// The timestamp as consumers see it, in Unix ms: the batch's own under `LogAppendTime`.
+    /// Returns the timestamp as consumers see it, in Unix ms. With `LogAppendTime`, this is the batch's max timestamp.
     #[inline]
     pub fn timestamp(&self, batch: &BatchView<'_>) -> i64 {
         match batch.timestamp_type() {
@@ -87,13 +87,13 @@ impl<'a> Headers<'a> {
         self.count
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no headers.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Key and value, one after the other. Keys are UTF-8 if the producer kept to the protocol.
+    /// Iterates over the key-value pairs. Keys are UTF-8 if the producer follows the protocol.
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
         let (bytes, mut at) = (self.bytes, 0);
@@ -110,9 +110,9 @@ impl std::fmt::Debug for Headers<'_> {
     }
 }
 
-/// A length and that many bytes; `Some(None)`: null; None: cut or malformed.
+/// Reads length-prefixed bytes. Returns `Some(None)` for null, and `None` if they are truncated or malformed.
 #[inline]
-#[allow(clippy::option_option)] // cut, null and present are three things
+#[allow(clippy::option_option)] // truncated, null and present are distinct
 fn read_blob<'a>(bytes: &'a [u8], at: &mut usize) -> Option<Option<&'a [u8]>> {
     let Ok(length) = usize::try_from(varint::read_i32(bytes, at)?) else {
         return Some(None);
@@ -122,7 +122,7 @@ fn read_blob<'a>(bytes: &'a [u8], at: &mut usize) -> Option<Option<&'a [u8]>> {
     Some(Some(blob))
 }
 
-/// Skips headers; None: cut or malformed.
+/// Skips headers. Returns `None` if they are truncated or malformed.
 #[inline]
 pub(crate) fn skip_headers(bytes: &[u8], at: &mut usize, count: i32) -> Option<()> {
     for _ in 0..count {
@@ -133,10 +133,10 @@ pub(crate) fn skip_headers(bytes: &[u8], at: &mut usize, count: i32) -> Option<(
 }
 
 /// Reads the body of one record: everything after its length.
-#[allow(clippy::inline_always)] // a call costs as much as a short record
+#[allow(clippy::inline_always)] // a call costs as much as parsing a short record
 #[inline(always)]
 pub(crate) fn read_body(body: &[u8]) -> Result<Record<'_>, &'static str> {
-    let mut at = 1; // attributes: none is in use
+    let mut at = 1; // skip the unused attributes
     let timestamp_delta = varint::read_i64(body, &mut at).ok_or("timestamp delta")?;
     let offset_delta = varint::read_i32(body, &mut at).ok_or("offset delta")?;
     let key = read_blob(body, &mut at).ok_or("key")?;
@@ -172,7 +172,7 @@ pub struct Records<'a> {
 }
 
 impl<'a> Records<'a> {
-    /// The `count` records of `payload`.
+    /// Creates an iterator over the `count` records of `payload`.
     #[inline]
     pub fn new(payload: &'a [u8], count: i32) -> Self {
         Self {
@@ -190,7 +190,7 @@ impl<'a> Records<'a> {
     }
 
     /// Read the record at [`Self::position`], regardless of the count. An error names the malformed field.
-    #[allow(clippy::inline_always)] // a call costs as much as a short record
+    #[allow(clippy::inline_always)] // a call costs as much as parsing a short record
     #[inline(always)]
     pub fn read(&mut self) -> Result<Record<'a>, &'static str> {
         let length = varint::read_i32(self.payload, &mut self.at).ok_or("length")?;
@@ -230,14 +230,14 @@ impl<'a> Iterator for Records<'a> {
 }
 
 impl<'a> BatchView<'a> {
-    /// The records' bytes, decompressed if need be, at most `limit_bytes` of them.
+    /// Returns the records' bytes, decompressed to at most `limit_bytes` if the batch is compressed.
     ///
     /// # Errors
     /// `UnknownCodec`, `Corrupt`, `ExpansionLimit`.
     pub fn decompressed(&self, limit_bytes: usize) -> Result<Cow<'a, [u8]>, RecordsError> {
         match self.codec()? {
             Codec::None => Ok(Cow::Borrowed(self.payload())),
-            _ if self.record_count() == 0 => Ok(Cow::Borrowed(&[])), // what compaction leaves has no stream
+            _ if self.record_count() == 0 => Ok(Cow::Borrowed(&[])), // a batch emptied by compaction has no stream
             codec => Ok(Cow::Owned(compression::decompress(codec, self.payload(), limit_bytes)?)),
         }
     }

@@ -1,4 +1,4 @@
-//! Why a produced batch is refused, in the codes of Kafka's `Errors`.
+//! Rejections of produced batches, with the codes of Kafka's `Errors`.
 
 use crate::batch::BatchError;
 use crate::compression::CompressionError;
@@ -11,7 +11,7 @@ pub(crate) const INVALID_TIMESTAMP: i16 = 32;
 pub(crate) const UNSUPPORTED_COMPRESSION_TYPE: i16 = 76;
 pub(crate) const INVALID_RECORD: i16 = 87;
 
-/// Why a batch is refused, as the produce response says it.
+/// The rejection of a batch, as reported in the Produce response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProduceRejection {
     /// Kafka's error code.
@@ -20,7 +20,7 @@ pub struct ProduceRejection {
     pub message: String,
     /// `(index of the record in the batch, message)`, for responses from v8 on.
     pub record_errors: Vec<(i32, Option<String>)>,
-    /// The request itself is wrong, whatever the log: Kafka refuses it before it looks for one.
+    /// Whether the request itself is invalid. Kafka reports such errors before it looks up the log.
     pub is_of_request: bool,
 }
 
@@ -45,7 +45,7 @@ impl ProduceRejection {
 impl From<BatchError> for ProduceRejection {
     fn from(error: BatchError) -> Self {
         let code = match error {
-            BatchError::UnknownCodec { .. } => UNKNOWN_SERVER_ERROR, // Kafka's answer, odd as it is
+            BatchError::UnknownCodec { .. } => UNKNOWN_SERVER_ERROR, // surprising, but matches Kafka
             _ => CORRUPT_MESSAGE,
         };
         reject(code, error.to_string())
@@ -59,7 +59,7 @@ impl From<RecordsError> for ProduceRejection {
             RecordsError::Compression(CompressionError::ExpansionLimit { .. }) => {
                 reject(MESSAGE_TOO_LARGE, error.to_string())
             }
-            // Kafka's answer: the exception of its codec library has no code of its own
+            // Matches Kafka, where the codec library's exception has no specific error code.
             RecordsError::Compression(_) => reject(UNKNOWN_SERVER_ERROR, error.to_string()),
             _ => reject(INVALID_RECORD, error.to_string()),
         }

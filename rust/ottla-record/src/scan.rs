@@ -1,18 +1,18 @@
-//! Checks records without reading keys and values: lengths, deltas, key nullness.
+//! Validates records without reading keys and values: lengths, deltas and null keys.
 //!
-//! The hot path of Produce. The scanner is fed pieces as the decompressor gives them and keeps nothing of them: a record
-//! that lies in one piece is checked in one go (about 10 ns), a longer one field by field, so the memory needed does not
-//! depend on what a record's length claims.
+//! This is the hot path of Produce. The scanner consumes the decompressor's chunks and retains none of them. A record
+//! within one chunk is checked in a single step (about 10 ns), and a longer one field by field, so memory use does not
+//! depend on a record's declared length.
 
 use crate::batch::NO_TIMESTAMP;
 use crate::records::{RecordsError, skip_headers};
 use crate::varint;
 
-/// Bytes that the fields before a key take at most: length 5, attributes 1, timestamp 10, offset 5, key length 5.
+/// Maximum size of the fields before a key: length 5, attributes 1, timestamp 10, offset 5, key length 5.
 const PREFIX_BYTES_MAX: usize = 26;
 const VARINT_BYTES_MAX: usize = 5;
 
-/// What a scan found.
+/// The result of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Scan {
     /// Largest timestamp, -1 if none is larger (timestamps below -1 do not count, as in Kafka).
@@ -27,7 +27,7 @@ pub struct Scan {
     pub largest_bytes: i32,
 }
 
-/// See the module.
+/// An incremental validator of the records of one batch.
 #[derive(Debug)]
 pub struct Scanner {
     base_timestamp: i64,
@@ -35,20 +35,20 @@ pub struct Scanner {
     index: i32,
     found: Scan,
     stage: Stage,
-    /// Bytes left of the record that `stage` is in.
+    /// Remaining bytes of the current record.
     left: usize,
 }
 
-/// Where in a record that did not fit one piece.
+/// The position within a record that spans chunks.
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Start,
-    /// Pass over a blob, then do the next.
+    /// Skip this many bytes of a key, value or header, then read the next length.
     Skip(usize, Then),
     Length(Then),
 }
 
-/// What comes after a blob or is the length about.
+/// The field whose length or count is read next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Then {
     Value,
@@ -58,7 +58,7 @@ enum Then {
 }
 
 impl Scanner {
-    /// A scan of `count` records whose timestamps are relative to `base_timestamp`.
+    /// Creates a scanner for `count` records whose timestamps are relative to `base_timestamp`.
     pub fn new(base_timestamp: i64, count: i32) -> Self {
         let found = Scan {
             max_timestamp: NO_TIMESTAMP,
@@ -77,11 +77,13 @@ impl Scanner {
         }
     }
 
-    /// Takes more of the payload; returns how many bytes were used. What is left (less than a few fields) must come
-    /// again at the start of the next piece. With `last`, all must be used.
+    /// Scans the next chunk of the payload and returns the number of bytes consumed.
+    ///
+    /// The caller must pass the unconsumed bytes (at most a few fields) again at the start of the next chunk. With
+    /// `last`, all bytes must be consumed.
     ///
     /// # Errors
-    /// Malformed, `TrailingBytes`.
+    /// `Malformed`, `TrailingBytes`.
     pub fn feed(&mut self, bytes: &[u8], last: bool) -> Result<usize, RecordsError> {
         let mut at = 0;
         loop {
@@ -143,14 +145,14 @@ impl Scanner {
         }
     }
 
-    /// Checks records from `at` on while they lie whole in `bytes`; returns where the first that does not starts.
+    /// Checks the records from `at` on that are complete in `bytes`. Returns the position after the last of them.
     fn whole_records(&mut self, bytes: &[u8], mut at: usize) -> Result<usize, RecordsError> {
         let (mut index, mut found) = (self.index, self.found);
         let mut fault = None;
         while index < self.count {
             let mut body_at = at;
             let Some(length) = varint::read_i32(bytes, &mut body_at) else {
-                break; // cut, or too long: the caller finds out
+                break; // truncated or overlong: the caller handles both
             };
             let Some(body) = usize::try_from(length)
                 .ok()
@@ -192,7 +194,7 @@ impl Scanner {
         self.skip(key_length, Then::Value)
     }
 
-    /// Goes on behind a blob of `length` bytes (negative: null, nothing to pass).
+    /// Prepares to skip `length` bytes. A negative length means null and skips nothing.
     fn skip(&mut self, length: i32, then: Then) -> Option<()> {
         let length = usize::try_from(length).unwrap_or(0);
         if length > self.left {
@@ -202,7 +204,7 @@ impl Scanner {
         Some(())
     }
 
-    /// Reads one length and decides what comes next; None: malformed.
+    /// Reads one length and selects the next stage. Returns `None` if the record is malformed.
     fn step(&mut self, bytes: &[u8], at: &mut usize, then: Then) -> Option<()> {
         if let Then::HeaderKey(0) = then {
             if self.left != 0 {
@@ -228,7 +230,7 @@ impl Scanner {
     }
 }
 
-/// Timestamp delta, offset delta, whether the key is null; None: malformed.
+/// Returns the timestamp delta, the offset delta and whether the key is null, or `None` if the record is malformed.
 #[inline]
 fn scan_body(body: &[u8]) -> Option<(i64, i32, bool)> {
     let mut at = 1; // attributes
@@ -291,7 +293,7 @@ mod tests {
         (view.payload().to_vec(), view.record_count())
     }
 
-    /// What reading every record in full gives.
+    /// Computes the expected scan result by decoding every record.
     fn by_reading(payload: &[u8], count: i32) -> Result<Scan, RecordsError> {
         let mut scan = Scanner::new(0, count).found;
         for (index, record) in (0..).zip(Records::new(payload, count)) {
@@ -310,7 +312,7 @@ mod tests {
         Ok(scan)
     }
 
-    /// What scanning gives when the payload comes in pieces of these sizes, over and over.
+    /// Scans the payload in chunks, cycling through `sizes`.
     fn by_pieces(payload: &[u8], count: i32, sizes: &[usize]) -> Result<Scan, RecordsError> {
         let mut scanner = Scanner::new(0, count);
         let (mut window, mut rest) = (Vec::new(), payload);

@@ -3,15 +3,15 @@
 use std::fmt;
 use std::sync::Arc;
 
-/// A topic's id (KIP-516), in network order; all zero means "none".
+/// A topic id (KIP-516), in network byte order. All zeros means no id.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct TopicId(pub [u8; 16]);
 
 impl TopicId {
-    /// The id that stands for "no id".
+    /// The value that means no id.
     pub const ZERO: Self = Self([0; 16]);
 
-    /// Whether this is the absent id.
+    /// Returns whether this is `ZERO`.
     pub fn is_zero(self) -> bool {
         self == Self::ZERO
     }

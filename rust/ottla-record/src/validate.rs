@@ -1,15 +1,15 @@
-//! What a leader checks of a batch before it assigns offsets (everything that does not need the log).
+//! The checks that a leader runs on a batch before it assigns offsets (all those that do not need the log).
 //!
-//! The checks, their order and their codes are those of Kafka's `ProduceRequest.validateRecords`,
-//! `UnifiedLog.analyzeAndValidateRecords` and `LogValidator`, asked of a running broker
-//! (`tests/golden/records/produce_checks.tsv`). Some answers differ on purpose:
+//! The checks, their order and their error codes are those of Kafka's `ProduceRequest.validateRecords`,
+//! `UnifiedLog.analyzeAndValidateRecords` and `LogValidator`, verified against a running broker
+//! (`tests/golden/records/produce_checks.tsv`). Some responses differ on purpose:
 //!
-//! - A compressed record whose length does not match its fields is `INVALID_RECORD` here too. Kafka does not look at
-//!   it and stores a batch that no consumer can read.
-//! - Offset deltas other than 0, 1, 2, ... are put right. Kafka stores them as they come if the batch is uncompressed,
-//!   so that records overlap the next batch, and fails (`UNKNOWN_SERVER_ERROR`) if it is compressed.
-//! - A payload that expands beyond the limit is `MESSAGE_TOO_LARGE`. Kafka has no limit.
-//! - The answer names the first 1000 bad records of a batch. Kafka names all of them.
+//! - A record whose length does not match its fields is `INVALID_RECORD` even in a compressed batch. Kafka does not
+//!   check that and stores a batch that no consumer can read.
+//! - Offset deltas other than 0, 1, 2, ... are corrected. Kafka stores them unchanged if the batch is uncompressed, so
+//!   that records overlap the next batch, and fails (`UNKNOWN_SERVER_ERROR`) if it is compressed.
+//! - A payload that decompresses beyond the limit is `MESSAGE_TOO_LARGE`. Kafka has no limit.
+//! - The response lists the first 1000 invalid records of a batch. Kafka lists all of them.
 
 use bytes::BytesMut;
 
@@ -27,16 +27,16 @@ use crate::rejection::{
 };
 use crate::scan::{Scan, Scanner};
 
-/// Produce versions before this one carry no zstd (KIP-110).
+/// The first Produce version that allows zstd (KIP-110).
 const ZSTD_PRODUCE_VERSION: i16 = 7;
-/// The smallest length field of any format that ever was (v0).
+/// The smallest valid length field in any format (that of v0).
 const LENGTH_MIN: i32 = 14;
 const MAGIC_AT: usize = 16;
-/// Records of one batch that are named in the answer at most; clients take the others for good ones in bad company. A
-/// batch of a few KiB may expand to millions.
+/// Maximum record errors per batch in a response, because a batch of a few KiB can decompress to millions of records.
+/// Clients treat unlisted records as valid ones that failed with their batch.
 const RECORD_ERRORS_MAX: usize = 1000;
 
-/// Who appends (Kafka: `AppendOrigin`).
+/// The origin of an append (Kafka: `AppendOrigin`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Origin {
     /// A producer, through Produce.
@@ -49,17 +49,17 @@ pub enum Origin {
 /// A topic's `compression.type` with the level of its codec.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum TopicCompression {
-    /// `producer`: what the producer chose is kept.
+    /// `producer`: batches keep the producer's codec.
     #[default]
     Producer,
-    /// Any other value: batches with another codec are compressed anew. `Codec::None` is `uncompressed`.
+    /// Any other value: batches with another codec are recompressed. `Codec::None` is `uncompressed`.
     Fixed(Compression),
 }
 
-/// The topic's settings and the request's circumstances.
+/// The topic settings and request properties that validation depends on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ValidateContext {
-    /// Who appends.
+    /// The origin of the append.
     pub origin: Origin,
     /// Version of the Produce request; `i16::MAX` for other origins.
     pub produce_version: i16,
@@ -75,11 +75,11 @@ pub struct ValidateContext {
     pub timestamp_before_max_ms: i64,
     /// `message.timestamp.after.max.ms`.
     pub timestamp_after_max_ms: i64,
-    /// `max.message.bytes`: bound of the batch as stored, in bytes.
+    /// `max.message.bytes`: maximum size of the batch as stored, in bytes.
     pub max_message_bytes: usize,
-    /// `max.decompressed.message.bytes`: bound of one record of a compressed batch, in bytes.
+    /// `max.decompressed.message.bytes`: maximum size of one record of a compressed batch, in bytes.
     pub max_decompressed_message_bytes: i32,
-    /// Bound of the records once decompressed, in bytes.
+    /// Maximum decompressed size of all records, in bytes.
     pub expansion_limit_bytes: usize,
 }
 
@@ -91,7 +91,7 @@ pub struct ValidatedBatch {
 }
 
 impl ValidatedBatch {
-    /// A marker of the transaction coordinator: made here, so there is nothing to check.
+    /// Builds the batch of a transaction marker. It needs no validation, because the broker creates it.
     pub fn of_marker(marker: &TransactionMarker, wall_ms: i64) -> Self {
         Self {
             bytes: BytesMut::from(&marker.to_batch(0, -1, wall_ms)[..]),
@@ -104,7 +104,7 @@ impl ValidatedBatch {
         BatchView::parse(&self.bytes).expect("validated when made")
     }
 
-    /// The broker's time if the topic says `LogAppendTime`, else -1; for the produce response.
+    /// Returns the append time for the Produce response if the topic uses `LogAppendTime`, otherwise -1.
     pub fn log_append_time_ms(&self) -> i64 {
         self.log_append_time_ms
     }
@@ -119,19 +119,19 @@ impl ValidatedBatch {
         stamp_offset_and_epoch(&mut self.bytes, base_offset, leader_epoch);
     }
 
-    /// Gives the bytes away.
+    /// Consumes the batch and returns its bytes.
     pub fn into_bytes(self) -> BytesMut {
         self.bytes
     }
 }
 
-/// Checks one partition's records of a Produce request, or a batch of a coordinator.
+/// Validates one partition's records of a Produce request, or a coordinator's batch.
 ///
 /// # Errors
-/// The rejection to answer with.
+/// The rejection to respond with.
 pub fn validate_produce(mut records: BytesMut, context: &ValidateContext) -> Result<ValidatedBatch, ProduceRejection> {
     let size_bytes = check_frame(&records, context).map_err(ProduceRejection::of_request)?;
-    records.truncate(size_bytes); // a cut batch behind the first is passed over, as Kafka does
+    records.truncate(size_bytes); // like Kafka, ignore a truncated batch after the first
     let batch = BatchView::parse(&records)?;
     check_header(&batch, context)?;
     let source = batch.codec()?;
@@ -139,7 +139,7 @@ pub fn validate_produce(mut records: BytesMut, context: &ValidateContext) -> Res
         TopicCompression::Producer => source,
         TopicCompression::Fixed(compression) => compression.codec,
     };
-    // control records are as small as can be: they stay as they were written
+    // Control records are tiny, so they stay uncompressed.
     let keep = source == target || (source == Codec::None && batch.is_control());
     let (scan, recompressed) = scan_records(
         &batch,
@@ -191,15 +191,15 @@ pub fn validate_produce(mut records: BytesMut, context: &ValidateContext) -> Res
     })
 }
 
-/// How Kafka's reader of a request's records (`ByteBufferLogInputStream`) sees the next batch.
+/// The next batch, as classified by Kafka's `ByteBufferLogInputStream`.
 enum Framed {
     Batch {
         size_bytes: usize,
         magic: u8,
     },
-    /// Fewer bytes than the batch takes: passed over in silence.
+    /// An incomplete batch, which is silently ignored.
     Cut,
-    /// A length or magic that no batch can have.
+    /// An invalid length or magic byte.
     Corrupt(String),
 }
 
@@ -225,7 +225,7 @@ fn frame(bytes: &[u8]) -> Framed {
     }
 }
 
-/// The size of the one batch, in bytes.
+/// Checks that `records` holds exactly one v2 batch, and returns its size in bytes.
 fn check_frame(records: &[u8], context: &ValidateContext) -> Result<usize, ProduceRejection> {
     let (size_bytes, magic) = match frame(records) {
         Framed::Batch { size_bytes, magic } => (size_bytes, magic),
@@ -297,7 +297,7 @@ fn check_header(batch: &BatchView<'_>, context: &ValidateContext) -> Result<(), 
     Ok(())
 }
 
-/// Walks over the records, decompressing as it goes; compresses them anew on the way if `recompress` says how.
+/// Scans the records while decompressing them. Also recompresses them if `recompress` is set.
 fn scan_records(
     batch: &BatchView<'_>,
     source: Codec,
@@ -343,7 +343,7 @@ fn scan_records(
     Ok((scan, rewritten))
 }
 
-/// The batch rebuilt with consecutive offsets, and with each record's timestamp passed through `timestamp`.
+/// Rebuilds the batch with consecutive offsets, and with each record's timestamp passed through `timestamp`.
 pub(crate) fn rebuild(
     batch: &BatchView<'_>,
     compression: Compression,
@@ -377,7 +377,7 @@ pub(crate) fn rebuild(
     Ok(builder.finish()?)
 }
 
-/// The largest of the timestamps that consumers will see; a batch that claims `LogAppendTime` has one for all.
+/// Returns the largest timestamp that consumers will see. In a `LogAppendTime` batch, all records share one.
 fn max_timestamp(batch: &BatchView<'_>, scan: &Scan) -> i64 {
     match batch.timestamp_type() {
         TimestampType::CreateTime => scan.max_timestamp,
@@ -385,11 +385,12 @@ fn max_timestamp(batch: &BatchView<'_>, scan: &Scan) -> i64 {
     }
 }
 
-/// Keys and timestamps. What the scan found settles nearly every batch; the records are read only to name the bad ones.
+/// Checks keys and timestamps. The scan result decides nearly every batch; records are decoded only to list the invalid
+/// ones.
 fn check_records(batch: &BatchView<'_>, scan: &Scan, context: &ValidateContext) -> Result<(), ProduceRejection> {
     let keys_fine = !(context.compacted && scan.null_key);
     let timestamps_fine = match (batch.timestamp_type(), context.timestamp_type) {
-        (TimestampType::LogAppendTime, _) => false, // rare: look closer
+        (TimestampType::LogAppendTime, _) => false, // rare: check each record
         (TimestampType::CreateTime, TimestampType::LogAppendTime) => true,
         (TimestampType::CreateTime, TimestampType::CreateTime) => {
             scan.min_timestamp >= context.wall_ms.saturating_sub(context.timestamp_before_max_ms)
@@ -430,7 +431,7 @@ fn check_records(batch: &BatchView<'_>, scan: &Scan, context: &ValidateContext) 
 }
 
 impl ValidateContext {
-    /// Whether a producer may give a record this timestamp. Wraps where Java does.
+    /// Returns whether a producer may set this timestamp. The arithmetic overflows as in Java.
     fn allows(&self, timestamp: i64) -> bool {
         let age_ms = self.wall_ms.wrapping_sub(timestamp);
         timestamp == NO_TIMESTAMP
@@ -456,7 +457,7 @@ impl ValidateContext {
 /// What is wrong with a record.
 enum RecordFault {
     NoKey,
-    /// It is too old, or from the future.
+    /// The timestamp is too far in the past or the future.
     Timestamp(i64),
     LogAppendTime,
 }

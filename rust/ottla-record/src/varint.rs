@@ -1,6 +1,6 @@
 //! Zigzag varints (Kafka: `ByteUtils.readVarint`, `readVarlong`): at most 5 and 10 bytes, bits beyond the type dropped.
 
-/// Reads an `int` at `*at` and moves on; None if it is cut or longer than 5 bytes.
+/// Reads an `int` at `*at` and advances `at`. Returns `None` if it is truncated or longer than 5 bytes.
 #[inline]
 pub(crate) fn read_i32(bytes: &[u8], at: &mut usize) -> Option<i32> {
     let first = *bytes.get(*at)?;
@@ -23,7 +23,7 @@ pub(crate) fn read_i32(bytes: &[u8], at: &mut usize) -> Option<i32> {
     Some(unzigzag_i32(raw as u32))
 }
 
-/// Reads a `long` at `*at` and moves on; None if it is cut or longer than 10 bytes.
+/// Reads a `long` at `*at` and advances `at`. Returns `None` if it is truncated or longer than 10 bytes.
 #[inline]
 pub(crate) fn read_i64(bytes: &[u8], at: &mut usize) -> Option<i64> {
     let first = *bytes.get(*at)?;
@@ -72,7 +72,7 @@ pub(crate) fn write(value: i64, out: &mut Vec<u8>) {
     out.push(rest as u8);
 }
 
-/// Bytes that `write` takes for a value.
+/// Returns the encoded size of a value.
 #[inline]
 pub(crate) const fn size_bytes(value: i64) -> usize {
     let raw = ((value << 1) ^ (value >> 63)) as u64;

@@ -1,14 +1,14 @@
 //! Bounds-checked reading and writing of the primitive types of the Kafka protocol.
 //!
-//! A length or a count that arrives from outside is never trusted: it is compared with the bytes that are really there
-//! before anything is allocated for it. Source: the protocol guide's "Protocol Primitive Types" and KIP-482 (compact
-//! types and tagged fields).
+//! A length or a count in the input is never trusted: it is checked against the remaining bytes before anything is
+//! allocated for it. Source: the protocol guide's "Protocol Primitive Types" and KIP-482 (compact types and tagged
+//! fields).
 
 use std::borrow::Cow;
 
 use crate::types::TopicId;
 
-/// Why bytes are not the message that they claim to be. The connection is to be closed.
+/// An error in the encoding of a message. The caller must close the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// The message ends inside a field.
@@ -22,9 +22,9 @@ pub enum WireError {
     BadLength {
         /// Kind of the field.
         field: &'static str,
-        /// What the message says.
+        /// The declared length or count.
         claimed: i64,
-        /// What is really there.
+        /// The bytes that remain in the message.
         left_bytes: usize,
     },
     /// More items than `Reader::limit_items` allows.
@@ -44,7 +44,7 @@ pub enum WireError {
         /// Kind of the field.
         field: &'static str,
     },
-    /// Null where the schema has no null.
+    /// A non-nullable field is null.
     #[error("{field} is null")]
     UnexpectedNull {
         /// Kind of the field.
@@ -80,13 +80,13 @@ macro_rules! read_number {
 }
 
 impl<'a> Reader<'a> {
-    /// Start at the first byte of `bytes`.
+    /// Creates a reader at the first byte of `bytes`.
     #[inline]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self::at(bytes, 0)
     }
 
-    /// Start at `position`, which counts as read; behind the end, nothing is left.
+    /// Creates a reader that has already consumed `position` bytes, or all of them if `bytes` is shorter.
     #[inline]
     pub fn at(bytes: &'a [u8], position: usize) -> Self {
         Self {
@@ -97,8 +97,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Refuse a message whose arrays have more items than this, all of them together, with tagged fields that nobody
-    /// knows: these take two bytes, and time.
+    /// Limits the total number of array items in the message. Unknown tagged fields count as items, because they need
+    /// only two bytes each but cost time to skip.
     #[must_use]
     pub fn limit_items(mut self, items_max: usize) -> Self {
         self.items_max = items_max;
@@ -117,7 +117,7 @@ impl<'a> Reader<'a> {
         self.bytes.len() - self.position
     }
 
-    /// The next `len` bytes.
+    /// Reads the next `len` bytes.
     #[inline]
     pub fn take(&mut self, len: usize, field: &'static str) -> Result<&'a [u8]> {
         let end = self.position.checked_add(len).ok_or(WireError::Truncated { field })?;
@@ -142,7 +142,7 @@ impl<'a> Reader<'a> {
     read_number!(i32, i32, "Four bytes, big endian.");
     read_number!(i64, i64, "Eight bytes, big endian.");
 
-    /// An unsigned variable-length integer of at most 32 bits.
+    /// Reads an unsigned variable-length integer of at most 32 bits.
     #[inline]
     pub fn uvarint(&mut self) -> Result<u32> {
         let mut value = 0_u32;
@@ -159,7 +159,7 @@ impl<'a> Reader<'a> {
         Err(WireError::BadVarint)
     }
 
-    /// A topic id or another UUID.
+    /// Reads a topic id or another UUID.
     #[inline]
     pub fn uuid(&mut self) -> Result<TopicId> {
         self.array("a uuid").map(TopicId)
@@ -171,7 +171,7 @@ impl<'a> Reader<'a> {
             (false, true) => i64::from(self.i16()?),
             (false, false) => i64::from(self.i32()?),
         };
-        // Kafka takes any negative length for null.
+        // Kafka treats any negative length as null.
         if claimed < 0 {
             return Ok(None);
         }
@@ -185,7 +185,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A nullable string; compact when `flexible`.
+    /// Reads a nullable string; compact when `flexible`.
     pub fn nullable_string(&mut self, flexible: bool, field: &'static str) -> Result<Option<&'a str>> {
         let Some(bytes) = self.nullable_string_bytes(flexible, field)? else {
             return Ok(None);
@@ -195,13 +195,13 @@ impl<'a> Reader<'a> {
             .map_err(|_| WireError::NotUtf8 { field })
     }
 
-    /// A nullable string of which what is not UTF-8 is replaced; always in the old encoding.
+    /// Reads a nullable, non-compact string, replacing invalid UTF-8.
     pub fn nullable_string_lossy(&mut self, field: &'static str) -> Result<Option<Cow<'a, str>>> {
         let bytes = self.nullable_string_bytes(false, field)?;
         Ok(bytes.map(String::from_utf8_lossy))
     }
 
-    /// The bytes of a nullable string, UTF-8 or not; compact when `flexible`.
+    /// Reads the bytes of a nullable string without validating UTF-8; compact when `flexible`.
     #[inline]
     pub fn nullable_string_bytes(&mut self, flexible: bool, field: &'static str) -> Result<Option<&'a [u8]>> {
         let Some(len) = self.nullable_len(flexible, true, field)? else {
@@ -210,13 +210,13 @@ impl<'a> Reader<'a> {
         self.take(len, field).map(Some)
     }
 
-    /// A string that may not be null; compact when `flexible`.
+    /// Reads a non-nullable string; compact when `flexible`.
     pub fn string(&mut self, flexible: bool, field: &'static str) -> Result<&'a str> {
         self.nullable_string(flexible, field)?
             .ok_or(WireError::UnexpectedNull { field })
     }
 
-    /// Nullable bytes (also records); compact when `flexible`.
+    /// Reads nullable bytes or records; compact when `flexible`.
     #[inline]
     pub fn nullable_bytes(&mut self, flexible: bool, field: &'static str) -> Result<Option<&'a [u8]>> {
         let Some(len) = self.nullable_len(flexible, false, field)? else {
@@ -225,15 +225,17 @@ impl<'a> Reader<'a> {
         self.take(len, field).map(Some)
     }
 
-    /// The length of an array that may not be null; as `nullable_array_len`.
+    /// Reads the length of a non-nullable array; see `nullable_array_len`.
     #[inline]
     pub fn array_len(&mut self, flexible: bool, item_bytes_min: usize, field: &'static str) -> Result<usize> {
         self.nullable_array_len(flexible, item_bytes_min, usize::MAX, field)?
             .ok_or(WireError::UnexpectedNull { field })
     }
 
-    /// The length of an array. Each item takes at least `item_bytes_min` bytes on the wire, so a count that cannot fit in
-    /// the rest of the message is refused before anything is allocated; so is one above `len_max`.
+    /// Reads the length of a nullable array.
+    ///
+    /// Rejects a length above `len_max`, or one whose items cannot fit in the rest of the message at `item_bytes_min`
+    /// bytes each, before anything is allocated.
     pub fn nullable_array_len(
         &mut self,
         flexible: bool,
@@ -265,9 +267,10 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// The tagged fields of one structure (KIP-482), each handed to `on_field` with a reader of just its bytes.
-    /// Does nothing unless `flexible`. A field that `on_field` does not know it returns false for. The order of tags is
-    /// not checked (nor does Kafka).
+    /// Reads the tagged fields of one struct (KIP-482). Does nothing unless `flexible`.
+    ///
+    /// Calls `on_field` with each tag and a reader of that field's bytes; it returns `false` for an unknown tag. As in
+    /// Kafka, the order of tags is not checked.
     pub fn tagged_fields(
         &mut self,
         flexible: bool,
@@ -287,7 +290,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// The tag of the next tagged field, and a reader of just its bytes.
+    /// Reads the next tagged field. Returns its tag and a reader of its bytes.
     pub fn tagged_field(&mut self) -> Result<(u32, Reader<'a>)> {
         let tag = self.uvarint()?;
         let len = self.uvarint()? as usize;
@@ -299,7 +302,7 @@ impl<'a> Reader<'a> {
         Ok((tag, field))
     }
 
-    /// A tagged field that is known was read: nothing of it may be left over.
+    /// Finishes a known tagged field. Fails if any of its bytes are unread.
     #[inline]
     pub fn end_tagged_field(&mut self, tag: u32, field: &Reader<'a>) -> Result<()> {
         if field.left() != 0 {
@@ -309,13 +312,13 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// A tagged field is unknown: it counts as an item.
+    /// Counts an unknown tagged field toward the item limit.
     #[inline]
     pub fn skip_tagged_field(&mut self) -> Result<()> {
         self.count_items(1, "an unknown tagged field")
     }
 
-    /// Tagged fields of a structure that has none of its own.
+    /// Skips the tagged fields of a struct that defines none.
     #[inline]
     pub fn skip_tagged_fields(&mut self, flexible: bool) -> Result<()> {
         self.tagged_fields(flexible, |_, _| Ok(false))
@@ -339,7 +342,7 @@ macro_rules! write_number {
 }
 
 impl Writer {
-    /// An empty buffer with room for `bytes`.
+    /// Creates an empty writer with a capacity of `bytes`.
     pub fn with_capacity(bytes: usize) -> Self {
         Self {
             bytes: Vec::with_capacity(bytes),
@@ -358,7 +361,7 @@ impl Writer {
         self.bytes.is_empty()
     }
 
-    /// What was written.
+    /// Consumes the writer and returns the written bytes.
     #[inline]
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
@@ -375,7 +378,7 @@ impl Writer {
         self.bytes[position..position + 4].copy_from_slice(&value.to_be_bytes());
     }
 
-    /// An unsigned variable-length integer.
+    /// Writes an unsigned variable-length integer.
     #[inline]
     pub fn uvarint(&mut self, mut value: u32) {
         while value >= 0x80 {
@@ -385,19 +388,19 @@ impl Writer {
         self.bytes.push(value as u8);
     }
 
-    /// Bytes as they are, without a length.
+    /// Writes bytes without a length prefix.
     #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// A UUID.
+    /// Writes a UUID.
     #[inline]
     pub fn uuid(&mut self, value: TopicId) {
         self.raw(&value.0);
     }
 
-    /// A string; compact when `flexible`.
+    /// Writes a string; compact when `flexible`.
     pub fn string(&mut self, flexible: bool, value: &str) {
         if flexible {
             self.uvarint(value.len() as u32 + 1);
@@ -407,7 +410,7 @@ impl Writer {
         self.raw(value.as_bytes());
     }
 
-    /// A string or null; compact when `flexible`.
+    /// Writes a nullable string; compact when `flexible`.
     pub fn nullable_string(&mut self, flexible: bool, value: Option<&str>) {
         match value {
             Some(value) => self.string(flexible, value),
@@ -416,7 +419,7 @@ impl Writer {
         }
     }
 
-    /// The length of an array, or of bytes; compact when `flexible`.
+    /// Writes the length of an array or of bytes; compact when `flexible`.
     #[inline]
     pub fn array_len(&mut self, flexible: bool, len: usize) {
         if flexible {
@@ -426,7 +429,7 @@ impl Writer {
         }
     }
 
-    /// The length of a null array, or of null bytes; compact when `flexible`.
+    /// Writes the length of a null array or of null bytes; compact when `flexible`.
     #[inline]
     pub fn null_array(&mut self, flexible: bool) {
         if flexible {
@@ -436,7 +439,7 @@ impl Writer {
         }
     }
 
-    /// The mark of "no tagged fields here"; nothing unless `flexible`.
+    /// Writes an empty tagged-field section if `flexible`.
     #[inline]
     pub fn no_tagged_fields(&mut self, flexible: bool) {
         if flexible {

@@ -46,7 +46,7 @@ fn every_record_is_read() {
         let codec = Codec::from_name(codec).unwrap();
         let mut index = 0;
         for batch in batches(bytes) {
-            // librdkafka does not compress what compression makes larger
+            // librdkafka sends a batch uncompressed if compression would make it larger.
             assert!(
                 batch.codec() == Ok(codec) || client == "kcat" && batch.record_count() == 1,
                 "{name}"
@@ -84,7 +84,7 @@ fn every_record_is_read() {
     }
 }
 
-/// Builds a batch with the content of `batch`, in another codec if asked.
+/// Rebuilds `batch` with `codec`.
 fn rebuilt(batch: &BatchView<'_>, codec: Codec) -> Vec<u8> {
     let mut builder = BatchBuilder::new(BatchOptions {
         base_offset: batch.base_offset(),

@@ -1,4 +1,4 @@
-//! Produce-time validation over arbitrary bytes, and what the table of Kafka's answers (`produce_checks.rs`) cannot show.
+//! Produce-time validation of arbitrary bytes, and cases that Kafka's recorded responses (`produce_checks.rs`) omit.
 #![allow(missing_docs)]
 
 use bytes::BytesMut;
@@ -140,7 +140,7 @@ fn a_bomb_is_too_large() {
 
 #[test]
 fn a_record_may_be_too_large_once_it_is_decompressed() {
-    // As asked of Apache Kafka 4.4.0: with a limit of 1000 a value of 992 bytes is taken behind a key of one.
+    // Verified against Apache Kafka 4.4.0: a limit of 1000 accepts a 992-byte value with a 1-byte key.
     let context = ValidateContext {
         max_decompressed_message_bytes: 1000,
         ..context()

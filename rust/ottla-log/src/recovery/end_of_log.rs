@@ -17,8 +17,8 @@ use crate::time_index::TimeEntry;
 use crate::walk::{Walk, WalkError};
 
 impl Loader<'_> {
-    /// Find the end of the last segment from its last index entry on: headers only, or (`check`) whole batches.
-    /// `None` if headers alone do not lead to the end of the file.
+    /// Finds the end of the last segment by scanning from its last index entry. Reads only headers, or whole batches
+    /// with `check`. Returns `None` if the headers alone do not lead to the end of the file.
     pub(super) fn open_last(&mut self, segments: &[(Arc<Segment>, u64)], check: bool) -> Result<Option<Tail>> {
         let LoadContext { files, config, .. } = *self.context;
         let Some((segment, size_bytes)) = segments.last().cloned() else {
@@ -44,7 +44,7 @@ impl Loader<'_> {
         let times = last_entry::<TimeEntry>(files, &segment).map_err(reading)?;
         let (mut start, mut start_offset, mut from_scratch) = (0, base_offset, false);
         match offsets {
-            // An entry that does not point at the batch it names cannot be trusted, nor can those before it.
+            // If the last entry does not point at its batch, the whole index is untrusted.
             Some((count, Some(entry))) => {
                 match batch_of_entry(&*file, size_bytes, base_offset, entry, check).map_err(reading)? {
                     Some(batch_offset) => {
@@ -55,7 +55,8 @@ impl Loader<'_> {
                 }
             }
             Some((_, None)) => {}
-            // A small segment has none until it is closed. One without the other is a leftover.
+            // A small segment has no index files until it is closed. A time index without an offset index is a
+            // leftover.
             None => from_scratch = times.is_some(),
         }
         if let Some((count, Some(entry))) = times.filter(|_| !from_scratch) {
@@ -122,7 +123,8 @@ fn last_entry<E: IndexEntry>(files: &Files, segment: &Segment) -> io::Result<Opt
     Ok(Some((count, Some(E::decode(&bytes)))))
 }
 
-/// Base offset of the batch that an entry of the offset index names, if there is such a batch (with `check`: a whole one).
+/// Returns the base offset of the batch that an offset index entry points at, if it exists. With `check`, the batch
+/// must also have a valid checksum.
 fn batch_of_entry(
     file: &dyn LogFile,
     size_bytes: u64,

@@ -1,4 +1,4 @@
-//! How far recoveries are, for those who wait for them: a thread that recovers a log has no clock, and nobody to tell.
+//! Progress of log recoveries. A recovering thread has no clock and no callback, so observers poll these counters.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -16,39 +16,39 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// There is this much more to look at.
+    /// Adds `bytes` to the total to scan.
     pub(crate) fn expect(&self, bytes: u64) {
         self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes that were looked at so far.
+    /// Returns the bytes scanned so far.
     pub(crate) fn done_bytes(&self) -> u64 {
         self.done_bytes.load(Ordering::Relaxed)
     }
 
-    /// So many bytes were looked at since the beginning.
+    /// Sets the bytes scanned so far.
     pub(crate) fn reach(&self, done_bytes: u64) {
         self.done_bytes.store(done_bytes, Ordering::Relaxed);
     }
 }
 
-/// The recoveries under way in a log directory.
+/// The recoveries in progress in a log directory.
 #[derive(Debug, Default)]
 pub struct Recoveries(Mutex<Vec<Weak<Progress>>>);
 
 /// A log that is being recovered.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovering {
-    /// Whose it is.
+    /// The partition.
     pub topic_partition: TopicPartition,
-    /// Bytes that were looked at.
+    /// Bytes scanned so far.
     pub done_bytes: u64,
-    /// Bytes that there are to look at.
+    /// Total bytes to scan.
     pub total_bytes: u64,
 }
 
 impl Recoveries {
-    /// One begins; it lasts as long as what is returned.
+    /// Registers a recovery until the returned value is dropped.
     pub(crate) fn begin(&self, topic_partition: &TopicPartition) -> Arc<Progress> {
         let progress = Arc::new(Progress {
             topic_partition: topic_partition.clone(),
@@ -61,7 +61,7 @@ impl Recoveries {
         progress
     }
 
-    /// Those under way.
+    /// Returns the recoveries in progress.
     pub(crate) fn list(&self) -> Vec<Recovering> {
         let running = lock(&self.0);
         let recovering = running.iter().filter_map(Weak::upgrade).map(|progress| Recovering {

@@ -1,4 +1,4 @@
-//! Producers, transactions and leader epochs of a log that is opened: what the files say, then every batch behind.
+//! Rebuilds the producer state, transactions and leader epochs of a log that is being opened.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
@@ -20,7 +20,7 @@ use crate::txn_index::AbortedTxnRow;
 use crate::walk::Walk;
 
 impl Loader<'_> {
-    /// Producers, transactions and epochs: what the files say, then every batch behind.
+    /// Loads producers, transactions and epochs from their files, then replays the batches after the snapshot.
     pub(super) fn replay(
         &mut self,
         names: &[String],
@@ -38,8 +38,8 @@ impl Loader<'_> {
         let is_complete = read_epochs.is_some() || next_offset == log_start_offset;
         let mut epochs = read_epochs.unwrap_or_default();
         let read = epochs.clone();
-        // Batches below the log start offset count as long as they are in a file: else a producer would be taken to stand
-        // where an older snapshot saw it.
+        // Batches below the log start offset are replayed as long as they are in a file. Otherwise a producer would
+        // keep the stale state of an older snapshot.
         let segments: Vec<(Arc<Segment>, u64)> = closed
             .iter()
             .map(|closed| (Arc::clone(&closed.segment), closed.size_bytes))
@@ -67,7 +67,8 @@ impl Loader<'_> {
                 header.partition_leader_epoch(),
                 header.base_offset().max(log_start_offset),
             );
-            // What the file says holds until a batch contradicts it: an epoch may have begun before the first of these.
+            // The checkpoint is trusted until a batch contradicts it: an epoch may have started before the first
+            // replayed batch.
             if epochs.epoch_of(offset) != Some(epoch) {
                 epochs.assign(epoch, offset);
             }
@@ -104,8 +105,8 @@ impl Loader<'_> {
         })
     }
 
-    /// Every batch of those offsets: all are shown to `on_batch`, producers take theirs in. Returns the transactions that
-    /// were aborted, by segment.
+    /// Passes each batch in `offsets` to `on_batch` and applies it to `producers`. Returns the aborted transactions, by
+    /// segment.
     fn replay_batches(
         &self,
         segments: &[(Arc<Segment>, u64)],
@@ -166,7 +167,8 @@ impl Loader<'_> {
         Ok(aborted)
     }
 
-    /// The segments, by base offset, whose transaction index cannot be right (Kafka: `TransactionIndex.sanityCheck`).
+    /// Returns the base offsets of the segments whose transaction index is invalid (Kafka:
+    /// `TransactionIndex.sanityCheck`).
     fn unsound_transaction_indexes(
         &mut self,
         names: &[String],
@@ -182,7 +184,7 @@ impl Loader<'_> {
             if !names.contains(&name) {
                 continue;
             }
-            // Only of the last segment the last row may be under way.
+            // Only the last segment may have a partially written last row.
             let is_last = segments.last().is_some_and(|(last, _)| Arc::ptr_eq(last, segment));
             let size_bytes = self
                 .context
@@ -201,7 +203,7 @@ impl Loader<'_> {
         Ok(unsound)
     }
 
-    /// Rows of aborted transactions: all are made `anew`, or those that are missing are added.
+    /// Restores a segment's transaction index: rebuilds all rows with `anew`, otherwise appends the missing ones.
     fn restore_aborted(
         &self,
         segment: &Arc<Segment>,
@@ -231,8 +233,8 @@ impl Loader<'_> {
             }
         }
         if in_file < rows.len() {
-            // Behind the rows that are there: those lie below the snapshot, so that no later start could make them again
-            // if it came to a crash while they are written anew.
+            // Append rather than rewrite. The existing rows lie below the snapshot, so a later startup could not
+            // rebuild them after a crash during a rewrite.
             let file = files.fs.open(&path, OpenMode::Create)?;
             file.write_all_at(
                 &[IoSlice::new(rows.bytes_from(in_file))],
@@ -269,8 +271,8 @@ impl Loader<'_> {
         }
     }
 
-    /// The newest good snapshot within `limits`, and its offset. Those above the log's end, bad ones, and those inside
-    /// a segment that are not the newest go.
+    /// Loads the newest valid snapshot within `limits` and returns it with its offset. Removes snapshots that are above
+    /// the log end offset, invalid, or within a segment and superseded.
     fn read_snapshot(
         &mut self,
         names: &[String],

@@ -1,15 +1,15 @@
-//! What can go wrong with a simulated disk.
+//! The faults of a simulated disk.
 
-/// How the machine stops.
+/// The kind of a crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Crash {
-    /// The process dies; the system goes on.
+    /// The process crashes, and the operating system keeps running.
     ProcessDies,
     /// The power fails.
     PowerFails,
 }
 
-/// What an injected fault hits.
+/// The operation that an injected fault affects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Operation {
     /// `write_all_at`.
@@ -20,7 +20,7 @@ pub enum Operation {
     Truncate,
     /// `rename`.
     Rename,
-    /// `open` that would make the file.
+    /// An `open` that would create the file.
     Create,
     /// `read_at`.
     Read,
@@ -31,27 +31,27 @@ pub enum Operation {
 /// What an injected fault does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// The call fails with this `errno`; of a write, any prefix may have been made.
+    /// The call fails with this `errno`. For a write, any prefix may have been written.
     Fails(i32),
     /// A sync fails with `EIO`, and the system drops the pages: the file is as after a power failure.
     Forgets,
-    /// A sync says that it succeeded and did nothing.
+    /// A sync reports success without syncing.
     IsLost,
     /// The call does not return until `release_stalled`.
     Stalls,
 }
 
-/// A fault that hits calls on paths that end with `path_suffix`.
+/// A fault that affects calls on paths that end with `path_suffix`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fault {
-    /// Which files.
+    /// The suffix of the affected paths.
     pub path_suffix: String,
-    /// Which calls.
+    /// The affected operation.
     pub operation: Operation,
-    /// What happens to them.
+    /// The effect on matching calls.
     pub effect: Effect,
-    /// How many such calls still go well before.
+    /// The number of matching calls that succeed first.
     pub after: u32,
-    /// How many calls are hit.
+    /// The number of calls affected.
     pub times: u32,
 }

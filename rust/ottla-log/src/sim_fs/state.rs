@@ -1,4 +1,4 @@
-//! What a simulated disk holds, what of it is durable, and what a power failure leaves.
+//! The volatile and durable state of a simulated disk, and the effect of a power failure on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::fault::{Effect, Fault, Operation};
 
-/// What a disk writes or loses as a whole.
+/// The unit that a disk writes or loses atomically.
 pub(super) const SECTOR_BYTES: usize = 512;
 
 #[derive(Clone, Debug, Default)]
@@ -35,13 +35,13 @@ pub(super) type Names = BTreeMap<PathBuf, Node>;
 pub(super) struct State {
     pub rng: u64,
     pub boot: u64,
-    /// Handles and locks of earlier runs are dead.
+    /// Counts restarts. Handles and locks of earlier runs are invalid.
     pub run: u64,
     pub inodes: BTreeMap<u64, Inode>,
     pub next_inode: u64,
     pub names: Names,
     pub synced_names: Names,
-    /// By directory, since its last sync.
+    /// The changes of each directory since its last sync.
     pub unsynced_names: Vec<(PathBuf, NameChange)>,
     pub locked: BTreeSet<PathBuf>,
     pub changes: u64,
@@ -50,9 +50,9 @@ pub(super) struct State {
     pub capacity_bytes: Option<u64>,
     pub faults: Vec<Fault>,
     pub stalled: u32,
-    /// Files that are not in memory.
+    /// Files that are not in the simulated page cache.
     pub cold: BTreeSet<u64>,
-    /// How often somebody had to wait for the disk: opened a file, or read one that was not in memory.
+    /// The number of blocking disk accesses: opens, and reads of uncached files.
     pub visits: u64,
 }
 
@@ -73,7 +73,7 @@ impl State {
         Ok(())
     }
 
-    /// Count a change of the disk; `true` if the machine crashes in it.
+    /// Counts a mutation of the disk. Returns whether the host crashes during it.
     pub fn change(&mut self) -> bool {
         self.changes += 1;
         if self.crash_at.is_some_and(|at| self.changes > at) {
@@ -159,7 +159,7 @@ impl State {
                 Self::apply(&mut names, change);
             }
         }
-        // What lies in a directory that did not survive did not either.
+        // Entries of a directory that was lost are lost too.
         let orphans: Vec<PathBuf> = names
             .keys()
             .filter(|path| {

@@ -1,4 +1,4 @@
-//! The background worker of a log directory: what has time is done beside the writer.
+//! The background worker of a log directory, which runs non-urgent jobs concurrently with the writer.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,9 +18,9 @@ use crate::segment::Segment;
 use crate::time_index::TimeEntry;
 use crate::txn_index::AbortedTxnRow;
 
-/// How often a full disk is tried again.
+/// Interval at which a full disk is probed for free space.
 const FULL_PROBE_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a background job waits that found no file descriptor.
+/// Delay before retrying a background job that ran out of file descriptors.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
@@ -29,20 +29,20 @@ pub(super) struct BackgroundJobs {
     pub(crate) stopping: bool,
 }
 impl WriteQueue {
-    /// Queue something that has time.
+    /// Queues a background job.
     pub(crate) fn background_job(&self, background_job: BackgroundJob) {
         lock(&self.background_jobs).queued.push_back(background_job);
         self.background_jobs_changed.notify_all();
     }
 
-    /// Have the background thread find out when a full disk has room again.
+    /// Wakes the background thread, so that it probes the full disk for free space.
     pub(super) fn watch_for_room(&self) {
-        // With the lock, so that it does not begin to wait just now without knowing.
+        // Hold the lock, so that a thread that is about to wait does not miss the notification.
         let _background_jobs = lock(&self.background_jobs);
         self.background_jobs_changed.notify_all();
     }
 
-    /// Carry out one background job; `false` if there was none, or if it must be tried again later.
+    /// Runs one background job. Returns `false` if there was none, or if it must be retried later.
     pub(crate) fn step_background_job(&self) -> bool {
         let Some(background_job) = lock(&self.background_jobs).queued.pop_front() else {
             return false;
@@ -50,7 +50,7 @@ impl WriteQueue {
         self.run_background_job(background_job)
     }
 
-    /// The background thread: until `stop`, and then whatever is left.
+    /// Runs the background thread until `stop` is called and the queue is empty.
     pub(crate) fn run_background_jobs_until_stopped(&self) {
         loop {
             let mut background_jobs = lock(&self.background_jobs);
@@ -62,7 +62,7 @@ impl WriteQueue {
                     is_done
                 }
                 None if background_jobs.stopping => return,
-                // Not the writer: coordinators go on writing to a full disk, so it may never rest.
+                // Probe here, not in the writer: coordinators keep writing to a full disk, so it may never be idle.
                 None if self.is_full() => {
                     let waited = self
                         .background_jobs_changed
@@ -96,7 +96,7 @@ impl WriteQueue {
         }
     }
 
-    /// `false`: there was no file descriptor left, and the background job is queued again.
+    /// Runs a job. Returns `false` if it ran out of file descriptors and was queued again.
     fn run_background_job(&self, background_job: BackgroundJob) -> bool {
         match background_job {
             BackgroundJob::SyncSegment {
@@ -107,7 +107,7 @@ impl WriteQueue {
                 let generation = log.generation.load(Ordering::Relaxed);
                 match self.sync_segment(&segment) {
                     Ok(()) => log.on_roll_synced(&segment, next_offset),
-                    // The whole partition was removed: nothing is left to be lost.
+                    // The whole partition was removed, so there is nothing to sync.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => log.on_roll_synced(&segment, next_offset),
                     Err(error) if is_out_of_files(&error) => {
                         self.background_job(BackgroundJob::SyncSegment {
@@ -119,7 +119,7 @@ impl WriteQueue {
                     }
                     Err(error) => {
                         self.on_sync_failed(&log, generation, &error, &mut Batch::default());
-                        // Whoever reopens the log queues it again.
+                        // Reopening the log queues the sync again.
                         log.cell.rolls_outstanding.fetch_sub(1, Ordering::AcqRel);
                     }
                 }
@@ -145,19 +145,19 @@ impl WriteQueue {
         true
     }
 
-    /// Log and what stands beside it: below the recovery point nothing is scanned.
+    /// Syncs a segment's log file and auxiliary files, because startup scans nothing below the recovery point.
     pub fn sync_segment(&self, segment: &Arc<Segment>) -> io::Result<()> {
         match segment.file(&self.files, false) {
             Ok(file) => file.sync_data()?,
-            // Removed meanwhile by retention: that it is gone has to last.
+            // Retention has removed the file. The directory sync below makes the removal durable.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
         self.sync_indexes(segment)
     }
 
-    /// What a start takes from files without looking at the records below the recovery point: indexes, which have no
-    /// checksum, the producers before the segment, the leader epochs up to its end.
+    /// Syncs the files that startup trusts below the recovery point: the indexes (which have no checksum), the producer
+    /// snapshot at the segment's base offset, and the leader epochs up to its end.
     pub(super) fn sync_indexes(&self, segment: &Segment) -> io::Result<()> {
         let dir = segment.dir();
         let beside = [

@@ -1,4 +1,4 @@
-//! What the writer and the background worker are asked to do, and for whom.
+//! The jobs of the writer and the background worker, and their per-log state.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -12,7 +12,7 @@ use crate::completion::PartitionId;
 use crate::inventory::CheckpointCell;
 use crate::segment::Segment;
 
-/// One life of a log, as its writer knows it. A log that is reopened gets a new one.
+/// The state that an open log shares with the writer. A reopened log gets a new one.
 #[derive(Debug)]
 pub struct LogIo {
     pub(crate) partition: PartitionId,
@@ -33,7 +33,7 @@ pub(super) struct IoState {
     /// A file was created since the last sync.
     pub(crate) new_names: bool,
     pub(crate) written_offset: i64,
-    /// The log is being cut, or was: the offsets in its queued syncs may stand for other records by now.
+    /// The log is being truncated, or was: the offsets in its queued syncs may now refer to other records.
     is_cut: bool,
 }
 
@@ -49,7 +49,7 @@ impl LogIo {
         })
     }
 
-    /// What earlier lives left in files and did not sync.
+    /// Registers segments that were written before the log was opened and are not synced yet.
     pub(crate) fn adopt(&self, unsynced: Vec<Arc<Segment>>, written_offset: i64) {
         let mut state = lock(&self.state);
         state.new_names |= !unsynced.is_empty();
@@ -57,10 +57,12 @@ impl LogIo {
         state.written_offset = written_offset;
     }
 
-    /// A rolled segment is durable up to its end, `next_offset`, and is written no more. Whoever kept it would keep its
-    /// file open, and the room that it takes, long after retention has removed it.
+    /// Handles the sync of a rolled segment that ends at `next_offset`.
+    ///
+    /// Drops the reference to the segment, which would otherwise keep its file open, and its disk space allocated, long
+    /// after retention removes it.
     pub(super) fn on_roll_synced(&self, segment: &Segment, next_offset: i64) {
-        // By name: a segment that was taken back once is here under two lives.
+        // Compare by base offset: a segment whose roll was rolled back has two handles here.
         let is_other = |known: &Arc<Segment>| known.base_offset() != segment.base_offset();
         let mut state = lock(&self.state);
         state.unsynced.retain(is_other);
@@ -70,12 +72,12 @@ impl LogIo {
         self.cell.rolls_outstanding.fetch_sub(1, Ordering::AcqRel);
     }
 
-    /// The log is about to be cut: syncs that are still queued move the recovery point no more. The reload queues its own.
+    /// Stops queued syncs from advancing the recovery point, before a truncation. The reload queues new syncs.
     pub fn on_cut(&self) {
         lock(&self.state).is_cut = true;
     }
 
-    /// The offset below which everything of a generation is written, and whether it is synced; None: it failed.
+    /// Returns the written offset of a generation and whether it is synced, or `None` if the generation failed.
     pub fn progress(&self, generation: u32) -> Option<(i64, bool)> {
         let state = lock(&self.state);
         let is_alive = state.failed.is_none_or(|failed| generation > failed);
@@ -88,7 +90,7 @@ impl LogIo {
     }
 }
 
-/// What the writer is to do.
+/// A unit of work for the writer.
 #[derive(Debug)]
 pub(crate) enum Work {
     /// Write records at a position; they end at `next_offset`.
@@ -99,7 +101,7 @@ pub(crate) enum Work {
         next_offset: i64,
         sync: bool,
     },
-    /// Write index entries at a position. `closing`: the segment's last ones.
+    /// Write index entries at a position. `closing` marks the segment's final entries.
     Index {
         segment: Arc<Segment>,
         suffix: &'static str,
@@ -107,19 +109,19 @@ pub(crate) enum Work {
         bytes: Vec<u8>,
         closing: bool,
     },
-    /// Give a small file new content. It can be made again, and tells by itself whether it is whole.
+    /// Overwrite a small file that can be rebuilt and whose format detects a partial write.
     Overwrite { path: PathBuf, content: Vec<u8> },
     /// Remove a small file.
     Remove { path: PathBuf },
-    /// Take files out of the log by renaming them; they are removed in the background, which may take long.
+    /// Remove files from the log by renaming them. The deletion, which can be slow, runs in the background.
     Retire(Vec<PathBuf>),
-    /// A segment was rolled, and its last index entries are queued before this. If the recovery point stands at its end
-    /// already, a start after a power failure would not look at it: then its indexes are synced before the next one exists.
-    /// The log's first roll also claims it (`Inventory::claim`).
+    /// Finish a roll, after the segment's last index entries. If the recovery point is already at the segment's end,
+    /// startup after a power failure would not check it, so its indexes are synced before the next segment exists. The
+    /// log's first roll also claims the log (`Inventory::claim`).
     Settle(TopicPartition, Arc<Segment>),
     /// Sync everything written so far.
     Sync,
-    /// Tell that everything queued before is done.
+    /// Open the gate once all earlier jobs are done.
     Barrier(Arc<Gate>),
 }
 
@@ -130,7 +132,7 @@ pub(crate) struct Job {
     pub(crate) work: Work,
 }
 
-/// What has time: it is done beside the writer.
+/// A non-urgent job that runs concurrently with the writer.
 #[derive(Debug)]
 pub(crate) enum BackgroundJob {
     /// Make a rolled segment durable; the recovery point moves to `next_offset`.
@@ -139,15 +141,15 @@ pub(crate) enum BackgroundJob {
         segment: Arc<Segment>,
         next_offset: i64,
     },
-    /// Remove files, in this order; those that are gone are fine.
+    /// Remove files in this order, ignoring missing ones.
     RemoveFiles(Vec<PathBuf>),
-    /// Remove a directory and all below.
+    /// Remove a directory recursively.
     RemoveDir(PathBuf),
-    /// Keep space back for a start on a full disk.
+    /// Reserve space for a startup on a full disk.
     CreateReserveFile,
 }
 
-/// Opens once.
+/// A one-shot latch.
 #[derive(Debug, Default)]
 pub struct Gate {
     open: Mutex<bool>,
@@ -175,7 +177,7 @@ impl Gate {
     }
 }
 
-/// How many of the jobs, from the first on, are appends behind each other in one segment and generation.
+/// Returns how many leading jobs are contiguous appends to the same segment in the same generation.
 pub(super) fn run_length(jobs: &[Job]) -> usize {
     let mut expected = None;
     jobs.iter()

@@ -1,4 +1,4 @@
-//! What a writer has to do, and how it is told.
+//! The writer's job queue and its wakeup.
 
 use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;

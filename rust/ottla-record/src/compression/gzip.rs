@@ -9,7 +9,7 @@ use super::{CHUNK_BYTES, Decode, Encode};
 
 const MEMBER_START: [u8; 3] = [0x1f, 0x8b, 0x08];
 
-/// Members follow each other; anything else behind a member is ignored, as `java.util.zip.GZIPInputStream` does.
+/// Decodes concatenated members. Other trailing bytes are ignored, as in `java.util.zip.GZIPInputStream`.
 pub(super) struct GzipDecoder<'a> {
     member: GzDecoder<&'a [u8]>,
 }
@@ -41,10 +41,10 @@ impl Decode for GzipDecoder<'_> {
 pub(super) struct GzipEncoder(GzEncoder<Vec<u8>>);
 
 impl GzipEncoder {
-    /// None: no such level.
+    /// Creates an encoder. Returns `None` for an invalid level.
     pub(super) fn new(level: Option<i32>, out: Vec<u8>) -> Option<Self> {
         let level = match level {
-            None | Some(-1) => flate2::Compression::default(), // -1: Kafka's name for the default
+            None | Some(-1) => flate2::Compression::default(), // Kafka uses -1 for the default
             Some(level @ 1..=9) => flate2::Compression::new(level as u32),
             Some(_) => return None,
         };

@@ -2,8 +2,8 @@
 //!
 //! Layout (little-endian): magic; descriptor (flags, block size, optional content size); one byte of its xxHash32;
 //! blocks (length with the top bit set if stored, bytes, optional xxHash32); a length of 0; optional content checksum.
-//! What the Java consumer cannot read is refused here too: dependent blocks, dictionaries. What it does not look at is
-//! not looked at: content size, content checksum, bytes behind the frame.
+//! Like the Java consumer, the decoder rejects dependent blocks and dictionaries, and ignores the content size, the
+//! content checksum and bytes after the frame.
 
 use twox_hash::XxHash32;
 
@@ -18,7 +18,7 @@ const CONTENT_SIZE: u8 = 0x08;
 const RESERVED_FLAGS: u8 = 0x03;
 const RESERVED_BLOCK_BITS: u8 = 0x8f;
 const STORED: u32 = 0x8000_0000;
-/// Block size id 4, what Kafka's clients write: 64 KiB.
+/// Block size id 4 (64 KiB), which Kafka's clients write.
 const BLOCK_64_KIB: u8 = 0x40;
 const BLOCK_BYTES: usize = 64 << 10;
 /// One byte of input gives at most 255 of output.
@@ -49,7 +49,7 @@ impl<'a> Lz4Decoder<'a> {
         }
     }
 
-    /// A decoder that does not look at the checksum of the frame's header.
+    /// Creates a decoder that ignores the frame's header checksum.
     pub(super) fn of_v0(payload: &'a [u8]) -> Self {
         Self {
             checks_header: false,

@@ -1,9 +1,10 @@
 //! The codecs of record batches.
 //!
-//! Ids are those of the batch attributes, bits 0 to 2 (Kafka: `CompressionType`). Each codec streams both ways, so that
-//! records are checked while they are decompressed and a hostile payload costs no more than one piece of memory. What
-//! counts as a whole stream (several of them, bytes behind the end) follows the Java consumer, case by case: a batch
-//! that we accept must be readable by it. tests/golden/records holds the broker's answers.
+//! Ids are those of the batch attributes, bits 0 to 2 (Kafka: `CompressionType`). Each codec streams in both
+//! directions, so that records are checked during decompression and a malicious payload needs only one chunk of memory.
+//!
+//! The handling of concatenated streams and trailing bytes matches the Java consumer for each codec, because it must be
+//! able to read every accepted batch. `tests/golden/records` holds the responses of Apache Kafka.
 
 mod gzip;
 mod lz4;
@@ -46,7 +47,7 @@ impl Codec {
         }
     }
 
-    /// The name in `compression.type` of producers and of topics other than `producer` and `uncompressed`.
+    /// Returns the codec's name in the `compression.type` setting. Topics also accept `producer` and `uncompressed`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::None => "none",
@@ -63,27 +64,27 @@ impl Codec {
     }
 }
 
-/// A codec and how hard it tries.
+/// A codec and its compression level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Compression {
     /// The codec.
     pub codec: Codec,
-    /// The codec's own scale (gzip 1 to 9, zstd -131072 to 22); None: its default in Kafka (6 and 3). snappy has no
-    /// levels, and every level of LZ4 compresses as the fast one does.
+    /// The codec-specific level (gzip 1 to 9, zstd -131072 to 22), or `None` for Kafka's default (6 and 3). snappy has
+    /// no levels, and every LZ4 level uses the fast mode.
     pub level: Option<i32>,
 }
 
-/// How far a batch may expand unless configured otherwise: what a client could have sent uncompressed in one request
-/// (`socket.request.max.bytes`), in bytes.
+/// Default limit on the decompressed size of a batch, in bytes. It equals the largest uncompressed request that a
+/// client can send (`socket.request.max.bytes`).
 pub const EXPANSION_LIMIT_BYTES: usize = 100 << 20;
 
-/// How much a decoder gives at a time, about, in bytes.
+/// Approximate size of a decoder's output chunks, in bytes.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Why compressed bytes could not be expanded, or bytes not be compressed.
+/// A compression or decompression error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CompressionError {
-    /// Not a stream of this codec, or a corrupt or cut one.
+    /// The stream is corrupt, truncated, or not in this codec's format.
     #[error("corrupt {codec} data: {what}", codec = codec.name())]
     Corrupt {
         /// The codec.
@@ -104,14 +105,14 @@ pub enum CompressionError {
     InvalidLevel {
         /// The codec.
         codec: Codec,
-        /// What was asked for.
+        /// The requested level.
         level: i32,
     },
 }
 
 /// A codec's streaming decoder.
 trait Decode {
-    /// Appends some output; false: the stream has ended (and was whole).
+    /// Appends the next chunk of output. Returns `false` at the end of a complete stream.
     fn next_chunk(&mut self, out: &mut Vec<u8>) -> Result<bool, String>;
 }
 
@@ -121,8 +122,8 @@ trait Encode {
     fn finish(self: Box<Self>) -> std::io::Result<Vec<u8>>;
 }
 
-/// Expands one compressed payload piece by piece. Memory grows with the output that was really produced, never with
-/// what a header announces, and the output never exceeds the limit by more than a piece.
+/// Decompresses one payload in chunks. Memory grows with the actual output, never with a size declared in a header, and
+/// the output exceeds the limit by at most one chunk.
 pub struct Decoder<'a> {
     codec: Codec,
     inner: Box<dyn Decode + 'a>,
@@ -131,7 +132,7 @@ pub struct Decoder<'a> {
 }
 
 impl<'a> Decoder<'a> {
-    /// A decoder of `payload` that fails once the output exceeds `limit_bytes`.
+    /// Creates a decoder of `payload` that fails once the output exceeds `limit_bytes`.
     pub fn new(codec: Codec, payload: &'a [u8], limit_bytes: usize) -> Self {
         let inner: Box<dyn Decode + 'a> = match codec {
             Codec::None => Box::new(Plain(payload)),
@@ -148,10 +149,10 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Appends the next piece of output to `out`; false: the stream has ended.
+    /// Appends the next chunk of output to `out`. Returns `false` at the end of the stream.
     ///
     /// # Errors
-    /// Corrupt, `ExpansionLimit`.
+    /// `Corrupt`, `ExpansionLimit`.
     pub fn next_chunk(&mut self, out: &mut Vec<u8>) -> Result<bool, CompressionError> {
         let before = out.len();
         let more = self.inner.next_chunk(out).map_err(|what| CompressionError::Corrupt {
@@ -175,16 +176,15 @@ impl<'a> Decoder<'a> {
     }
 }
 
-/// The whole output of `payload`, at most `limit_bytes` of it.
+/// Decompresses all of `payload`, to at most `limit_bytes`.
 ///
 /// # Errors
-/// Corrupt, `ExpansionLimit`.
+/// `Corrupt`, `ExpansionLimit`.
 pub fn decompress(codec: Codec, payload: &[u8], limit_bytes: usize) -> Result<Vec<u8>, CompressionError> {
     Decoder::new(codec, payload, limit_bytes).into_output()
 }
 
-/// As `decompress`, of LZ4 in a message of format v0: the checksum of the frame's header is wrong there (KIP-57), so
-/// nobody looks at it.
+/// Like `decompress`, for LZ4 in a v0 message. Ignores the frame's header checksum, which is wrong in v0 (KIP-57).
 ///
 /// # Errors
 /// As `decompress`.
@@ -198,14 +198,14 @@ pub fn decompress_lz4_of_v0(payload: &[u8], limit_bytes: usize) -> Result<Vec<u8
     decoder.into_output()
 }
 
-/// Compresses piece by piece into a buffer.
+/// Compresses incrementally into a buffer.
 pub struct Encoder {
     codec: Codec,
     inner: Box<dyn Encode>,
 }
 
 impl Encoder {
-    /// An encoder that appends to `out`.
+    /// Creates an encoder that appends to `out`.
     ///
     /// # Errors
     /// `InvalidLevel`.
@@ -225,10 +225,10 @@ impl Encoder {
         Ok(Self { codec, inner })
     }
 
-    /// Takes more input.
+    /// Compresses more input.
     ///
     /// # Errors
-    /// Corrupt, if the codec's library fails (it cannot for lack of space: the output grows).
+    /// `Corrupt` if the codec's library fails. Lack of space cannot cause that, because the output buffer grows.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), CompressionError> {
         let codec = self.codec;
         self.inner.write(bytes).map_err(|error| CompressionError::Corrupt {
@@ -237,7 +237,7 @@ impl Encoder {
         })
     }
 
-    /// Ends the stream and gives the buffer back.
+    /// Ends the stream and returns the buffer.
     ///
     /// # Errors
     /// As `write`.
@@ -260,7 +260,7 @@ pub fn compress(compression: Compression, payload: &[u8], out: Vec<u8>) -> Resul
     encoder.finish()
 }
 
-/// "Decodes" what is not compressed.
+/// The pass-through decoder for uncompressed data.
 struct Plain<'a>(&'a [u8]);
 
 impl Decode for Plain<'_> {
@@ -272,7 +272,7 @@ impl Decode for Plain<'_> {
     }
 }
 
-/// "Encodes" without compressing.
+/// The pass-through encoder for uncompressed data.
 struct Stored(Vec<u8>);
 
 impl Encode for Stored {

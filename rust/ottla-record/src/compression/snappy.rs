@@ -7,10 +7,10 @@ use super::{Decode, Encode};
 
 const MAGIC: [u8; 8] = *b"\x82SNAPPY\x00";
 const HEADER_BYTES: usize = 16;
-/// What snappy-java cuts its input into, in bytes.
+/// The block size of snappy-java, in bytes.
 const BLOCK_BYTES: usize = 32 << 10;
-/// No element of the format turns its bytes into more than this many times as many (a copy of 3 bytes gives 64), so
-/// a length that claims more is refused before memory is taken for it.
+/// An upper bound of the format's expansion ratio (a 3-byte copy yields 64 bytes). A block that declares a larger size
+/// is rejected before memory is allocated.
 const EXPANSION_MAX: usize = 32;
 
 pub(super) struct SnappyDecoder<'a> {
@@ -86,7 +86,7 @@ impl SnappyEncoder {
     pub(super) fn new(mut out: Vec<u8>) -> Self {
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&1i32.to_be_bytes()); // version
-        out.extend_from_slice(&1i32.to_be_bytes()); // compatible with readers from version
+        out.extend_from_slice(&1i32.to_be_bytes()); // minimum compatible version
         Self {
             snappy: snap::raw::Encoder::new(),
             block: Vec::new(),

@@ -1,11 +1,11 @@
-//! Zstandard, RFC 8878. Frames follow each other, skippable ones among them.
+//! Zstandard, RFC 8878. A payload may hold several frames, including skippable ones.
 
 use std::io::{Read, Write};
 
 use super::{CHUNK_BYTES, Decode, Encode};
 
-/// The largest window that the Java consumer's library allows, as a power of two. The library asks the allocator for
-/// the window that a frame announces; pages of it are taken only as output fills them.
+/// Base-2 logarithm of the largest window that the Java consumer's library allows. The library allocates the window
+/// that a frame declares, but its pages are committed only as output fills them.
 const WINDOW_LOG_MAX: u32 = 27;
 
 pub(super) struct ZstdDecoder<'a> {
@@ -35,7 +35,7 @@ impl Decode for ZstdDecoder<'_> {
 pub(super) struct ZstdEncoder(zstd::stream::write::Encoder<'static, Vec<u8>>);
 
 impl ZstdEncoder {
-    /// None: no such level.
+    /// Creates an encoder. Returns `None` for an invalid level.
     pub(super) fn new(level: Option<i32>, out: Vec<u8>) -> Option<Self> {
         let level = level.unwrap_or(zstd::DEFAULT_COMPRESSION_LEVEL);
         if !zstd::compression_level_range().contains(&level) {

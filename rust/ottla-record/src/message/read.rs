@@ -1,54 +1,54 @@
-//! From bytes to whatever stands for a message.
+//! Decoding of messages into the caller's value types.
 
 use super::{Field, Kind, MessageError, Shape};
 use crate::wire::{Reader, WireError};
 
-/// Items of one array: Kafka's own bound from 4.4 on, far above what any client sends.
+/// Maximum items per array. This is Kafka's limit since 4.4, far above what any client sends.
 const ARRAY_ITEMS_MAX: usize = 1_000_000;
 
-/// Something that has no parts.
+/// A decoded primitive value.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Atom<'a> {
-    /// There is nothing.
+    /// A null.
     Null,
-    /// A truth.
+    /// A boolean.
     Bool(bool),
-    /// A number that may be negative.
+    /// A signed integer.
     Signed(i64),
-    /// A number that may not.
+    /// An unsigned integer.
     Unsigned(u64),
     /// A double.
     Float(f64),
-    /// A code that may be of a newer release.
+    /// An error code, possibly from a newer Kafka release.
     ErrorCode(i16),
-    /// All zeros: there is none.
+    /// A UUID; all zeros means null.
     Uuid([u8; 16]),
-    /// What should be UTF-8, and need not be.
+    /// The bytes of a string, not validated as UTF-8.
     String(&'a [u8]),
     /// Bytes.
     Bytes(&'a [u8]),
 }
 
-/// Makes what stands for a message.
+/// Constructs the caller's representation of a decoded message.
 pub trait Build {
-    /// What a struct is to become.
+    /// Identifies the caller's type for a struct.
     type Class;
     /// A struct, an array or an atom.
     type Value;
-    /// What may go wrong.
+    /// The error type.
     type Error: From<MessageError>;
 
-    /// A struct whose fields all have their defaults.
+    /// Creates a struct with default values in all fields.
     fn begin(&self, class: &Self::Class) -> Result<Self::Value, Self::Error>;
-    /// Set the field at this place of the shape.
+    /// Sets the field at index `place` of the shape.
     fn set(&self, of: &Self::Value, class: &Self::Class, place: usize, value: Self::Value) -> Result<(), Self::Error>;
-    /// Something without parts.
+    /// Creates a primitive value.
     fn atom(&self, atom: Atom<'_>) -> Result<Self::Value, Self::Error>;
-    /// An array.
+    /// Creates an array.
     fn array(&self, items: Vec<Self::Value>) -> Result<Self::Value, Self::Error>;
 }
 
-/// Read a message; the reader stands behind it afterwards.
+/// Decodes a message and advances the reader past it.
 pub fn read<B: Build>(shape: &Shape<B::Class>, reader: &mut Reader<'_>, build: &B) -> Result<B::Value, B::Error> {
     let made = build.begin(&shape.class)?;
     for (place, field) in shape.fields.iter().enumerate() {
@@ -109,7 +109,7 @@ fn read_field<B: Build>(
     };
     if !field.is_array {
         if let (Kind::Struct(_), true) = (&field.kind, field.is_nullable) {
-            // KIP-893: a byte in front says whether the struct is there; in a tagged field 0 says no.
+            // KIP-893: a leading byte marks whether the struct is present. In a tagged field, 0 also means null.
             let mark = reader.i8().map_err(malformed)?;
             if mark < i8::from(field.tag.is_some()) {
                 return null();
@@ -133,7 +133,7 @@ fn read_field<B: Build>(
     build.array(items)
 }
 
-/// None: a string or bytes that are null.
+/// Decodes one value. Returns `None` for a null string or null bytes.
 #[inline]
 fn read_item<B: Build>(
     kind: &Kind<B::Class>,

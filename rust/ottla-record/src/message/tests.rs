@@ -1,4 +1,4 @@
-//! A message of every type, there and back, whole and broken.
+//! Round trips of a message with every field type, and decoding of malformed input.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::{Atom, Build, Field, Inspect, Kind, MessageError, Shape, read, write};
 use crate::wire::{Reader, WireError, Writer};
 
-/// What stands for a message here: a struct has its fields by place.
+/// The tests' representation of a message. A struct holds its fields by index.
 #[derive(Debug, Clone, PartialEq)]
 enum Value {
     Null,
@@ -23,7 +23,7 @@ enum Value {
     Struct(RefCell<Vec<Value>>),
 }
 
-/// A class is the defaults of its fields.
+/// Builds and inspects `Value`s. A class is the list of a struct's default values.
 struct Values;
 
 impl Build for Values {
@@ -129,7 +129,7 @@ fn field(name: &str, kind: Kind<Vec<Value>>) -> Field<Vec<Value>> {
     }
 }
 
-/// A field of every type, arrays, what may be null, and tagged fields, of which one is a struct.
+/// Returns a schema with every field type, arrays, nullable fields, and tagged fields including a struct.
 fn everything(is_flexible: bool) -> Shape<Vec<Value>> {
     let text = || Value::String(String::new());
     let part = || {
@@ -293,7 +293,7 @@ fn the_items_of_tagged_fields_count_with_the_others() {
 
 #[test]
 fn an_array_has_a_million_items_at_most() {
-    // As asked of Apache Kafka 4.4.0.
+    // Verified against Apache Kafka 4.4.0.
     let shape = Shape::new(
         vec![Value::Null],
         vec![Field {

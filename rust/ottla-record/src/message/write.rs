@@ -1,49 +1,49 @@
-//! From whatever stands for a message to bytes.
+//! Encoding of messages from the caller's value types.
 
 use std::borrow::Cow;
 
 use super::{Field, Kind, MessageError, Shape};
 use crate::wire::Writer;
 
-/// Looks into what stands for a message.
+/// Reads the caller's representation of a message for encoding.
 pub trait Inspect {
-    /// What stands for a struct.
+    /// Identifies the caller's type for a struct.
     type Class;
     /// A struct, an array or an atom.
     type Value;
-    /// What may go wrong, for example because something is not of the type that it should be.
+    /// The error type, for example for a value of the wrong type.
     type Error: From<MessageError>;
 
-    /// The field at this place of the shape.
+    /// Returns the field at index `place` of the shape.
     fn field(&self, of: &Self::Value, class: &Self::Class, place: usize) -> Result<Self::Value, Self::Error>;
-    /// Whether that field holds its default.
+    /// Returns whether `value` is the default of the field at index `place`.
     fn is_default(&self, value: &Self::Value, class: &Self::Class, place: usize) -> Result<bool, Self::Error>;
-    /// A struct whose fields all have their defaults.
+    /// Creates a struct with default values in all fields.
     fn default(&self, class: &Self::Class) -> Result<Self::Value, Self::Error>;
-    /// Whether there is nothing.
+    /// Returns whether the value is null.
     fn is_null(&self, value: &Self::Value) -> bool;
-    /// A truth.
+    /// Returns the value as a boolean.
     fn truth(&self, value: &Self::Value) -> Result<bool, Self::Error>;
-    /// A number, also an error code's.
+    /// Returns the value as a signed integer. Also used for error codes.
     fn signed(&self, value: &Self::Value) -> Result<i64, Self::Error>;
-    /// A number that is not negative.
+    /// Returns the value as an unsigned integer.
     fn unsigned(&self, value: &Self::Value) -> Result<u64, Self::Error>;
-    /// A double.
+    /// Returns the value as a double.
     fn float(&self, value: &Self::Value) -> Result<f64, Self::Error>;
-    /// A UUID; zeros for null.
+    /// Returns the value as a UUID, with all zeros for null.
     fn uuid(&self, value: &Self::Value) -> Result<[u8; 16], Self::Error>;
-    /// A string.
+    /// Returns the value as a string.
     fn string<'v>(&self, value: &'v Self::Value) -> Result<&'v str, Self::Error>;
-    /// Bytes.
+    /// Returns the value as bytes.
     fn bytes<'v>(&self, value: &'v Self::Value) -> Result<Cow<'v, [u8]>, Self::Error>;
-    /// An array's items.
+    /// Returns the items of an array.
     fn items(&self, value: &Self::Value) -> Result<Vec<Self::Value>, Self::Error>;
 }
 
-/// Append a message.
+/// Encodes a message and appends it to `writer`.
 ///
-/// A null where the version has none is written as nothing of that type, as Kafka's handlers do for old clients. Tagged
-/// fields that hold their default are left out.
+/// A null in a field that is not nullable in this version is written as the type's empty value, as Kafka's handlers do
+/// for old clients. Tagged fields that hold their default are omitted.
 pub fn write<I: Inspect>(
     shape: &Shape<I::Class>,
     message: &I::Value,
