@@ -313,7 +313,7 @@ impl<H> Accumulator<H> {
         next_ms
     }
 
-    /// Topics with batches that cannot be sent because no leader is known.
+    /// Returns the topics with batches that cannot be sent because no leader is known.
     pub fn without_leader(&self) -> Vec<Arc<str>> {
         let waits = |queue: &Queue<H>| queue.leader_id < 0 && !queue.batches.is_empty();
         let topics = self.topics.iter().filter(|topic| topic.queues.iter().any(waits));

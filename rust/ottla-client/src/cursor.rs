@@ -60,17 +60,17 @@ impl<B: AsRef<FetchedBatch>> Cursor<B> {
         runs
     }
 
-    /// Whether all records have been taken.
+    /// Returns whether all records have been taken.
     pub fn is_empty(&self) -> bool {
         self.batches.is_empty()
     }
 
-    /// The offset at which consumption continues.
+    /// Returns the offset at which consumption continues.
     pub fn position(&self) -> i64 {
         self.position
     }
 
-    /// The leader epoch of the last record taken, or -1 before the first.
+    /// Returns the leader epoch of the last record taken, or -1 before the first.
     pub fn leader_epoch(&self) -> i32 {
         self.leader_epoch
     }

@@ -50,7 +50,7 @@ impl FetchedBatch {
         })
     }
 
-    /// Number of records.
+    /// Returns the number of records.
     #[inline]
     pub fn len(&self) -> usize {
         self.starts.len()
@@ -72,13 +72,13 @@ impl FetchedBatch {
         record.expect("it was checked before")
     }
 
-    /// Offset of a record of this batch.
+    /// Returns the offset of a record of this batch.
     #[inline]
     pub fn offset(&self, record: &Record<'_>) -> i64 {
         self.base_offset.wrapping_add(i64::from(record.offset_delta))
     }
 
-    /// Timestamp of a record of this batch, in Unix ms.
+    /// Returns the timestamp of a record of this batch, in Unix ms.
     #[inline]
     pub fn timestamp_ms(&self, record: &Record<'_>) -> i64 {
         let created_ms = self.base_timestamp.wrapping_add(record.timestamp_delta);

@@ -79,7 +79,7 @@ impl<H> ProducerBatch<H> {
         self.bytes.len()
     }
 
-    /// Number of records.
+    /// Returns the number of records.
     pub fn record_count(&self) -> i32 {
         self.record_count
     }

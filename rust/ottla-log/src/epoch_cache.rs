@@ -92,12 +92,12 @@ impl EpochCache {
         true
     }
 
-    /// The epochs in order.
+    /// Returns the epochs in order.
     pub fn entries(&self) -> &[EpochEntry] {
         &self.entries
     }
 
-    /// The newest epoch.
+    /// Returns the newest epoch.
     pub fn latest_epoch(&self) -> Option<i32> {
         self.entries.last().map(|entry| entry.epoch)
     }

@@ -32,9 +32,9 @@ pub struct DirEntry {
 
 /// An open file. All positions and lengths are in bytes.
 pub trait LogFile: Send + Sync + Debug {
-    /// The file's length.
+    /// Returns the file's length.
     fn size_bytes(&self) -> io::Result<u64>;
-    /// Read up to `buffer.len()` bytes at `position`; fewer only at the end of the file.
+    /// Reads up to `buffer.len()` bytes at `position`; fewer only at the end of the file.
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize>;
     /// Like `read_at`, but non-blocking: returns `None` if the data is not in the page cache.
     fn read_cached_at(&self, buffer: &mut [u8], position: u64) -> io::Result<Option<usize>>;
@@ -48,9 +48,9 @@ pub trait LogFile: Send + Sync + Debug {
     fn write_all_at(&self, buffers: &[IoSlice<'_>], position: u64) -> io::Result<()>;
     /// Truncates the file, or extends it with zeros, to `size_bytes`.
     fn truncate(&self, size_bytes: u64) -> io::Result<()>;
-    /// Make the data (and the length) durable.
+    /// Makes the data (and the length) durable.
     fn sync_data(&self) -> io::Result<()>;
-    /// The descriptor for `platform::send_file`, where there is one.
+    /// Returns the descriptor for `platform::send_file`, where there is one.
     fn descriptor(&self) -> Option<BorrowedFd<'_>>;
 
     /// Reads exactly `buffer.len()` bytes at `position`. Fails with `UnexpectedEof` if the file is too short.
@@ -65,25 +65,25 @@ pub trait LogFile: Send + Sync + Debug {
 
 /// A file system. Paths are absolute or relative to the working directory; none is followed outside the log directory.
 pub trait LogFs: Send + Sync + Debug {
-    /// Open a file.
+    /// Opens a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn LogFile>>;
     /// Creates a directory and its parents. Succeeds if it already exists.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Lists a directory, in no particular order.
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
-    /// Rename a file or directory, replacing a file of the new name.
+    /// Renames a file or directory, replacing a file of the new name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Remove a file.
+    /// Removes a file.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Removes a directory recursively.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// Make the names in a directory durable.
+    /// Makes the names in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
-    /// Make everything on the file system of `path` durable.
+    /// Makes everything on the file system of `path` durable.
     fn sync_all(&self, path: &Path) -> io::Result<()>;
-    /// The length of a file in bytes.
+    /// Returns the length of a file in bytes.
     fn file_size_bytes(&self, path: &Path) -> io::Result<u64>;
-    /// When a file was last written, in Unix ms. `Unsupported` where that is not known.
+    /// Returns when a file was last written, in Unix ms. `Unsupported` where that is not known.
     fn modified_ms(&self, path: &Path) -> io::Result<i64> {
         let _ = path;
         Err(io::ErrorKind::Unsupported.into())

@@ -10,9 +10,9 @@ pub trait IndexEntry: Copy {
     const SIZE_BYTES: usize;
     /// Suffix of the file's name.
     const SUFFIX: &'static str;
-    /// Append the entry's bytes.
+    /// Appends the entry's bytes.
     fn encode(self, out: &mut Vec<u8>);
-    /// Read an entry from exactly `SIZE_BYTES` bytes.
+    /// Reads an entry from exactly `SIZE_BYTES` bytes.
     fn decode(bytes: &[u8]) -> Self;
 }
 
@@ -41,12 +41,12 @@ impl<E: IndexEntry> IndexEntries<E> {
         })
     }
 
-    /// Number of entries.
+    /// Returns the number of entries.
     pub fn len(&self) -> usize {
         self.bytes.len() / E::SIZE_BYTES
     }
 
-    /// Whether there is no entry.
+    /// Returns whether there is no entry.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
@@ -57,12 +57,12 @@ impl<E: IndexEntry> IndexEntries<E> {
         self.bytes.get(start..start + E::SIZE_BYTES).map(E::decode)
     }
 
-    /// The last entry.
+    /// Returns the last entry.
     pub fn last(&self) -> Option<E> {
         self.len().checked_sub(1).and_then(|number| self.get(number))
     }
 
-    /// The last entry for which `is_at_or_below` holds; it must hold for a prefix of the entries.
+    /// Returns the last entry for which `is_at_or_below` holds; it must hold for a prefix of the entries.
     pub fn floor(&self, is_at_or_below: impl Fn(&E) -> bool) -> Option<E> {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -77,12 +77,12 @@ impl<E: IndexEntry> IndexEntries<E> {
         low.checked_sub(1).and_then(|number| self.get(number))
     }
 
-    /// Append an entry.
+    /// Appends an entry.
     pub fn push(&mut self, entry: E) {
         entry.encode(&mut self.bytes);
     }
 
-    /// Keep the first `len` entries.
+    /// Keeps the first `len` entries.
     pub fn truncate(&mut self, len: usize) {
         self.bytes.truncate(len * E::SIZE_BYTES);
     }
@@ -97,12 +97,12 @@ impl<E: IndexEntry> IndexEntries<E> {
         self.bytes.get(from * E::SIZE_BYTES..).unwrap_or_default()
     }
 
-    /// All entries in order.
+    /// Returns all entries in order.
     pub fn iter(&self) -> impl Iterator<Item = E> + '_ {
         self.bytes.chunks_exact(E::SIZE_BYTES).map(E::decode)
     }
 
-    /// Memory held, in bytes.
+    /// Returns the memory held, in bytes.
     pub fn size_bytes(&self) -> usize {
         self.bytes.len()
     }
@@ -164,22 +164,22 @@ impl<E: IndexEntry> IndexTail<E> {
         }
     }
 
-    /// Number of entries, in memory or not.
+    /// Returns the number of entries, in memory or not.
     pub fn len(&self) -> usize {
         self.dropped + self.entries.len()
     }
 
-    /// Whether there is no entry.
+    /// Returns whether there is no entry.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The last entry.
+    /// Returns the last entry.
     pub fn last(&self) -> Option<E> {
         self.last
     }
 
-    /// Append an entry.
+    /// Appends an entry.
     pub fn push(&mut self, entry: E) {
         self.entries.push(entry);
         self.last = Some(entry);
@@ -223,7 +223,7 @@ impl<E: IndexEntry> IndexTail<E> {
         Some(taken)
     }
 
-    /// Whether some entries are neither written nor queued.
+    /// Returns whether some entries are neither written nor queued.
     pub fn has_unflushed(&self) -> bool {
         self.flushed < self.len()
     }
@@ -250,7 +250,7 @@ impl<E: IndexEntry> IndexTail<E> {
         self.dropped
     }
 
-    /// The entries in memory.
+    /// Returns the entries in memory.
     pub fn in_memory(&self) -> &IndexEntries<E> {
         &self.entries
     }

@@ -151,7 +151,7 @@ pub struct Log {
 }
 
 impl Log {
-    /// Build a log from recovered or empty parts.
+    /// Builds a log from recovered or empty parts.
     pub fn new(
         topic_partition: TopicPartition,
         dir: Arc<Path>,
@@ -371,7 +371,7 @@ impl Log {
         Some(u64::from(self.recent[number].1))
     }
 
-    /// Bytes of all segments, the unwritten tail included.
+    /// Returns the bytes of all segments, the unwritten tail included.
     pub fn size_bytes(&self) -> u64 {
         self.closed.iter().map(|closed| closed.size_bytes).sum::<u64>() + u64::from(self.active.size_bytes)
     }
@@ -388,7 +388,7 @@ impl Log {
         }
     }
 
-    /// Index of the closed segment that would hold `offset`; `closed.len()` for the active one.
+    /// Returns the index of the closed segment that would hold `offset`; `closed.len()` for the active one.
     pub fn segment_number(&self, offset: i64) -> usize {
         if offset >= self.active.base_offset() {
             return self.closed.len();
@@ -428,7 +428,7 @@ impl Log {
         }
     }
 
-    /// Remove the segments that end at or below the log start offset.
+    /// Removes the segments that end at or below the log start offset.
     pub fn remove_segments_below_start(&mut self) {
         // Keep the last segment that has a file until a newer segment has one.
         if self.is_swapping || self.active.size_bytes == 0 {

@@ -30,7 +30,7 @@ use crate::writer::{BackgroundJob, Gate, Job, LogIo, PROBE_FILE, Work, WriteQueu
 const LOCK_FILE: &str = ".lock";
 /// The quorum owns and recovers this topic's directory; it is never opened as a partition.
 const METADATA_TOPIC: &str = "__cluster_metadata";
-/// As Kafka writes it; the broker epoch is not known here.
+/// The content of the clean-shutdown marker, as Kafka writes it. The broker epoch is not known here.
 const CLEAN_SHUTDOWN: &[u8] = br#"{"version":0,"brokerEpoch":-1}"#;
 
 /// How to open a log directory.
@@ -94,7 +94,7 @@ impl std::fmt::Debug for FileLock {
     }
 }
 
-/// Take the exclusive lock of a directory.
+/// Takes the exclusive lock of a directory.
 fn take_lock(fs: &dyn LogFs, path: &Path) -> Result<Box<dyn Send + Sync>> {
     fs.lock(&path.join(LOCK_FILE)).map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => Error::DirectoryLocked {
@@ -107,7 +107,7 @@ fn take_lock(fs: &dyn LogFs, path: &Path) -> Result<Box<dyn Send + Sync>> {
     })
 }
 
-/// Schedule the creation of the reserve file, and warn if it had to be released.
+/// Schedules the creation of the reserve file, and warns if it had to be released.
 fn keep_space_back(queue: &WriteQueue, path: &Path, reserved_bytes: u64, is_released: bool) {
     if is_released {
         let (dir, file) = (path.display(), reserve_file::RESERVE_FILE);
@@ -238,12 +238,12 @@ impl LogDir {
         Ok(())
     }
 
-    /// Whether the last shutdown was clean, so that no log needs a scan.
+    /// Returns whether the last shutdown was clean, so that no log needs a scan.
     pub fn was_clean(&self) -> bool {
         self.last_shutdown == LastShutdown::Clean
     }
 
-    /// Whether the last run left logs that had failed, or that it could not open.
+    /// Returns whether the last run left logs that had failed, or that it could not open.
     pub fn had_failed_logs(&self) -> bool {
         self.had_failed_logs
     }
@@ -257,7 +257,7 @@ impl LogDir {
         self.inventory.write_checkpoints()
     }
 
-    /// The directory's path.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -267,12 +267,12 @@ impl LogDir {
         &self.meta
     }
 
-    /// Partitions found in the directory when it was opened, in order of name.
+    /// Returns the partitions found in the directory when it was opened, in order of name.
     pub fn partitions(&self) -> Vec<TopicPartition> {
         lock(&self.inventory.state).found.iter().cloned().collect()
     }
 
-    /// How the last run ended.
+    /// Returns how the last run ended.
     pub fn last_shutdown(&self) -> LastShutdown {
         self.last_shutdown
     }
@@ -306,7 +306,7 @@ impl LogDir {
         self.queue.step_background_job()
     }
 
-    /// Wake the owner to process completions, as the directory's threads do. Does not block.
+    /// Wakes the owner to process completions, as the directory's threads do. Does not block.
     pub fn wake(&self) {
         self.queue.wake_owner();
     }

@@ -34,13 +34,13 @@ impl IndexEntry for OffsetEntry {
 }
 
 impl IndexEntries<OffsetEntry> {
-    /// Position from which to scan for `relative_offset`: 0 if no entry is at or below it.
+    /// Returns the position from which to scan for `relative_offset`: 0 if no entry is at or below it.
     pub fn position_for(&self, relative_offset: i64) -> u32 {
         self.floor(|entry| i64::from(entry.relative_offset) <= relative_offset)
             .map_or(0, |entry| entry.position)
     }
 
-    /// The greatest indexed position at or below `position` (a batch starts there), if any.
+    /// Returns the greatest indexed position at or below `position` (a batch starts there), if any.
     pub fn floor_position(&self, position: u32) -> Option<u32> {
         self.floor(|entry| entry.position <= position)
             .map(|entry| entry.position)

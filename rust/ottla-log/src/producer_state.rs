@@ -34,14 +34,14 @@ pub struct ProducerBatch {
 }
 
 impl ProducerBatch {
-    /// Sequence of its first record.
+    /// Returns the sequence of its first record.
     pub fn first_sequence(&self) -> i32 {
         // Sequences run from 0 to i32::MAX and then from 0 again.
         let first = i64::from(self.last_sequence) - i64::from(self.offset_delta);
         (if first < 0 { first + (1 << 31) } else { first }) as i32
     }
 
-    /// Offset of its first record.
+    /// Returns the offset of its first record.
     pub fn first_offset(&self) -> i64 {
         self.last_offset - i64::from(self.offset_delta)
     }
@@ -82,12 +82,12 @@ impl ProducerEntry {
         &self.batches[..usize::from(self.batch_count)]
     }
 
-    /// Sequence of the last record; -1 if none.
+    /// Returns the sequence of the last record; -1 if none.
     pub fn last_sequence(&self) -> i32 {
         self.batches().last().map_or(NO_SEQUENCE, |batch| batch.last_sequence)
     }
 
-    /// Offset of the last record; -1 if none.
+    /// Returns the offset of the last record; -1 if none.
     pub fn last_offset(&self) -> i64 {
         self.batches().last().map_or(-1, |batch| batch.last_offset)
     }
@@ -196,17 +196,17 @@ pub struct ProducerState {
 }
 
 impl ProducerState {
-    /// The producer's entry.
+    /// Returns the producer's entry.
     pub fn get(&self, producer_id: i64) -> Option<&ProducerEntry> {
         self.producers.get(&producer_id)
     }
 
-    /// All producers, in no order.
+    /// Returns all producers, in no order.
     pub fn iter(&self) -> impl Iterator<Item = (i64, &ProducerEntry)> {
         self.producers.iter().map(|(&producer_id, entry)| (producer_id, entry))
     }
 
-    /// Number of producers.
+    /// Returns the number of producers.
     pub fn len(&self) -> usize {
         self.producers.len()
     }
@@ -219,7 +219,7 @@ impl ProducerState {
         self.producers.capacity() * size_of::<(i64, ProducerEntry)>()
     }
 
-    /// Whether no producer is known.
+    /// Returns whether no producer is known.
     pub fn is_empty(&self) -> bool {
         self.producers.is_empty()
     }
@@ -257,7 +257,7 @@ impl ProducerState {
             .copied()
     }
 
-    /// Whether the producer has a transaction open in this epoch.
+    /// Returns whether the producer has a transaction open in this epoch.
     pub fn has_open_transaction(&self, producer_id: i64, epoch: i16) -> bool {
         self.producers
             .get(&producer_id)
@@ -304,7 +304,7 @@ impl ProducerState {
         )))
     }
 
-    /// Check a batch against its producer.
+    /// Checks a batch against its producer.
     ///
     /// # Errors
     /// `InvalidProducerEpoch`, `OutOfOrderSequence`, `InvalidTxnState`, `TransactionCoordinatorFenced`.

@@ -114,7 +114,7 @@ pub struct CutTail {
     pub reason: String,
 }
 
-/// Open the log in a directory that exists.
+/// Opens the log in a directory that exists.
 pub fn load(context: &LoadContext<'_>) -> Result<(LogParts, RecoveryReport)> {
     let mut loader = Loader {
         context,

@@ -16,7 +16,7 @@ use crate::walk::Reach;
 
 const COPY_BYTES: usize = 1 << 20;
 
-/// Base offsets of the segments in a directory, ascending.
+/// Returns the base offsets of the segments in a directory, ascending.
 fn base_offsets(files: &Files, dir: &Path) -> io::Result<Vec<i64>> {
     let mut found: Vec<i64> = files
         .fs

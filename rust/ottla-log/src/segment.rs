@@ -154,17 +154,17 @@ impl Segment {
         Ok(())
     }
 
-    /// Offset that the segment's first record has or would have had.
+    /// Returns the offset that the segment's first record has or would have had.
     pub fn base_offset(&self) -> i64 {
         self.base_offset
     }
 
-    /// The partition's directory.
+    /// Returns the partition's directory.
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Path of one of its files.
+    /// Returns the path of one of its files.
     pub fn path(&self, suffix: &str) -> PathBuf {
         let is_swap = self.swap_names.load(Ordering::Acquire) & suffix_bit(suffix) != 0;
         let end = if is_swap { SWAP } else { "" };
@@ -184,12 +184,12 @@ impl Segment {
         Ok(file)
     }
 
-    /// The log file, if it is open.
+    /// Returns the log file, if it is open.
     pub fn open_file(&self) -> Option<Arc<dyn LogFile>> {
         self.log.peek()
     }
 
-    /// The offset index, if it is in memory.
+    /// Returns the offset index, if it is in memory.
     pub fn loaded_offset_index(&self) -> Option<Arc<IndexEntries<OffsetEntry>>> {
         self.offset_index.peek()
     }
@@ -271,7 +271,7 @@ impl Segment {
         Ok(index)
     }
 
-    /// The time index, like `offset_index`.
+    /// Returns the time index, like `offset_index`.
     pub fn time_index(
         self: &Arc<Self>,
         files: &Files,
@@ -523,7 +523,7 @@ impl IndexBuilder {
     }
 }
 
-/// The entry to append to a time index, if the greatest timestamp grew since its last one.
+/// Returns the entry to append to a time index, if the greatest timestamp grew since its last one.
 pub(crate) fn time_entry(last: Option<TimeEntry>, max: MaxTimestamp, base_offset: i64) -> Option<TimeEntry> {
     let last_timestamp = last.map_or(-1, |last| last.timestamp);
     (max.timestamp > last_timestamp).then(|| TimeEntry {

@@ -142,12 +142,12 @@ impl SimFs {
         self.state().capacity_bytes = capacity_bytes;
     }
 
-    /// Bytes in all files.
+    /// Returns the bytes in all files.
     pub fn used_bytes(&self) -> u64 {
         self.state().used_bytes()
     }
 
-    /// Paths of all files, in order.
+    /// Returns the paths of all files, in order.
     pub fn paths(&self) -> Vec<PathBuf> {
         let state = self.state();
         state
@@ -158,7 +158,7 @@ impl SimFs {
             .collect()
     }
 
-    /// Flip a bit of a file, as a failing disk does.
+    /// Flips a bit of a file, as a failing disk does.
     ///
     /// # Errors
     /// `NotFound` if there is no such byte.

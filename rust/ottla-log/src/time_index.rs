@@ -33,7 +33,7 @@ impl IndexEntry for TimeEntry {
 }
 
 impl IndexEntries<TimeEntry> {
-    /// The last entry whose timestamp is at or below `timestamp`: every record before its offset is older or equal.
+    /// Returns the last entry at or below `timestamp`. No record before its offset has a greater timestamp.
     pub fn floor_timestamp(&self, timestamp: i64) -> Option<TimeEntry> {
         self.floor(|entry| entry.timestamp <= timestamp)
     }

@@ -94,12 +94,12 @@ impl<'f> Walk<'f> {
         }
     }
 
-    /// Where the next batch starts.
+    /// Returns where the next batch starts.
     pub fn position(&self) -> u64 {
         self.position
     }
 
-    /// The next header and its position; `None` at the end. A batch that ends beyond `end` is `Truncated`.
+    /// Returns the next header and its position; `None` at the end. A batch that ends beyond `end` is `Truncated`.
     pub fn next_header(&mut self) -> Result<Option<(u64, BatchHeader<'_>)>, WalkError> {
         if self.position >= self.end {
             return Ok(None);
@@ -120,7 +120,7 @@ impl<'f> Walk<'f> {
         Ok(Some((position, header)))
     }
 
-    /// The next whole batch, with its checksum verified, and its position; `None` at the end.
+    /// Returns the next whole batch, with its checksum verified, and its position; `None` at the end.
     pub fn next_batch(&mut self) -> Result<Option<(u64, StoredBatch<'_>)>, WalkError> {
         if self.position >= self.end {
             return Ok(None);

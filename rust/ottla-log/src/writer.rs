@@ -104,7 +104,7 @@ impl WriteQueue {
         })
     }
 
-    /// Call the waker.
+    /// Calls the waker.
     pub(crate) fn wake_owner(&self) {
         (self.waker)();
     }

@@ -26,7 +26,7 @@ impl<'a> BatchView<'a> {
     /// Views the batch at the start of `bytes`; more may follow it. Does not check the CRC.
     ///
     /// # Errors
-    /// Truncated, `InvalidLength`, `UnsupportedMagic`.
+    /// `Truncated`, `InvalidLength`, `UnsupportedMagic`.
     #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Self, BatchError> {
         let header = BatchHeader::parse(bytes)?;
@@ -40,13 +40,13 @@ impl<'a> BatchView<'a> {
         Ok(Self { header, bytes })
     }
 
-    /// The whole batch.
+    /// Returns the whole batch.
     #[inline]
     pub fn bytes(self) -> &'a [u8] {
         self.bytes
     }
 
-    /// The records, compressed if a codec is set.
+    /// Returns the records, compressed if a codec is set.
     #[inline]
     pub fn payload(self) -> &'a [u8] {
         &self.bytes[BATCH_OVERHEAD..]
@@ -102,7 +102,7 @@ impl<'a> Batches<'a> {
         }
     }
 
-    /// Where the next batch starts, in bytes from the start of the buffer; after an error, where the bad one starts.
+    /// Returns the byte position of the next batch in the buffer, or of the invalid batch after an error.
     #[inline]
     pub fn position(&self) -> usize {
         self.position

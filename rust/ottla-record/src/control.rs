@@ -68,7 +68,7 @@ impl ControlType {
         }
     }
 
-    /// The key of a control record of this type.
+    /// Returns the key of a control record of this type.
     pub fn key(self) -> [u8; 4] {
         let [t0, t1] = self.id().to_be_bytes();
         [0, 0, t0, t1]
@@ -108,10 +108,10 @@ impl TransactionMarker {
         build_control(options, ControlType::Marker(self.marker_type), &value, timestamp_ms)
     }
 
-    /// The marker that a control batch holds; None if it holds another kind of control record.
+    /// Returns the marker that a control batch holds; None if it holds another kind of control record.
     ///
     /// # Errors
-    /// Malformed.
+    /// `Malformed`.
     pub fn parse(batch: &BatchView<'_>) -> Result<Option<Self>, RecordsError> {
         let malformed = |what| RecordsError::Malformed { index: 0, what };
         let payload = batch.decompressed(CONTROL_BYTES_MAX)?;

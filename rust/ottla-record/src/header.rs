@@ -110,7 +110,7 @@ impl<'a> BatchHeader<'a> {
     /// Views the header at the start of `bytes`, which need not hold the rest of the batch.
     ///
     /// # Errors
-    /// Truncated (fewer than 61 bytes), `InvalidLength`, `UnsupportedMagic`.
+    /// `Truncated` (fewer than 61 bytes), `InvalidLength`, `UnsupportedMagic`.
     #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Self, BatchError> {
         let Some(header) = bytes.first_chunk::<BATCH_OVERHEAD>() else {
@@ -157,32 +157,32 @@ impl<'a> BatchHeader<'a> {
         i16::from_be_bytes(self.array_at(at))
     }
 
-    /// Offset of the first record that the batch was built with (compaction may have removed it).
+    /// Returns the offset of the first record that the batch was built with (compaction may have removed it).
     #[inline]
     pub fn base_offset(self) -> i64 {
         self.i64_at(0)
     }
 
-    /// Offset of the last record that the batch was built with. Survives compaction; never derive it from the count.
+    /// Returns the batch's original last offset. Compaction preserves it, so never derive it from the record count.
     #[inline]
     pub fn last_offset(self) -> i64 {
         self.base_offset().wrapping_add(i64::from(self.last_offset_delta()))
     }
 
-    /// The offset after the batch.
+    /// Returns the offset after the batch.
     #[inline]
     pub fn next_offset(self) -> i64 {
         self.last_offset().wrapping_add(1)
     }
 
-    /// Size of the whole batch, header included.
+    /// Returns the size of the whole batch, header included.
     #[inline]
     pub fn size_bytes(self) -> usize {
         // `parse` checked that the length is positive.
         LOG_OVERHEAD + self.i32_at(LENGTH_AT) as usize
     }
 
-    /// Epoch of the leader that appended the batch; -1 from producers.
+    /// Returns the epoch of the leader that appended the batch; -1 from producers.
     #[inline]
     pub fn partition_leader_epoch(self) -> i32 {
         self.i32_at(LEADER_EPOCH_AT)
@@ -194,19 +194,19 @@ impl<'a> BatchHeader<'a> {
         self.bytes[MAGIC_AT] as i8
     }
 
-    /// The stored CRC-32C.
+    /// Returns the stored CRC-32C.
     #[inline]
     pub fn crc(self) -> u32 {
         self.i32_at(CRC_AT) as u32
     }
 
-    /// All attribute bits.
+    /// Returns all attribute bits.
     #[inline]
     pub fn attributes(self) -> i16 {
         self.i16_at(ATTRIBUTES_AT)
     }
 
-    /// How the records are compressed.
+    /// Returns how the records are compressed.
     ///
     /// # Errors
     /// `UnknownCodec` for ids 5 to 7.
@@ -226,7 +226,7 @@ impl<'a> BatchHeader<'a> {
         }
     }
 
-    /// Whether the batch belongs to a transaction.
+    /// Returns whether the batch belongs to a transaction.
     #[inline]
     pub fn is_transactional(self) -> bool {
         self.attributes() & TRANSACTIONAL_FLAG != 0
@@ -238,8 +238,9 @@ impl<'a> BatchHeader<'a> {
         self.attributes() & CONTROL_FLAG != 0
     }
 
-    /// When compaction may drop the batch's tombstones or marker (KIP-534), in Unix ms. While set, the base timestamp
-    /// field holds this instant and record timestamps are relative to it.
+    /// Returns the time at which compaction may drop the batch's tombstones or marker (KIP-534), in Unix ms.
+    ///
+    /// If set, it is stored in the base timestamp field, and record timestamps are relative to it.
     #[inline]
     pub fn delete_horizon_ms(self) -> Option<i64> {
         (self.attributes() & DELETE_HORIZON_FLAG != 0).then(|| self.base_timestamp())
@@ -257,37 +258,37 @@ impl<'a> BatchHeader<'a> {
         self.i64_at(BASE_TIMESTAMP_AT)
     }
 
-    /// Largest timestamp of the batch, in Unix ms; -1 if none.
+    /// Returns the largest timestamp of the batch, in Unix ms; -1 if none.
     #[inline]
     pub fn max_timestamp(self) -> i64 {
         self.i64_at(MAX_TIMESTAMP_AT)
     }
 
-    /// Producer id, -1 if the producer is not idempotent.
+    /// Returns the producer id, -1 if the producer is not idempotent.
     #[inline]
     pub fn producer_id(self) -> i64 {
         self.i64_at(PRODUCER_ID_AT)
     }
 
-    /// Whether a producer id is set.
+    /// Returns whether a producer id is set.
     #[inline]
     pub fn has_producer_id(self) -> bool {
         self.producer_id() > NO_PRODUCER_ID
     }
 
-    /// Producer epoch, -1 without a producer id.
+    /// Returns the producer epoch, -1 without a producer id.
     #[inline]
     pub fn producer_epoch(self) -> i16 {
         self.i16_at(PRODUCER_EPOCH_AT)
     }
 
-    /// Sequence of the first record, -1 if none.
+    /// Returns the sequence of the first record, -1 if none.
     #[inline]
     pub fn base_sequence(self) -> i32 {
         self.i32_at(BASE_SEQUENCE_AT)
     }
 
-    /// Sequence of the last record, -1 if none; wraps from `i32::MAX` to 0.
+    /// Returns the sequence of the last record, -1 if none; wraps from `i32::MAX` to 0.
     #[inline]
     pub fn last_sequence(self) -> i32 {
         match self.base_sequence() {
@@ -343,7 +344,7 @@ pub struct HeaderFields {
 }
 
 impl HeaderFields {
-    /// The fields of an existing batch, to be changed and written again.
+    /// Returns the fields of an existing batch, to be changed and written again.
     ///
     /// # Errors
     /// `UnknownCodec`.

@@ -57,7 +57,7 @@ pub struct Record<'a> {
 }
 
 impl Record<'_> {
-    /// Offset of the record.
+    /// Returns the offset of the record.
     #[inline]
     pub fn offset(&self, batch: &BatchView<'_>) -> i64 {
         batch.base_offset().wrapping_add(i64::from(self.offset_delta))
@@ -81,7 +81,7 @@ pub struct Headers<'a> {
 }
 
 impl<'a> Headers<'a> {
-    /// Number of headers.
+    /// Returns the number of headers.
     #[inline]
     pub fn len(&self) -> usize {
         self.count
@@ -183,13 +183,13 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// Where the next record begins, in bytes from the start of the payload.
+    /// Returns where the next record begins, in bytes from the start of the payload.
     #[inline]
     pub fn position(&self) -> usize {
         self.at
     }
 
-    /// Read the record at [`Self::position`], regardless of the count. An error names the malformed field.
+    /// Reads the record at [`Self::position`], regardless of the count. An error names the malformed field.
     #[allow(clippy::inline_always)] // a call costs as much as parsing a short record
     #[inline(always)]
     pub fn read(&mut self) -> Result<Record<'a>, &'static str> {

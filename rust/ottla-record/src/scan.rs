@@ -127,10 +127,10 @@ impl Scanner {
         }
     }
 
-    /// The result, once everything was fed.
+    /// Returns the result, once everything was fed.
     ///
     /// # Errors
-    /// Malformed, if records are missing.
+    /// `Malformed`, if records are missing.
     pub fn finish(&self) -> Result<Scan, RecordsError> {
         if self.index < self.count {
             return Err(self.malformed("missing"));

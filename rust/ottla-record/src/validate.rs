@@ -99,7 +99,7 @@ impl ValidatedBatch {
         }
     }
 
-    /// The header and payload.
+    /// Returns the header and payload.
     pub fn view(&self) -> BatchView<'_> {
         BatchView::parse(&self.bytes).expect("validated when made")
     }
@@ -109,7 +109,7 @@ impl ValidatedBatch {
         self.log_append_time_ms
     }
 
-    /// Size in bytes as it will be stored.
+    /// Returns the size in bytes as it will be stored.
     pub fn size_bytes(&self) -> usize {
         self.bytes.len()
     }

@@ -105,13 +105,13 @@ impl<'a> Reader<'a> {
         self
     }
 
-    /// Bytes read so far.
+    /// Returns the bytes read so far.
     #[inline]
     pub fn position(&self) -> usize {
         self.position
     }
 
-    /// Bytes not read yet.
+    /// Returns the bytes not read yet.
     #[inline]
     pub fn left(&self) -> usize {
         self.bytes.len() - self.position
@@ -349,13 +349,13 @@ impl Writer {
         }
     }
 
-    /// Bytes written so far.
+    /// Returns the bytes written so far.
     #[inline]
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether nothing was written yet.
+    /// Returns whether nothing was written yet.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
@@ -372,7 +372,7 @@ impl Writer {
     write_number!(i32, i32, "Four bytes, big endian.");
     write_number!(i64, i64, "Eight bytes, big endian.");
 
-    /// Overwrite four bytes at `position`, which must have been written.
+    /// Overwrites four bytes at `position`, which must have been written.
     #[inline]
     pub fn set_i32(&mut self, position: usize, value: i32) {
         self.bytes[position..position + 4].copy_from_slice(&value.to_be_bytes());

@@ -178,7 +178,7 @@ impl CleanJob {
         }
     }
 
-    /// Bytes read and written by the last step.
+    /// Returns the bytes read and written by the last step.
     pub fn moved_bytes(&self) -> u64 {
         self.moved_bytes
     }
@@ -438,7 +438,7 @@ impl CleanJob {
         Ok(())
     }
 
-    /// Write the indexes and make everything durable.
+    /// Writes the indexes and makes everything durable.
     fn finish_output(&self, files: &Files, output: &mut Output, range: &Range<usize>) -> Result<CleanedGroup> {
         let base_offset = self.plan.segments[range.start].segment.base_offset();
         let index = std::mem::replace(&mut output.index, IndexBuilder::new(base_offset, 0)).finish();

@@ -65,7 +65,7 @@ impl OffsetMap {
         *newest = offset.max(*newest);
     }
 
-    /// The newest offset of a key.
+    /// Returns the newest offset of a key.
     pub(crate) fn get(&self, key: &[u8]) -> Option<i64> {
         self.offsets.get(&hash(key)).copied()
     }
@@ -75,7 +75,7 @@ impl OffsetMap {
         self.offsets.len() >= self.keys_max
     }
 
-    /// Number of keys.
+    /// Returns the number of keys.
     pub(crate) fn len(&self) -> usize {
         self.offsets.len()
     }

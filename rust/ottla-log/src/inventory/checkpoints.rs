@@ -49,29 +49,29 @@ impl Default for CheckpointCell {
 }
 
 impl CheckpointCell {
-    /// The offset below which the log is durable; 0 if unknown.
+    /// Returns the offset below which the log is durable; 0 if unknown.
     pub fn recovery_point(&self) -> i64 {
         self.recovery_point.load(Ordering::Acquire).max(0)
     }
 
-    /// Whether the recovery point is known.
+    /// Returns whether the recovery point is known.
     pub fn has_recovery_point(&self) -> bool {
         self.recovery_point.load(Ordering::Acquire) >= 0
     }
 
-    /// Set the recovery point, which may move it back.
+    /// Sets the recovery point, which may move it back.
     pub fn set_recovery_point(&self, offset: i64) {
         self.recovery_point.store(offset, Ordering::Release);
     }
 
-    /// Move the recovery point forward, unless a sync has failed.
+    /// Moves the recovery point forward, unless a sync has failed.
     pub fn advance_recovery_point(&self, offset: i64) {
         if !self.has_sync_failed() {
             self.recovery_point.fetch_max(offset, Ordering::AcqRel);
         }
     }
 
-    /// Whether a sync of this log has failed.
+    /// Returns whether a sync of this log has failed.
     pub fn has_sync_failed(&self) -> bool {
         self.has_sync_failed.load(Ordering::Acquire)
     }
@@ -86,7 +86,7 @@ impl CheckpointCell {
         Some(self.clean_offset.load(Ordering::Acquire)).filter(|offset| *offset >= 0)
     }
 
-    /// Record the offset below which the log is compacted.
+    /// Records the offset below which the log is compacted.
     pub fn set_clean_offset(&self, offset: i64) {
         self.clean_offset.store(offset, Ordering::Release);
     }

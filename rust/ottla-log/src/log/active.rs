@@ -87,7 +87,7 @@ impl ActiveSegment {
         }
     }
 
-    /// The offset in the segment's file names.
+    /// Returns the offset in the segment's file names.
     pub fn base_offset(&self) -> i64 {
         self.segment.base_offset()
     }

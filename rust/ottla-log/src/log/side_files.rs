@@ -207,7 +207,7 @@ impl Log {
         before
     }
 
-    /// Replace `leader-epoch-checkpoint`.
+    /// Replaces `leader-epoch-checkpoint`.
     pub(crate) fn write_epochs(&self) {
         let path = self.dir.join(epoch_cache::FILE_NAME);
         self.submit(Work::Overwrite {

@@ -137,7 +137,7 @@ impl Notifier {
         Ok(Self::Pair(write, read))
     }
 
-    /// Make the descriptor readable.
+    /// Makes the descriptor readable.
     pub fn notify(&self) {
         // The write fails only if the buffer is full, and then the descriptor is already readable.
         match self {

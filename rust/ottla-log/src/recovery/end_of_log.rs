@@ -107,7 +107,7 @@ impl Loader<'_> {
     }
 }
 
-/// Number of whole entries in an index file and the last one; `None` if there is no such file.
+/// Returns the number of whole entries in an index file and the last one; `None` if there is no such file.
 fn last_entry<E: IndexEntry>(files: &Files, segment: &Segment) -> io::Result<Option<(usize, Option<E>)>> {
     let file = match files.fs.open(&segment.path(E::SUFFIX), OpenMode::Read) {
         Ok(file) => file,

@@ -38,7 +38,7 @@ pub(super) struct IoState {
 }
 
 impl LogIo {
-    /// Create the shared state for a newly opened log.
+    /// Creates the shared state for a newly opened log.
     pub fn new(partition: PartitionId, critical: bool, generation: u32, cell: Arc<CheckpointCell>) -> Arc<Self> {
         Arc::new(Self {
             partition,
@@ -84,7 +84,7 @@ impl LogIo {
         is_alive.then_some((state.written_offset, state.unsynced.is_empty()))
     }
 
-    /// The newest generation that failed, if any.
+    /// Returns the newest generation that failed, if any.
     pub fn failed_generation(&self) -> Option<u32> {
         lock(&self.state).failed
     }

@@ -14,7 +14,7 @@ pub(super) struct Queue {
 }
 
 impl WriteQueue {
-    /// Queue a job. The caller holds its partition's lock, so that jobs of a log keep their order.
+    /// Queues a job. The caller holds its partition's lock, so that jobs of a log keep their order.
     pub(crate) fn submit(&self, job: Job) {
         if let Work::Append { bytes, .. } = &job.work {
             self.tail_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);

@@ -31,12 +31,12 @@ impl Codec {
     /// All codecs, in the order of their ids.
     pub const ALL: [Self; 5] = [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
 
-    /// The codec with this id; None if no codec has it.
+    /// Returns the codec with this id; None if no codec has it.
     pub fn from_id(id: u8) -> Option<Self> {
         Self::ALL.get(usize::from(id)).copied()
     }
 
-    /// The id in the batch attributes.
+    /// Returns the id in the batch attributes.
     pub const fn id(self) -> u8 {
         match self {
             Self::None => 0,
@@ -58,7 +58,7 @@ impl Codec {
         }
     }
 
-    /// The codec of this name (`none`, `gzip`, `snappy`, `lz4`, `zstd`).
+    /// Returns the codec of this name (`none`, `gzip`, `snappy`, `lz4`, `zstd`).
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|codec| codec.name() == name)
     }
