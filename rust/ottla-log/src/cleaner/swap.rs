@@ -2,7 +2,7 @@
 //!
 //! 1. The `.cleaned` files are completed and synced. After a crash before the end of step 2, startup removes them.
 //! 2. They are renamed to `.swap`, and the directory is synced. From here on, startup completes the swap
-//! (`temp_files`).
+//!    (`temp_files`).
 //! 3. The new segment replaces the old ones in memory. Readers of an old segment keep its open file, or retry.
 //! 4. The old files are removed and the directory is synced, so that none can reappear next to the new segment.
 //! 5. The new files get their final names.
