@@ -65,7 +65,7 @@ class Story:
         broker.crash()
         for log in broker.replicas.values():
             del log.log[:]
-        self.world.controller.forget_session(broker.node)
+        self.world.controller.release_broker_id(broker.node)
 
     @property
     def ids(self) -> tuple[int, int, int]:

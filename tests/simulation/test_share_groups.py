@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from ottla.broker.share.core.acknowledgement import Acknowledgement, AcknowledgeType
 from ottla.broker.share.core.coordinator.config import ShareCoordinatorConfig
-from ottla.broker.share.core.partition import FetchedBatch, KeptBatch, SharePartition, ShareSettings, StateWrite
+from ottla.broker.share.core.partition import FetchedBatch, PersistedBatch, SharePartition, ShareSettings, StateWrite
 from ottla.broker.share.core.records import RecordState
 from ottla.errors import ErrorCode, KafkaError
 from tests.kit.share_lab import ShareLab
@@ -63,7 +63,7 @@ class World:
         state = self.states.read(self.epoch)
         assert state.error_code is ErrorCode.NONE, state
         kept = [
-            KeptBatch(b.first_offset, b.last_offset, RecordState(b.delivery_state), b.delivery_count)
+            PersistedBatch(b.first_offset, b.last_offset, RecordState(b.delivery_state), b.delivery_count)
             for b in state.state_batches
         ]
         self.leader = SharePartition(SETTINGS, state.start_offset, kept)

@@ -49,7 +49,7 @@ from ottla.errors import KafkaError
 
 __all__ = [
     "Access", "Admin", "Cluster", "Configs", "Consumer", "Deliveries", "Groups", "Offsets", "Producer", "Replicas",
-    "ShareConsumer", "Tokens", "Topics", "Transactions", "event_loop",
+    "ShareConsumer", "Tokens", "Topics", "Transactions",
 ]  # fmt: skip
 
 Core = TypeVar("Core")

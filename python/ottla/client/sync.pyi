@@ -47,7 +47,6 @@ __all__ = [
     "Tokens",
     "Topics",
     "Transactions",
-    "event_loop",
 ]
 
 class _Delivery(Protocol):

@@ -186,11 +186,11 @@ def test_a_broker_that_is_known_to_be_gone_is_fenced_before_its_session_ends() -
 
 def test_a_broken_connection_frees_the_id_and_fences_nobody() -> None:
     cluster = Cluster().start(1)
-    cluster.controller.forget_session(1)
+    cluster.controller.release_broker_id(1)
     assert not cluster.image().brokers[1].fenced
     cluster.heartbeat(1)
     assert cluster.register(1).error_code is ErrorCode.DUPLICATE_BROKER_REGISTRATION, "it lives after all"
-    cluster.controller.forget_session(1)
+    cluster.controller.release_broker_id(1)
     assert cluster.register(1).error_code is ErrorCode.NONE
 
 

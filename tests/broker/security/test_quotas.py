@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ottla.broker.metadata.core.held_records import ClientQuotaRecord, QuotaEntity
-from ottla.broker.security.core.quotas import PRODUCER_BYTE_RATE, Meter, Quotas, RecentSharers, Sharer
+from ottla.broker.security.core.quotas import PRODUCER_BYTE_RATE, Meter, QuotaGroupCache, Quotas, Sharer
 
 
 def quota(value: float, **names: str | None) -> ClientQuotaRecord:
@@ -57,7 +57,7 @@ def test_a_client_waits_until_its_mean_is_at_the_quota() -> None:
 
 
 def test_new_client_ids_displace_old_ones_but_not_a_sharer_in_use() -> None:
-    recent, steady = RecentSharers[object](bytes_max=100_000), Sharer("key", "alice", "")
+    recent, steady = QuotaGroupCache[object](bytes_max=100_000), Sharer("key", "alice", "")
     meter = recent.get(steady, object)
     for number in range(1_000):
         recent.trim()

@@ -12,7 +12,7 @@ from ottla.broker.share.core.partition import (
     WHOLE_BATCH_MAX,
     Acquired,
     FetchedBatch,
-    KeptBatch,
+    PersistedBatch,
     SharePartition,
     ShareSettings,
     StateWrite,
@@ -36,7 +36,7 @@ class Coordinator:
         self.batches = combine((*self.batches, *added), self.start_offset)
 
     def load(self) -> SharePartition:
-        kept = [KeptBatch(b[0], b[1], RecordState(b[2]), b[3]) for b in self.batches]
+        kept = [PersistedBatch(b[0], b[1], RecordState(b[2]), b[3]) for b in self.batches]
         return SharePartition(SETTINGS, self.start_offset, kept)
 
 

@@ -11,7 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from ottla.broker.share.core.acknowledgement import Acknowledgement, AcknowledgeType
 from ottla.broker.share.core.coordinator.state import StateBatch, combine
-from ottla.broker.share.core.partition import FetchedBatch, KeptBatch, SharePartition, ShareSettings, StateWrite
+from ottla.broker.share.core.partition import FetchedBatch, PersistedBatch, SharePartition, ShareSettings, StateWrite
 from ottla.broker.share.core.records import RecordState
 from ottla.errors import KafkaError
 
@@ -41,7 +41,7 @@ class Coordinator:
         self.batches = combine((*self.batches, *added), self.start_offset)
 
     def load(self) -> SharePartition:
-        kept = [KeptBatch(b[0], b[1], RecordState(b[2]), b[3]) for b in self.batches]
+        kept = [PersistedBatch(b[0], b[1], RecordState(b[2]), b[3]) for b in self.batches]
         return SharePartition(SETTINGS, self.start_offset, kept)
 
 

@@ -35,7 +35,7 @@ from ottla.broker.controller.quorum import (
 from ottla.broker.controller.voters import VOTER_REQUESTS, VoterControl
 from ottla.broker.metadata.core.delta import InconsistentMetadata, MetadataDelta
 from ottla.broker.metadata.core.difference import records_between
-from ottla.broker.metadata.core.features import kept_features, openable_levels
+from ottla.broker.metadata.core.features import readable_levels, unimplemented_features
 from ottla.broker.metadata.core.image import BrokerRegistration, MetadataImage
 from ottla.broker.metadata.core.records import (
     METADATA_VERSION_FEATURE,
@@ -301,7 +301,7 @@ class ControllerRuntime:
     def on_connection_lost(self, broker_id: int) -> None:
         """A broker's connection ended: it may have been started anew, and come back as another incarnation."""
         if self._controller is not None:
-            self._controller.forget_session(broker_id)
+            self._controller.release_broker_id(broker_id)
 
     def on_broker_lost(self, broker_id: int) -> None:
         """A broker's process is gone: others lead from now on what it led, without waiting for its session to end."""
@@ -405,7 +405,7 @@ class ControllerRuntime:
 
 def _check_feature_levels(metadata: MetadataDelta) -> None:
     """A controller must not decide by rules that it does not know. Raises: InconsistentMetadata."""
-    supported = openable_levels()
+    supported = readable_levels()
     for name, level in metadata.features.items():
         if level > (highest := supported.get(name, (0, 0))[1]):
             raise InconsistentMetadata(
@@ -416,5 +416,5 @@ def _check_feature_levels(metadata: MetadataDelta) -> None:
 
 def _say_what_is_kept(metadata: MetadataDelta) -> None:
     """Name features whose level promises what is not served here, so that nobody relies on it."""
-    for name, level in kept_features(metadata.features).items():
+    for name, level in unimplemented_features(metadata.features).items():
         log.info("feature_kept", feature=name, level=level, reason="not all that it promises is served here")

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
-from ottla._auth.acl import Authorizer, Operation, ResourceType
+from ottla._auth.acl import Operation
 from ottla._protocol.versions import ApiKey
 from ottla.broker.instant import Instant
 from ottla.broker.network.connection import Connection
@@ -29,7 +29,8 @@ class Verdict(Protocol):
 class Access(Protocol):
     """The current ACLs. `security.runtime.AccessControl` implements it."""
 
-    authorizer: Authorizer | None
+    def allows(self, principal: str, host: str, operation: Operation, topic: str) -> bool:
+        """Whether a client may perform an operation on a topic."""
 
     def check(self, context: RequestContext, request: Any) -> Verdict | None:
         """Authorize a request. None: all of it is allowed."""
@@ -62,7 +63,4 @@ class RequestContext:
 
     def may(self, operation: Operation, topic: str) -> bool:
         """Whether the current ACLs allow the client an operation on a topic. A denial is not logged."""
-        authorizer, client = self.access.authorizer, self.connection
-        if authorizer is None:
-            return True
-        return authorizer.decide(client.principal, client.peer[0], operation, ResourceType.TOPIC, topic).is_allowed
+        return self.access.allows(self.connection.principal, self.connection.peer[0], operation, topic)

@@ -142,12 +142,12 @@ class Authentication:
         own_name, own_password = self._node_login(security, mechanism)
         image = self.image()
         if is_token:
-            token = image.held_of(DelegationTokenRecord).get(name)
+            token = image.records_by_key(DelegationTokenRecord).get(name)
             secret = self.config().text("delegation.token.secret.key")
             if isinstance(token, DelegationTokenRecord) and secret and token.expiration_timestamp > wall_ms():
                 return _token_credential(mechanism, name, secret)
         else:
-            found = image.held_of(UserScramCredentialRecord).get((name, MECHANISMS[mechanism]))
+            found = image.records_by_key(UserScramCredentialRecord).get((name, MECHANISMS[mechanism]))
             if isinstance(found, UserScramCredentialRecord):
                 return _stored(found)
             if name == own_name and own_password:
@@ -164,7 +164,7 @@ class Authentication:
     def _typical_credential(self, mechanism: str) -> ScramCredential:
         """A credential of the most common shape. All brokers choose the same, so their answers agree."""
         image = self.image()
-        held = image.held_of(UserScramCredentialRecord)
+        held = image.records_by_key(UserScramCredentialRecord)
         seen, typical = self._typical.get(mechanism, (None, self._decoy))
         if seen is not held:
             users = [u for u in image.held_by(UserScramCredentialRecord) if u.mechanism == MECHANISMS[mechanism]]
@@ -177,7 +177,7 @@ class Authentication:
     def identity(self, server: SaslServer) -> Identity:
         """Who the client of a complete exchange is. Raises: AuthenticationFailed."""
         if isinstance(server, ScramServer) and server.is_token:
-            token = self.image().held_of(DelegationTokenRecord).get(server.name)
+            token = self.image().records_by_key(DelegationTokenRecord).get(server.name)
             if not isinstance(token, DelegationTokenRecord):
                 raise AuthenticationFailed("the delegation token has just gone")
             return Identity(token.owner, by_token=True, expires_wall_ms=token.expiration_timestamp)

@@ -18,8 +18,8 @@ from ottla.broker.security.core.quotas import (
     PRODUCER_BYTE_RATE,
     REQUEST_PERCENTAGE,
     Meter,
+    QuotaGroupCache,
     Quotas,
-    RecentSharers,
     Sharer,
 )
 
@@ -42,13 +42,13 @@ class ClientQuotas:
         self._records: Any = None
         self._quotas = Quotas()
         self._new_numbers = itertools.count(1)
-        self._numbers = RecentSharers[int]()
+        self._numbers = QuotaGroupCache[int]()
         """Of those that the data plane counts."""
-        self._meters = RecentSharers[Meter]()
+        self._meters = QuotaGroupCache[Meter]()
 
     def on_published(self, published: Published) -> None:
         """Take changed quotas."""
-        records = published.image.held_of(ClientQuotaRecord)
+        records = published.image.records_by_key(ClientQuotaRecord)
         if records is self._records or (self._records is None and not records):
             return
         self._records = records

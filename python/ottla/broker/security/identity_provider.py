@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import trio
 
 from ottla._auth.scram import AuthenticationFailed
-from ottla._auth.tls import urlopen
+from ottla._auth.tls import urlopen  # noqa: TID251
 from ottla._common.backoff import backoff
 from ottla.broker.config import BrokerConfig
 from ottla.broker.observability.event_log import EventLog

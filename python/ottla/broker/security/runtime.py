@@ -126,7 +126,7 @@ class AclView:
     def update(self, image: MetadataImage) -> bool:
         """Decide by this image from now on; returns whether the ACLs have changed."""
         self._image = image
-        acls = image.held_of(AccessControlEntryRecord)
+        acls = image.records_by_key(AccessControlEntryRecord)
         if self.authorizer is None or acls is self._acls:
             return False
         self._acls = acls
@@ -204,6 +204,12 @@ class AccessControl(AclView):
                 self._on_changed()
 
     # Connections
+
+    def allows(self, principal: str, host: str, operation: Operation, topic: str) -> bool:
+        """Whether a client may perform an operation on a topic. A denial is not logged."""
+        if self.authorizer is None:
+            return True
+        return self.authorizer.decide(principal, host, operation, ResourceType.TOPIC, topic).is_allowed
 
     def attach(self, principal: str, host: str) -> int:
         """A connection is this principal's now; returns how far the data plane is to let it in."""

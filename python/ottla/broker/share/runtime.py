@@ -23,7 +23,7 @@ from ottla.broker.metadata.core.image import MetadataImage
 from ottla.broker.metadata.runtime import Published
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.share.core.coordinator.state import NO_OFFSET
-from ottla.broker.share.core.partition import KeptBatch, SharePartition, StateWrite
+from ottla.broker.share.core.partition import PersistedBatch, SharePartition, StateWrite
 from ottla.broker.share.core.records import RecordState
 from ottla.broker.share.core.sessions import ShareKey
 from ottla.broker.share.settings import EARLIEST, LATEST, ShareGroupSettings
@@ -349,7 +349,7 @@ class SharePartitions:
         if is_new:
             start = await in_thread(partial(_first_offset, native, settings.start))
         kept = [
-            KeptBatch(b.first_offset, b.last_offset, RecordState(b.delivery_state), b.delivery_count)
+            PersistedBatch(b.first_offset, b.last_offset, RecordState(b.delivery_state), b.delivery_count)
             for b in state.state_batches
         ]
         # The beginning of the log is where it is; any other start would be another one if it were looked for anew, and

@@ -232,7 +232,7 @@ class TransactionCoordinator:
             self.runtime.command(partition, lambda machine, now: machine.complete(ending, now))
         else:
             # This broker may coordinate it again by now, and was told of it while it was still seen to here.
-            self.runtime.command(partition, lambda machine, now: machine.look_again(ending, now))
+            self.runtime.command(partition, lambda machine, now: machine.retry_ending(ending, now))
 
     async def _take_turn(self) -> None:
         """Return in a turn of the event loop in which few others do. Who waits for the limiter comes in a later one."""

@@ -305,11 +305,11 @@ class Controller:
 
         The caller replays and proposes the records as one batch. A new broker with this id may register at once.
         """
-        self.forget_session(broker_id)
+        self.release_broker_id(broker_id)
         broker = self.metadata.brokers.get(broker_id)
         return () if broker is None else self._enter(broker, BrokerState.FENCED)
 
-    def forget_session(self, broker_id: int) -> None:
+    def release_broker_id(self, broker_id: int) -> None:
         """Let a new broker with this id register at once. If the old one is alive, its next heartbeat undoes this."""
         self.cluster.sessions.release_id(broker_id)
 

@@ -17,7 +17,7 @@ from ottla.broker.config import BrokerConfig, ResourceType
 from ottla.broker.controller.core.configuration_control import MIN_ISR
 from ottla.broker.controller.core.result import ControllerResult, Refused
 from ottla.broker.metadata.core.delta import MetadataDelta
-from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE, KEPT_LEVELS, SUPPORTED_FEATURES
+from ottla.broker.metadata.core.features import ELR_VERSION_FEATURE, SUPPORTED_FEATURES, UNIMPLEMENTED_LEVELS
 from ottla.broker.metadata.core.records import (
     METADATA_VERSION_FEATURE,
     ConfigRecord,
@@ -119,10 +119,10 @@ class FeatureControl:
             wrong = f"the upgrade type {kind} is unknown"
         elif level < 0:
             wrong = f"level {level} is negative"
-        elif update.feature not in SUPPORTED_FEATURES and update.feature not in KEPT_LEVELS:
+        elif update.feature not in SUPPORTED_FEATURES and update.feature not in UNIMPLEMENTED_LEVELS:
             wrong = "the feature does not exist here"
         elif level == now:
-            return  # includes `KEPT_LEVELS`, which cannot be newly set: tools send every feature of a release
+            return  # includes `UNIMPLEMENTED_LEVELS`, which cannot be newly set: tools send every feature of a release
         elif update.feature == METADATA_VERSION_FEATURE and level < now:
             wrong = f"level {level} is below {now}, and metadata might be lost"
         else:

@@ -35,20 +35,20 @@ SUPPORTED_FEATURES: Final[Mapping[str, tuple[int, int]]] = {
 }
 """The lowest and highest implemented level of each feature. A new cluster starts at the highest."""
 
-KEPT_LEVELS: Final[Mapping[str, int]] = {}
+UNIMPLEMENTED_LEVELS: Final[Mapping[str, int]] = {}
 """Levels of Apache Kafka 4.4 above the implemented ones.
 
 A cluster that already has such a level can be opened and keeps it, but what exceeds `SUPPORTED_FEATURES` is missing.
 """
 
 
-def openable_levels() -> dict[str, tuple[int, int]]:
+def readable_levels() -> dict[str, tuple[int, int]]:
     """Return the lowest and highest level of each feature at which an existing cluster can be opened."""
-    ranges = {name: SUPPORTED_FEATURES.get(name, (0, 0)) for name in (*SUPPORTED_FEATURES, *KEPT_LEVELS)}
-    return {name: (low, max(high, KEPT_LEVELS.get(name, 0))) for name, (low, high) in ranges.items()}
+    ranges = {name: SUPPORTED_FEATURES.get(name, (0, 0)) for name in (*SUPPORTED_FEATURES, *UNIMPLEMENTED_LEVELS)}
+    return {name: (low, max(high, UNIMPLEMENTED_LEVELS.get(name, 0))) for name, (low, high) in ranges.items()}
 
 
-def kept_features(levels: Mapping[str, int]) -> dict[str, int]:
+def unimplemented_features(levels: Mapping[str, int]) -> dict[str, int]:
     """Return those of a cluster's finalized levels that exceed the implemented ones."""
     return {name: level for name, level in levels.items() if level > SUPPORTED_FEATURES.get(name, (0, 0))[1]}
 
@@ -57,5 +57,5 @@ def supported_feature_ranges() -> tuple[FeatureRange, ...]:
     """What a broker and a controller of this software register with: all that they can be in a cluster with."""
     return tuple(
         FeatureRange(name=name, min_supported_version=low, max_supported_version=high)
-        for name, (low, high) in openable_levels().items()
+        for name, (low, high) in readable_levels().items()
     )

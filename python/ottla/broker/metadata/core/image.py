@@ -259,13 +259,13 @@ class MetadataImage:
     held: Mapping[str, Mapping[Hashable, KeyedRecord]] = field(default_factory=lambda: read_only({}))
     """ACLs, quotas, credentials and tokens, by collection and key."""
 
-    def held_of(self, kind: type[KeyedRecord]) -> Mapping[Hashable, KeyedRecord]:
+    def records_by_key(self, kind: type[KeyedRecord]) -> Mapping[Hashable, KeyedRecord]:
         """Return one collection by key. If it is unchanged, this is the same object as in the previous image."""
         return self.held.get(kind.__holds__, _NO_RECORDS)
 
     def held_by(self, kind: type[HeldT]) -> Iterable[HeldT]:
         """Return the records of one collection, typed as `kind`."""
-        return cast("Iterable[HeldT]", self.held_of(kind).values())
+        return cast("Iterable[HeldT]", self.records_by_key(kind).values())
 
     @property
     def metadata_version(self) -> int:

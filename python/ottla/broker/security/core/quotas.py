@@ -43,7 +43,7 @@ class Sharer(NamedTuple):
     client_id: str
 
 
-class RecentSharers(Generic[T]):
+class QuotaGroupCache(Generic[T]):
     """An LRU cache with a value per quota group. It is bounded because clients may use a new client id every time."""
 
     def __init__(self, bytes_max: int = 32 << 20) -> None:

@@ -64,7 +64,7 @@ class Acquired(NamedTuple):
         return self.last_offset - self.first_offset + 1
 
 
-class KeptBatch(NamedTuple):
+class PersistedBatch(NamedTuple):
     """An inclusive range of offsets, with the state that the share coordinator persists for it."""
 
     first_offset: int
@@ -80,14 +80,19 @@ class StateWrite(NamedTuple):
     start_offset: int
     delivery_complete_count: int
     """The number of completed (acknowledged or archived) records from the start offset on."""
-    batches: tuple[KeptBatch, ...]
+    batches: tuple[PersistedBatch, ...]
 
 
 class SharePartition:
     """The in-flight records of a partition: those between the completed ones and the ones never delivered."""
 
     def __init__(
-        self, settings: ShareSettings, start_offset: int, kept: Sequence[KeptBatch] = (), *, is_start_new: bool = False
+        self,
+        settings: ShareSettings,
+        start_offset: int,
+        kept: Sequence[PersistedBatch] = (),
+        *,
+        is_start_new: bool = False,
     ) -> None:
         """Create a share partition from its persisted state.
 
@@ -400,7 +405,7 @@ class SharePartition:
         is_whole, self._is_persisted_state_known = not self._is_persisted_state_known, True
         start = self.start_offset
         done = 0
-        batches: list[KeptBatch] = []
+        batches: list[PersistedBatch] = []
         for run in self._runs:
             is_done = run.ends_by(number)
             if is_done and run.first_offset == start:
@@ -455,21 +460,21 @@ def _ranges(
     yield first, last_offset
 
 
-def _persisted_state(run: Run) -> Iterator[KeptBatch]:
+def _persisted_state(run: Run) -> Iterator[PersistedBatch]:
     """Yield the state to persist for a run. Records that were never delivered have none."""
     if run.change is not None:
-        yield KeptBatch(run.first_offset, run.last_offset, run.change.state, run.delivery_count)
+        yield PersistedBatch(run.first_offset, run.last_offset, run.change.state, run.delivery_count)
     elif run.state is not RecordState.ACQUIRED:
         if not run.is_fresh:
-            yield KeptBatch(run.first_offset, run.last_offset, run.state, run.delivery_count)
+            yield PersistedBatch(run.first_offset, run.last_offset, run.state, run.delivery_count)
     elif run.delivery_count > 1:
         # After a restart, the redelivery gets the same count as the current delivery.
-        yield KeptBatch(run.first_offset, run.last_offset, RecordState.AVAILABLE, run.delivery_count - 1)
+        yield PersistedBatch(run.first_offset, run.last_offset, RecordState.AVAILABLE, run.delivery_count - 1)
 
 
-def _merged(batches: Sequence[KeptBatch]) -> Iterator[KeptBatch]:
+def _merged(batches: Sequence[PersistedBatch]) -> Iterator[PersistedBatch]:
     """Merge adjacent batches that have the same state."""
-    open_batch: KeptBatch | None = None
+    open_batch: PersistedBatch | None = None
     for batch in batches:
         if open_batch is not None and open_batch.last_offset + 1 == batch.first_offset and open_batch[2:] == batch[2:]:
             open_batch = open_batch._replace(last_offset=batch.last_offset)

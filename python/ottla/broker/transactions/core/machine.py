@@ -343,7 +343,7 @@ class TransactionMachine:
         step = found.completed(now.wall_ms)
         return self._write(Outcome(), ending.transactional_id, step, then=Settled(ending.transactional_id))
 
-    def look_again(self, ending: Ending, now: Instant) -> Outcome:
+    def retry_ending(self, ending: Ending, now: Instant) -> Outcome:
         """Retry after a marker write was abandoned: `take_endings` returns the transaction again if still needed."""
         self._timers.schedule(Deadline(EndingDue(ending.transactional_id)), now.now_ms + ENDING_RETRY_MS)
         return Outcome()
