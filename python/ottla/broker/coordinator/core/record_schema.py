@@ -9,7 +9,7 @@ import functools
 from collections.abc import Callable
 from dataclasses import field, fields, replace
 from enum import IntEnum
-from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar
+from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeAlias, TypeVar
 
 from ottla._native import MessageCodec
 from ottla._protocol.errors import MalformedMessage
@@ -17,6 +17,8 @@ from ottla._protocol.schema import StructShape, entity_shape
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
 
 K_co = TypeVar("K_co", covariant=True)
+Writer: TypeAlias = Callable[[Any, bytes], bytes]
+"""`write(key_or_value, prefix)` returns the prefix followed by the encoded fields."""
 
 
 class RecordKind(IntEnum):
@@ -97,6 +99,8 @@ class RecordCodec:
         self.types: Final = types
         self._by_kind = {each.kind: each for each in types}
         self._by_key = {each.key: each for each in types}
+        self._writers: dict[tuple[type, int], tuple[Writer, bytes, Writer, bytes]] = {}
+        """The encoders and prefixes of key and value, by key schema and version. Built on first use."""
 
     def record(self, key: object, value: object, *, version: int = 0, content: object = None) -> CoordinatorRecord:
         """Build a record to append, or a tombstone if `value` is None.
@@ -104,16 +108,20 @@ class RecordCodec:
         Args:
             content: What the state machine replays; by default a `RecordContent` of `key` and `value`.
         """
-        record_type, encoded = self._by_key[type(key)], None
-        if value is not None:
-            assert type(value) is record_type.value
-            codec = _codec(record_type.value, version, version >= record_type.flexible_since)
-            encoded = codec.encode(value, version.to_bytes(2, "big"))
-        encoded_key = _codec(record_type.key, 0, False).encode(key, record_type.kind.to_bytes(2, "big"))
-        return CoordinatorRecord(encoded_key, encoded, content or RecordContent(key, value))
+        write_key, kind, write_value, prefix = self._writers.get((type(key), version)) or self._add_writer(
+            type(key), version
+        )
+        encoded = None if value is None else write_value(value, prefix)
+        return CoordinatorRecord(write_key(key, kind), encoded, content or RecordContent(key, value))
 
-    def value_writer(self, key_schema: type, version: int) -> Callable[[Any, bytes], bytes]:
-        """Return `write(value, version_prefix)`, for hot paths that cannot afford the lookups of `record`."""
+    def _add_writer(self, key_schema: type, version: int) -> tuple[Writer, bytes, Writer, bytes]:
+        kind, prefix = self._by_key[key_schema].kind.to_bytes(2, "big"), version.to_bytes(2, "big")
+        writer = _codec(key_schema, 0, False).encode, kind, self.value_writer(key_schema, version), prefix
+        self._writers[key_schema, version] = writer
+        return writer
+
+    def value_writer(self, key_schema: type, version: int) -> Writer:
+        """Return the encoder of one version of a value, for hot paths that cannot afford the lookup in `record`."""
         record_type = self._by_key[key_schema]
         return _codec(record_type.value, version, version >= record_type.flexible_since).encode
 

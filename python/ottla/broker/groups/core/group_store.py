@@ -80,7 +80,7 @@ class GroupTable:
             assert isinstance(content, int)
             self.foreign_records[content] = self.foreign_records.get(content, 0) + 1
             return
-        key, value = content
+        key, value = content.key, content.value  # faster than unpacking a named tuple
         kind = type(key)
         if kind is OffsetCommitKey:
             self._replay_offset(key, value, record)

@@ -288,7 +288,7 @@ class ModernGroup(ABC, Generic[M, T]):
 
     def removal_records(self, members: Collection[M], topics: Topics) -> list[CoordinatorRecord]:
         """Build the records that remove members and bump the group epoch."""
-        return self.member_tombstones(m.member_id for m in members) + self._records_after_removal(members, topics)
+        return self.member_tombstones([m.member_id for m in members]) + self._records_after_removal(members, topics)
 
     def tombstones(self) -> list[CoordinatorRecord]:
         """Build the records that delete the whole group, except for its offsets."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from itertools import chain
 
 from ottla.broker.coordinator.core.shard import CoordinatorRecord, Instant
 from ottla.broker.groups.classic.core.rebalance import Rebalancing
@@ -140,7 +141,7 @@ class Steps:
         group = step.group
         if not force and not group.needs_topic_check:
             return group.epoch
-        subscribed = set(step.subscriptions.names).union(*map(step.topics_of, step.subscriptions.regexes))
+        subscribed = chain(step.subscriptions.names, *map(step.topics_of, step.subscriptions.regexes))
         epoch = group.update_epoch(self._table.topics.hash_of(subscribed), step.records, force=force)
         if group.has_legacy_metadata:
             step.records.append(group.group_record(PartitionMetadataKey, None))
