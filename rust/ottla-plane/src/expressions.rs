@@ -1,11 +1,11 @@
-//! Regular expressions of clients: the language of RE2/J, which Kafka reads them in, on the engine of the crate `regex`.
+//! Client regular expressions, in the RE2/J syntax that Kafka uses, run on the `regex` crate.
 //!
-//! Both engines take time linear in the text, whatever the expression. Their languages differ at the edges: `\d` is ten
-//! digits to one and all of Unicode's to the other, `[a&&b]` three characters or none. So each expression is read here
-//! and written anew, character by character. Only matches from end to end are asked for, so that groups need no names
-//! and greed is all the same.
+//! Both engines match in time linear in the text, for any expression. Their syntaxes differ in edge cases: `\d` is ten
+//! digits in RE2/J and every Unicode digit in `regex`, and `[a&&b]` is three characters or none. Each expression is
+//! therefore parsed and translated character by character. Only full matches are needed, so group names and greediness
+//! do not matter.
 //!
-//! Source: RE2/J 1.8, `Parser`; its answers are in `tests/golden/expressions`.
+//! Source: RE2/J 1.8, `Parser`; its results are in `tests/golden/expressions`.
 
 use std::fmt::Write as _;
 use std::iter::Peekable;
@@ -15,7 +15,7 @@ use regex::bytes::{RegexSet, RegexSetBuilder};
 
 const REPEAT_MAX: u32 = 1000;
 const COMPILED_BYTES_MAX: usize = 2 << 20;
-/// Of Unicode's general categories those that RE2/J knows.
+/// The Unicode general categories that RE2/J supports.
 const CATEGORIES: &str =
     " C Cc Cf Co Cs L Ll Lm Lo Lt Lu M Mc Me Mn N Nd Nl No P Pc Pd Pe Pf Pi Po Ps S Sc Sk Sm So Z Zl Zp Zs ";
 const POSIX_CLASSES: &str = " alnum alpha ascii blank cntrl digit graph lower print punct space upper word xdigit ";
@@ -23,25 +23,25 @@ const POSIX_CLASSES: &str = " alnum alpha ascii blank cntrl digit graph lower pr
 /// Why an expression cannot be used.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ExpressionError {
-    /// RE2/J does not read it, either.
+    /// A syntax error, which RE2/J also rejects.
     #[error("{what} at character {position}")]
     Unreadable {
-        /// In RE2/J's words.
+        /// RE2/J's error text.
         what: &'static str,
-        /// Behind what is at fault, from 0.
+        /// The zero-based position just after the error.
         position: usize,
     },
-    /// It takes more memory than a client may ask for.
+    /// The compiled expression exceeds the memory limit.
     #[error("the expression is too large")]
     TooLarge,
 }
 
-/// Expressions that are looked for together, each from end to end of a text.
+/// A set of expressions that are matched together, each against the whole text.
 #[derive(Debug)]
 pub struct Expressions(RegexSet);
 
 impl Expressions {
-    /// Read and compile them all.
+    /// Parses and compiles the expressions.
     pub fn new<'a>(expressions: impl IntoIterator<Item = &'a str>) -> Result<Self, ExpressionError> {
         let written = expressions
             .into_iter()
@@ -53,7 +53,7 @@ impl Expressions {
             .map(Self)
             .map_err(|error| match error {
                 regex::Error::CompiledTooBig(_) => ExpressionError::TooLarge,
-                // A script that there is not, or groups in groups without end.
+                // An unknown script name, or groups that are nested too deeply.
                 _ => ExpressionError::Unreadable {
                     what: "invalid character class range or too many groups",
                     position: 0,
@@ -61,13 +61,13 @@ impl Expressions {
             })
     }
 
-    /// Which of the expressions match all of a text: their places in what was given to `new`, in order.
+    /// Returns the indexes, as passed to `new`, of the expressions that match the whole text, in ascending order.
     pub fn matching(&self, text: &str) -> Vec<usize> {
         self.0.matches(text.as_bytes()).into_iter().collect()
     }
 }
 
-/// What a repetition such as `*` would be about.
+/// The preceding item, to which a repetition operator such as `*` would apply.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Before {
     Nothing,
@@ -75,7 +75,7 @@ enum Before {
     Repetition,
 }
 
-/// Reads one expression and writes it in the language of the crate `regex`.
+/// Translates one expression to the syntax of the `regex` crate.
 struct Translator<'a> {
     rest: Peekable<Chars<'a>>,
     position: usize,
@@ -149,7 +149,7 @@ impl<'a> Translator<'a> {
         is_there
     }
 
-    /// Whether the rest begins with `text`, which is then read.
+    /// Consumes `text` if the remaining input starts with it, and returns whether it did.
     fn next_if_text(&mut self, text: &str) -> bool {
         let mut ahead = self.rest.clone();
         let is_there = text.chars().all(|c| ahead.next() == Some(c));
@@ -176,7 +176,7 @@ impl<'a> Translator<'a> {
     }
 
     fn repeat(&mut self, how: &str) -> Result<(), ExpressionError> {
-        self.next_if('?'); // as few as possible: the same from end to end
+        self.next_if('?'); // lazy matching makes no difference to a full match
         match self.before {
             Before::Nothing => Err(self.fault("missing argument to repetition operator")),
             Before::Repetition => Err(self.fault("invalid nested repetition operator")),
@@ -187,7 +187,7 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Behind `{`: `2}`, `2,}` or `2,3}`. Anything else is no count, and the brace a character like others.
+    /// Parses `2}`, `2,}` or `2,3}` after `{`. Returns `None` for anything else, which makes the brace a literal.
     fn count(&mut self) -> Result<Option<String>, ExpressionError> {
         let mut ahead = self.rest.clone();
         let inside: String = ahead.by_ref().take_while(|&c| c != '}').take(32).collect();
@@ -212,7 +212,7 @@ impl<'a> Translator<'a> {
         self.rest.clone().nth(characters) == Some('}')
     }
 
-    /// Behind `(`.
+    /// Parses the start of a group, after `(`.
     fn group(&mut self) -> Result<Before, ExpressionError> {
         if !self.next_if('?') {
             self.written.push_str("(?:");
@@ -238,7 +238,7 @@ impl<'a> Translator<'a> {
         self.flags()
     }
 
-    /// Behind `(?`: flags for a group, or for the rest of the one around.
+    /// Parses the flags after `(?`, which apply to a new group or to the rest of the enclosing one.
     fn flags(&mut self) -> Result<Before, ExpressionError> {
         let (mut on, mut off) = (String::new(), String::new());
         let mut is_on = true;
@@ -272,7 +272,7 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Behind `\` outside of a class. False: what was read stands for nothing.
+    /// Parses an escape after `\` outside a class. Returns `false` if it produced no output.
     fn escape(&mut self) -> Result<bool, ExpressionError> {
         match self.rest.peek() {
             Some(&c @ ('A' | 'z')) => {
@@ -303,7 +303,8 @@ impl<'a> Translator<'a> {
         Ok(true)
     }
 
-    /// Behind `\`: a class such as `\d` or `\pL`, written so that it may stand in another one; false: it is none.
+    /// Parses a class such as `\d` or `\pL` after `\`, and writes it in a form that can be nested in another class.
+    /// Returns `false` if the escape is not a class.
     fn named_class(&mut self) -> Result<bool, ExpressionError> {
         let perl = match self.rest.peek() {
             Some('d') => "[0-9]",
@@ -341,7 +342,7 @@ impl<'a> Translator<'a> {
         let kind = match name.as_str() {
             "Any" => "",
             name if is_listed(name, CATEGORIES) => "gc=",
-            // The names of scripts are capitalised; the crate takes them however they are written.
+            // Script names must be capitalised, although the `regex` crate accepts any case.
             name if name.len() > 1
                 && name.starts_with(|c: char| c.is_ascii_uppercase())
                 && name.bytes().all(|b| b.is_ascii_alphabetic() || b == b'_') =>
@@ -355,7 +356,7 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    /// Behind `\`: the one character that is meant.
+    /// Parses a single escaped character, after `\`.
     fn escaped(&mut self) -> Result<char, ExpressionError> {
         const FAULT: &str = "invalid escape sequence";
         let Some(c) = self.next() else {
@@ -363,7 +364,7 @@ impl<'a> Translator<'a> {
         };
         let octal = |c: &char| ('0'..='7').contains(c);
         let code = match c {
-            // One digit alone would refer back to a group.
+            // A single digit would be a backreference.
             '1'..='7' if !self.rest.peek().is_some_and(octal) => None,
             '0'..='7' => {
                 let mut code = c.to_digit(8);
@@ -406,7 +407,7 @@ impl<'a> Translator<'a> {
         code.and_then(char::from_u32).ok_or(self.fault(FAULT))
     }
 
-    /// Behind `[`.
+    /// Parses a character class, after `[`.
     fn class(&mut self) -> Result<(), ExpressionError> {
         const MISSING: &str = "missing closing ]";
         self.written.push('[');
@@ -446,7 +447,7 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    /// In a class: `[:alpha:]` and its like.
+    /// Parses a POSIX class such as `[:alpha:]` inside a character class.
     fn posix_class(&mut self) -> Result<bool, ExpressionError> {
         let mut ahead = self.rest.clone();
         if (ahead.next(), ahead.next()) != (Some('['), Some(':')) {
@@ -466,7 +467,7 @@ impl<'a> Translator<'a> {
     }
 }
 
-/// Whether a word is one of a list with a blank on both sides of each.
+/// Returns whether `word` is in `list`, where every word has a space on both sides.
 fn is_listed(word: &str, list: &str) -> bool {
     !word.is_empty() && !word.contains(' ') && list.contains(&format!(" {word} "))
 }

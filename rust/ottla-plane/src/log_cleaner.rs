@@ -1,8 +1,8 @@
-//! The cleaner of a log directory: chooses the filthiest compacted log, cleans it in bounded steps, and has the directory
-//! remember in `cleaner-offset-checkpoint` how far each log is clean (Kafka: `LogCleaner`, `LogCleanerManager`).
+//! The log cleaner of a log directory. It picks the dirtiest compacted log, cleans it in bounded steps, and records the
+//! progress in `cleaner-offset-checkpoint` (Kafka: `LogCleaner`, `LogCleanerManager`).
 //!
-//! For one worker thread. It never waits or sleeps: each step says how many bytes it moved, and the caller paces it
-//! (`log.cleaner.io.max.bytes.per.second`) and comes back after `log.cleaner.backoff.ms` when there was nothing to do.
+//! It runs on one worker thread and never sleeps. Each step reports the bytes it read and wrote, so that the caller can
+//! throttle it (`log.cleaner.io.max.bytes.per.second`). When it is idle, the caller waits for `log.cleaner.backoff.ms`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use ottla_record::types::{TopicId, TopicPartition};
 
 use crate::partition::{CleanCandidate, Partition};
 
-/// Kafka's default of `log.cleaner.dedupe.buffer.size`, in bytes. Memory is taken as keys come.
+/// Kafka's default for `log.cleaner.dedupe.buffer.size`, in bytes. The memory is allocated as keys are added.
 pub const DEDUPE_BUFFER_BYTES: usize = 128 << 20;
 
-/// What came of a step.
+/// The result of a step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CleanProgress {
     /// No log is being cleaned: `pick` one.
@@ -28,34 +28,34 @@ pub enum CleanProgress {
         /// Bytes read and written in this step.
         moved_bytes: u64,
     },
-    /// The log is clean up to an offset, and that is noted.
+    /// The round finished, and the clean offset is checkpointed.
     Finished {
-        /// Which log.
+        /// The cleaned partition.
         topic_partition: TopicPartition,
-        /// What the round did.
+        /// Statistics of the round.
         stats: CleanStats,
         /// Bytes read and written in this step.
         moved_bytes: u64,
     },
-    /// The log changed under the cleaner (it was truncated or deleted); it is as it would be without the cleaner.
+    /// The log was truncated or deleted during the round, so the cleaner discarded its work.
     Abandoned {
-        /// Which log.
+        /// The partition that was being cleaned.
         topic_partition: TopicPartition,
     },
 }
 
-/// See the module.
+/// Compacts the logs of one log directory, one at a time.
 #[derive(Debug)]
 pub struct LogCleaner {
     dir: Arc<LogDir>,
     dedupe_buffer_bytes: usize,
-    /// Logs that cannot be cleaned, and why. They are left alone until the next start, or until the topic is made anew.
+    /// Logs that cannot be cleaned, with the reason. They are skipped until a restart or until the topic is recreated.
     uncleanable: BTreeMap<TopicPartition, (TopicId, String)>,
     current: Option<(Arc<Partition>, CleanJob)>,
 }
 
 impl LogCleaner {
-    /// The cleaner of `dir`, remembering keys in about `dedupe_buffer_bytes` of memory.
+    /// Creates the cleaner of `dir`, with a key map of about `dedupe_buffer_bytes`.
     pub fn open(dir: &Arc<LogDir>, dedupe_buffer_bytes: usize) -> Self {
         Self {
             dir: Arc::clone(dir),
@@ -65,11 +65,11 @@ impl LogCleaner {
         }
     }
 
-    /// Choose which of the directory's partitions to clean: of those that are due, the one of which the largest part is
-    /// dirty. `None`: none is due, or a round is under way. SLOW.
+    /// Starts a round on the partition with the highest dirty ratio among those that are due. Returns `None` if none is
+    /// due or a round is in progress. Blocking.
     ///
     /// # Errors
-    /// `Storage`. A partition that is offline or closed is passed over.
+    /// `Storage`. Offline and closed partitions are skipped.
     pub fn pick(&mut self, partitions: &[Arc<Partition>], wall_ms: i64) -> Result<Option<TopicPartition>> {
         if self.current.is_some() {
             return Ok(None);
@@ -104,11 +104,11 @@ impl LogCleaner {
         Ok(Some(partition.topic_partition().clone()))
     }
 
-    /// Go on with the round under way: about `budget_bytes` of reading and writing (a batch more; the sync of a finished
-    /// segment comes on top). SLOW.
+    /// Continues the current round for about `budget_bytes` of I/O. It may exceed the budget by one batch, plus the
+    /// sync of a finished segment. Blocking.
     ///
     /// # Errors
-    /// `Storage`: the round is given up, to be begun again; the log is as it was. `Corrupt`: the log is left alone from
+    /// `Storage`: the round is abandoned and can be retried; the log is unchanged. `Corrupt`: the log is skipped from
     /// now on, see `uncleanable`.
     pub fn step(&mut self, budget_bytes: u64) -> Result<CleanProgress> {
         let Some((partition, mut job)) = self.current.take() else {
@@ -150,17 +150,17 @@ impl LogCleaner {
                     abandoned.map_err(Error::storage("removing what the cleaner left"))?;
                     Err(error)
                 } else {
-                    // Deleted under the cleaner, files and all.
+                    // The partition and its files were deleted during the round.
                     Ok(CleanProgress::Abandoned { topic_partition })
                 }
             }
         }
     }
 
-    /// Give up the round under way, if any: the broker stops, or the topic is not to be cleaned any more. SLOW.
+    /// Abandons the current round, if any, at shutdown or when the topic is no longer compacted. Blocking.
     ///
     /// # Errors
-    /// `Storage`; what is left is removed at the next start.
+    /// `Storage`; leftover files are removed at the next startup.
     pub fn abandon(&mut self) -> Result<()> {
         match self.current.take() {
             Some((_, mut job)) => job
@@ -170,7 +170,7 @@ impl LogCleaner {
         }
     }
 
-    /// Logs that are not cleaned any more because they are corrupt, and why.
+    /// Returns the logs that are no longer cleaned because they are corrupt, each with the reason.
     pub fn uncleanable(&self) -> impl Iterator<Item = (&TopicPartition, &str)> {
         self.uncleanable
             .iter()

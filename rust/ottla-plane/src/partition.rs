@@ -1,7 +1,8 @@
-//! One partition: its log, leadership cell, high watermark and last stable offset.
+//! One partition: its log, leadership, high watermark and last stable offset.
 //!
-//! Appends and completions are here; opening and closing in `lifecycle`, reads in `read`, lookups in `lookup`. All state is
-//! behind one lock that is never held across I/O: what needs files first takes what it needs to know, then reads without it.
+//! This module has appends and completions; opening and closing are in `lifecycle`, reads in `read`, lookups in
+//! `lookup`. One lock guards all state and is never held across I/O: an operation copies what it needs under the lock,
+//! then accesses the files without it.
 
 mod batches;
 mod follower;
@@ -50,7 +51,7 @@ use self::role::Leadership;
 /// How to open or create a partition.
 #[derive(Clone, Debug)]
 pub struct PartitionOptions {
-    /// The name of its completions.
+    /// Identifies the partition in completions.
     pub id: PartitionId,
     /// Topic and index.
     pub topic_partition: TopicPartition,
@@ -69,10 +70,10 @@ pub struct Partition {
     topic_id: TopicId,
     dir: Replaceable<Arc<LogDir>>,
     path: Replaceable<Arc<Path>>,
-    /// Its records are the broker's own (commits, metadata): it may use the space kept back on a full disk.
+    /// An internal topic (offset commits, metadata), which may use the reserved space on a full disk.
     is_internal: bool,
     state: Mutex<State>,
-    /// Held by whoever exchanges files of the log; taken before `state`.
+    /// Held while the log's files are replaced. Acquired before `state`.
     maintenance: Mutex<()>,
     unfinished_swap: Mutex<Option<maintenance::UnfinishedSwap>>,
 }
@@ -82,26 +83,26 @@ struct State {
     log: Log,
     status: Status,
     leader: Leadership,
-    /// Of a partition that is led here and has other replicas.
+    /// Set if this broker is the leader and the partition has other replicas.
     followers: Option<Followers>,
-    /// Where the leader's high watermark was last, for a follower.
+    /// On a follower, the leader's last known high watermark.
     leader_high_watermark: i64,
     high_watermark: LogPosition,
-    /// The high watermark that `on_completion` last told of.
+    /// The high watermark that `on_completion` last reported.
     reported_high_watermark: i64,
-    /// What of the log was visible to followers then.
+    /// The end offset visible to followers at that report.
     reported_visible: i64,
-    /// Where a follower is cutting its log: recovery need not find what lay behind.
+    /// The target of a truncation in progress. Recovery does not treat the records after it as lost.
     cutting_at: Option<i64>,
-    /// Failed generations that `on_completion` has not told of.
+    /// A generation has failed, and `on_completion` has not reported it yet.
     unreported_failure: bool,
-    /// What of the log was lost since somebody last looked.
+    /// The tail lost since the last `take_lost_tail`.
     cut: Option<LostTail>,
-    /// When records were first seen that `flush.ms` must sync, in monotonic ms.
+    /// When unsynced records were first seen, in monotonic ms, for `flush.ms`.
     unsynced_since_ms: Option<i64>,
     /// The segment's base offset and the position of the last reported corruption.
     reported_corruption: Option<(i64, u64)>,
-    /// When idle producers were last looked for, in monotonic ms.
+    /// When idle producers were last checked for expiration, in monotonic ms.
     producers_checked_ms: Option<i64>,
     report: RecoveryReport,
 }
@@ -109,14 +110,14 @@ struct State {
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Status {
     Online,
-    /// A follower drops what its leader does not have, or the log changes its directory.
+    /// A follower is truncating the log, or the log is moving to another directory.
     Truncating,
     Offline(String),
     Closed,
 }
 
 impl State {
-    /// What all replicas in sync have is committed. The high watermark never goes back on the leader.
+    /// Advances the high watermark to the offset that all in-sync replicas have. It never decreases on the leader.
     fn advance_high_watermark(&mut self) {
         let Some(offset) = self.replicated_offset().filter(|_| self.status != Status::Truncating) else {
             return;
@@ -135,7 +136,7 @@ impl State {
         }
     }
 
-    /// Deleted records of an open transaction are not waited for, but what is left of it is.
+    /// Returns the last stable offset. An open transaction holds it back, but not below the log start offset.
     fn last_stable_offset(&self) -> i64 {
         let (high_watermark, log_start_offset) = (self.high_watermark.offset, self.log.log_start_offset);
         self.log
@@ -146,7 +147,7 @@ impl State {
             })
     }
 
-    /// A repeated batch is answered with what its first copy was given (Kafka: `UnifiedLog.append`).
+    /// Returns the original append result if the batch is a duplicate (Kafka: `UnifiedLog.append`).
     fn find_duplicate(&self, info: &BatchInfo) -> Option<Appended> {
         let batch = self.log.producers.find_duplicate(info)?;
         Some(Appended {
@@ -168,7 +169,7 @@ impl State {
         }
     }
 
-    /// An end of what may be seen, at or behind `visible_end`, of which it is known where it is.
+    /// Returns an upper bound for reads, at or after `visible_end`, whose file position is known.
     fn known_end(&self, isolation: Isolation) -> LogPosition {
         match isolation {
             Isolation::ReadUncommitted | Isolation::ReadCommitted => self.high_watermark,
@@ -176,7 +177,7 @@ impl State {
         }
     }
 
-    /// The log ends where it was written to, and whoever has taken its content in must hear of that.
+    /// Records that the log ends at its written offset, so that `take_lost_tail` reports the loss.
     fn note_cut(&mut self, is_reloaded: bool) {
         let offset = self.log.written_offset;
         let before = self.cut.unwrap_or(LostTail { offset, is_reloaded });
@@ -201,22 +202,22 @@ impl State {
 }
 
 impl Partition {
-    /// Topic and index.
+    /// Returns the topic name and partition index.
     pub fn topic_partition(&self) -> &TopicPartition {
         &self.topic_partition
     }
 
-    /// The name of its completions.
+    /// Returns the id that identifies the partition in completions.
     pub fn id(&self) -> PartitionId {
         self.id
     }
 
-    /// The topic's id.
+    /// Returns the topic id.
     pub fn topic_id(&self) -> TopicId {
         self.topic_id
     }
 
-    /// The directory that holds it.
+    /// Returns the partition's log directory.
     pub fn log_dir(&self) -> &Arc<LogDir> {
         &self.dir
     }
@@ -237,7 +238,7 @@ impl Partition {
         }
     }
 
-    /// -1 (a client that knows no epoch) passes.
+    /// Checks that this broker leads in `current_leader_epoch`. An epoch of -1 (unknown) skips the epoch check.
     fn check_leader(&self, state: &State, current_leader_epoch: i32) -> Result<()> {
         self.check_epoch(state, current_leader_epoch)?;
         if state.leader.is_leader {
@@ -249,7 +250,7 @@ impl Partition {
         }
     }
 
-    /// As `check_leader`, for what a follower serves, too.
+    /// Like `check_leader`, for requests that a follower also serves.
     fn check_replica(&self, state: &State, current_leader_epoch: i32) -> Result<()> {
         self.check_epoch(state, current_leader_epoch)?;
         if state.leader.epoch >= 0 {
@@ -279,17 +280,17 @@ impl Partition {
         Ok(())
     }
 
-    /// Assign offsets, check the producer, stamp, roll if needed, take the bytes into the tail and queue their write.
-    /// Never touches the disk. QUICK.
+    /// Assigns offsets, validates the producer state, rolls the segment if needed, adds the batch to the tail and
+    /// queues its write. Non-blocking: never accesses the disk.
     ///
-    /// `expected`: from the partition's only appender, a coordinator. The append is refused unless the log ends there in that
-    /// epoch, and its appender has heard of everything that was lost (`take_lost_tail`): its state follows from what is in the log.
+    /// `expected` is for a coordinator, which is the partition's only writer and derives its state from the log. The
+    /// append is rejected unless the log ends at that offset in that epoch and any loss was fetched with
+    /// `take_lost_tail`.
     ///
     /// # Errors
-    /// `OffsetOutOfRange` if the log ends elsewhere than expected,
-    /// `NotLeader`, `FencedLeaderEpoch`, `UnknownLeaderEpoch`, `NotEnoughReplicas`, `RecordListTooLarge`, `OutOfOrderSequence`,
-    /// `InvalidProducerEpoch`, `InvalidTxnState`, `TransactionCoordinatorFenced`, `NoSpace`, `LogOffline`, `LogCut`,
-    /// `LogClosed`.
+    /// `OffsetOutOfRange` if the log does not end at the expected offset, `NotLeader`, `FencedLeaderEpoch`,
+    /// `UnknownLeaderEpoch`, `NotEnoughReplicas`, `RecordListTooLarge`, `OutOfOrderSequence`, `InvalidProducerEpoch`,
+    /// `InvalidTxnState`, `TransactionCoordinatorFenced`, `NoSpace`, `LogOffline`, `LogCut`, `LogClosed`.
     pub fn append_as_leader(&self, batch: ValidatedBatch, expected: Option<LogEnd>, wall_ms: i64) -> Result<Appended> {
         let view = batch.view();
         let checks = if view.is_control() {
@@ -302,10 +303,10 @@ impl Partition {
         self.append(batch, expected, checks, wall_ms)
     }
 
-    /// As `append_as_leader`, with what is to be checked of the producer.
+    /// Like `append_as_leader`, with explicit producer checks.
     ///
     /// # Errors
-    /// As `append_as_leader`.
+    /// See `append_as_leader`.
     pub fn append(
         &self,
         batch: ValidatedBatch,
@@ -316,10 +317,10 @@ impl Partition {
         self.append_for(true, batch, expected, checks, wall_ms)
     }
 
-    /// As `append`. `is_for_all`: it must not be lost, so it is refused while too few replicas are in sync (acks=all).
+    /// Like `append`. With `is_for_all` (acks=all), the append is rejected while too few replicas are in sync.
     ///
     /// # Errors
-    /// As `append_as_leader`.
+    /// See `append_as_leader`.
     pub fn append_for(
         &self,
         is_for_all: bool,
@@ -356,7 +357,7 @@ impl Partition {
         let view = batch.view();
         let marker = end_txn_marker(&view);
         let producer = (view.producer_id() >= 0).then(|| batch_info(*view, marker));
-        // Without sequences two batches are never the same, however alike.
+        // Only client batches have sequence numbers, which duplicate detection needs.
         if matches!(checks, Checks::Client(_))
             && let Some(duplicate) = producer.and_then(|info| state.find_duplicate(&info))
         {
@@ -392,11 +393,11 @@ impl Partition {
         })
     }
 
-    /// Where an append stands. QUICK.
+    /// Returns the current state of an append. Non-blocking.
     pub fn append_state(&self, appended: &Appended) -> AppendState {
         let state = lock(&self.state);
         if !state.leader.is_leader || appended.leader_epoch < state.leader.led_since_epoch {
-            // What is at its offset now may be another leader's.
+            // Another leader's record may be at that offset now.
             return AppendState::Deposed;
         }
         if let Some(cut) = state.log.cut_of(appended.generation)
@@ -415,7 +416,7 @@ impl Partition {
         }
     }
 
-    /// Feed a completion of this partition's jobs. QUICK.
+    /// Applies the completion of one of this partition's I/O jobs. Non-blocking.
     pub fn on_completion(&self, completion: &Completion) -> Progress {
         let mut state = lock(&self.state);
         let current = state.log.generation;
@@ -451,7 +452,7 @@ impl Partition {
                     };
                 }
             }
-            // A sync that was queued before a cut may fail after it.
+            // A sync that was queued before a truncation may fail after it.
             Outcome::Failed { reason, .. } if state.status == Status::Online && state.check_synced().is_err() => {
                 state.status = Status::Offline(reason.clone());
                 return Progress {
@@ -465,19 +466,19 @@ impl Partition {
                     ..state.told()
                 };
             }
-            // Of a generation that ended: told already.
+            // A completion from an earlier generation, which was already reported.
             _ => {}
         }
         state.told()
     }
 
-    /// What was lost of the log since the last call: appends that were taken and could not be written. Until it is asked for,
-    /// nobody who requires a leader epoch may append: what he appends would rest on what is lost. QUICK.
+    /// Returns the tail lost to failed writes since the last call. Until it is called, appends with an `expected` log
+    /// end are rejected, because they may depend on the lost records. Non-blocking.
     pub fn take_lost_tail(&self) -> Option<LostTail> {
         lock(&self.state).cut.take()
     }
 
-    /// The offsets at this moment. QUICK.
+    /// Returns the current offsets. Non-blocking.
     pub fn offsets(&self) -> PartitionOffsets {
         let state = lock(&self.state);
         PartitionOffsets {
@@ -490,28 +491,29 @@ impl Partition {
         }
     }
 
-    /// Take new settings; they hold from the next append on. QUICK.
+    /// Applies new settings, starting with the next append. Non-blocking.
     pub fn configure(&self, config: LogConfig) {
         let mut state = lock(&self.state);
         let synced_before_visible = state.log.config.flush_messages <= 1;
         state.log.config = Arc::new(config);
         if synced_before_visible != (state.log.config.flush_messages <= 1) {
-            // What waits for a sync that nobody asks for any more, or has not asked for yet, must not wait for ever.
+            // Without this sync, records appended under the old setting could wait forever to become visible.
             state.log.request_sync();
         }
     }
 
-    /// The settings now. QUICK.
+    /// Returns the current settings. Non-blocking.
     pub fn config(&self) -> Arc<LogConfig> {
         Arc::clone(&lock(&self.state).log.config)
     }
 
-    /// Bytes of all segments, the unwritten tail included. QUICK.
+    /// Returns the size of all segments in bytes, including the unwritten tail. Non-blocking.
     pub fn size_bytes(&self) -> u64 {
         lock(&self.state).log.size_bytes()
     }
 
-    /// Move the log start offset up to `offset` (-1: the high watermark); returns the new one. Files go later. QUICK.
+    /// Advances the log start offset to `offset` (-1 for the high watermark) and returns the new value. Files are
+    /// deleted later. Non-blocking.
     ///
     /// # Errors
     /// `OffsetOutOfRange` above the high watermark, `PolicyViolation` for a topic that is only compacted, `NotLeader`.
@@ -541,7 +543,7 @@ impl Partition {
         Ok(state.log.log_start_offset)
     }
 
-    /// Syncs due by `flush.ms` are queued; producers whose time is over are forgotten. QUICK; call every second or so.
+    /// Queues a sync if `flush.ms` requires one, and expires idle producers. Non-blocking; call about once per second.
     pub fn on_tick(&self, now_ms: i64, wall_ms: i64) {
         let mut state = lock(&self.state);
         if state.status != Status::Online {
@@ -556,7 +558,7 @@ impl Partition {
                 state.log.request_sync();
             }
         }
-        // Not at once: records with old timestamps may be written again by a producer that saw no answer.
+        // Not on the first tick: a producer that got no response may still retry records with old timestamps.
         let checked_ms = *state.producers_checked_ms.get_or_insert(now_ms);
         if now_ms - checked_ms >= state.log.config.producer_id_expiration_check_interval_ms {
             state.producers_checked_ms = Some(now_ms);
@@ -565,17 +567,17 @@ impl Partition {
         }
     }
 
-    /// What opening it found and did, for the broker's log. QUICK.
+    /// Returns what recovery found and repaired, for the broker to log. Non-blocking.
     pub fn recovery_report(&self) -> RecoveryReport {
         lock(&self.state).report.clone()
     }
 
-    /// Whether the log serves. QUICK.
+    /// Returns whether the log is online. Non-blocking.
     pub fn is_online(&self) -> bool {
         lock(&self.state).status == Status::Online
     }
 
-    /// Why the log is offline, if it is. QUICK.
+    /// Returns the reason if the log is offline. Non-blocking.
     pub fn offline_reason(&self) -> Option<String> {
         match &lock(&self.state).status {
             Status::Offline(reason) => Some(reason.clone()),

@@ -1,4 +1,4 @@
-//! (topic id, index) and (name, index) to partition, with what a session needs to know of each.
+//! Maps (topic id, index) and (topic name, index) to a partition and its attached state.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -23,10 +23,10 @@ pub const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
 pub const UNKNOWN_TOPIC_ID: i16 = 100;
 /// Error code of a lookup that found a partition whose log could not be opened.
 pub const KAFKA_STORAGE_ERROR: i16 = 56;
-/// Error code of a lookup that found a partition of other brokers.
+/// Error code of a lookup that found a partition hosted only by other brokers.
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 
-/// A partition that this broker serves; `T` is what its user attaches to it.
+/// A partition that this broker serves, with caller-defined state `T`.
 #[derive(Debug)]
 pub struct Entry<T> {
     /// The partition itself.
@@ -35,7 +35,7 @@ pub struct Entry<T> {
     pub topic_partition: TopicPartition,
     /// Its topic's id.
     pub topic_id: TopicId,
-    /// The user's own.
+    /// The caller's state for this partition.
     pub attached: T,
 }
 
@@ -45,15 +45,15 @@ struct Topic {
     partitions: Vec<Option<PartitionId>>,
 }
 
-/// Partitions by id, name and topic id. Ids are given out in order and never reused.
+/// Partitions by id, name and topic id. Ids are allocated sequentially and never reused.
 #[derive(Debug)]
 pub struct PartitionTable<T> {
     entries: Vec<Option<Box<Entry<T>>>>,
     topics: HashMap<Arc<str>, Topic>,
     names: HashMap<TopicId, Arc<str>>,
-    /// Partitions that are led here and have no log: by name and by id.
+    /// Partitions that this broker leads but could not open, keyed by both topic name and topic id.
     unavailable: HashSet<(TopicKey, i32)>,
-    /// How many partitions each topic of the cluster has: by name and by id.
+    /// The partition count of each topic in the cluster, keyed by both topic name and topic id.
     partition_counts: HashMap<TopicKey, i32>,
 }
 
@@ -70,16 +70,16 @@ impl<T> Default for PartitionTable<T> {
 }
 
 impl<T> PartitionTable<T> {
-    /// The id for the next partition. It counts as given out even if `insert` never comes.
+    /// Allocates a partition id. It is used up even if `insert` is never called.
     pub fn next_id(&mut self) -> PartitionId {
         self.entries.push(None);
         PartitionId(self.entries.len() as u64 - 1)
     }
 
-    /// Serve a partition under an id from `next_id`. A partition of the same name must have been removed before.
+    /// Adds a partition under an id from `next_id`. A partition with the same name must be removed first.
     ///
     /// # Panics
-    /// If the id is taken or was not given out, or a partition or a topic of another id has the name.
+    /// If the id is in use or was not allocated, the partition already exists, or its topic exists with a different id.
     pub fn insert(&mut self, id: PartitionId, entry: Entry<T>) {
         let TopicPartition { topic, partition } = entry.topic_partition.clone();
         let index = usize::try_from(partition).expect("partition indexes start at 0");
@@ -100,7 +100,7 @@ impl<T> PartitionTable<T> {
         assert!(slot.replace(Box::new(entry)).is_none(), "a partition id is used once");
     }
 
-    /// Stop serving a partition.
+    /// Removes a partition.
     pub fn remove(&mut self, id: PartitionId) -> Option<Entry<T>> {
         let entry = self.entries.get_mut(id.0 as usize)?.take()?;
         let name = &entry.topic_partition.topic;
@@ -114,26 +114,26 @@ impl<T> PartitionTable<T> {
         Some(*entry)
     }
 
-    /// A partition by its id.
+    /// Returns the partition with this id.
     pub fn get(&self, id: PartitionId) -> Option<&Entry<T>> {
         self.entries.get(id.0 as usize)?.as_deref()
     }
 
-    /// A partition by its id.
+    /// Returns the partition with this id, mutably.
     pub fn get_mut(&mut self, id: PartitionId) -> Option<&mut Entry<T>> {
         self.entries.get_mut(id.0 as usize)?.as_deref_mut()
     }
 
-    /// The id of a partition by name.
+    /// Finds a partition's id by topic name and index.
     pub fn find(&self, topic: &str, partition: i32) -> Option<PartitionId> {
         let partitions = &self.topics.get(topic)?.partitions;
         partitions.get(usize::try_from(partition).ok()?).copied().flatten()
     }
 
-    /// The id of the partition that a request names.
+    /// Returns the id of the partition that a request names.
     ///
     /// # Errors
-    /// The error code to answer with.
+    /// The Kafka error code for the response.
     pub fn resolve(&self, topic: &TopicKey, partition: i32) -> Result<PartitionId, i16> {
         let name = match topic {
             TopicKey::Name(name) => Some(name),
@@ -152,7 +152,7 @@ impl<T> PartitionTable<T> {
         })
     }
 
-    /// Note how many partitions a topic has in the cluster; 0: it is deleted.
+    /// Sets a topic's partition count in the cluster; 0 if the topic is deleted.
     pub fn set_partition_count(&mut self, topic: &str, id: TopicId, count: i32) {
         for key in [self.key_by_name(topic), TopicKey::Id(id)] {
             match count {
@@ -162,7 +162,7 @@ impl<T> PartitionTable<T> {
         }
     }
 
-    /// Name all partitions that are led here and whose logs could not be opened.
+    /// Sets the partitions that this broker leads but could not open.
     pub fn set_unavailable(&mut self, partitions: impl IntoIterator<Item = (TopicPartition, TopicId)>) {
         self.unavailable.clear();
         for (TopicPartition { topic, partition }, id) in partitions {
@@ -171,13 +171,13 @@ impl<T> PartitionTable<T> {
         }
     }
 
-    /// The shared copy of a topic's name, so that keys of known topics cost no allocation.
+    /// Returns the key for a topic name. Known topics share their name, which avoids an allocation.
     pub fn key_by_name(&self, name: &str) -> TopicKey {
         let known = self.topics.get_key_value(name).map(|(known, _)| Arc::clone(known));
         TopicKey::Name(known.unwrap_or_else(|| Arc::from(name)))
     }
 
-    /// The name of the topic that a key means, if it is known.
+    /// Returns the topic name for a key, if it is known.
     pub fn name<'a>(&'a self, key: &'a TopicKey) -> Option<&'a str> {
         match key {
             TopicKey::Name(name) => Some(name),
@@ -185,7 +185,7 @@ impl<T> PartitionTable<T> {
         }
     }
 
-    /// All partitions, in the order of their ids.
+    /// Returns all partitions in id order.
     pub fn iter(&self) -> impl Iterator<Item = (PartitionId, &Entry<T>)> {
         let entries = self.entries.iter().enumerate();
         entries.filter_map(|(i, entry)| Some((PartitionId(i as u64), entry.as_deref()?)))

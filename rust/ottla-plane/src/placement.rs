@@ -1,4 +1,4 @@
-//! Which log directory a new partition goes to.
+//! Chooses the log directory for a new partition.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -9,16 +9,16 @@ use ottla_log::log_dir::{LogDir, PartitionId};
 
 use crate::partition::{Partition, PartitionOptions};
 
-/// A disk that takes longer than this to make a directory gets no further partitions meanwhile, in ms.
+/// A log directory in which an open has been running for longer than this (ms) is ranked last until the open finishes.
 const HELD_UP_AFTER_MS: i64 = 1000;
-/// A directory in which a partition could not be made is asked behind all others for so long, in ms.
+/// How long (ms) a log directory is ranked last after it failed to create a partition.
 const SHUNNED_FOR_MS: i64 = 10_000;
 
 /// Decides where partitions are opened.
 #[derive(Debug, Default)]
 pub struct Placement {
     under_way: Mutex<Vec<Opening>>,
-    /// When a partition could last not be made, by log directory.
+    /// When each log directory last failed to create a partition.
     shunned_ms: Mutex<HashMap<usize, i64>>,
 }
 
@@ -31,10 +31,10 @@ struct Opening {
 }
 
 impl Placement {
-    /// Open a partition in the log directory that holds it, or else in the emptiest of those in which it can be made.
+    /// Opens a partition in the log directory that holds it, or else creates it in the emptiest usable one.
     ///
     /// # Errors
-    /// As `Partition::open`.
+    /// See `Partition::open`.
     pub fn open(
         &self,
         log_dirs: &[Arc<LogDir>],
@@ -62,7 +62,7 @@ impl Placement {
                 Err(error) => error,
             };
             lock(&self.shunned_ms).insert(log_dir, wall_ms);
-            // What is left of it there would stand in two directories at the next start.
+            // If files are left here, trying another directory would leave two copies at the next startup.
             if left.is_empty() || holds(dir) || !matches!(error, Error::Storage { .. }) {
                 return Err(error);
             }
@@ -73,7 +73,7 @@ impl Placement {
         }
     }
 
-    /// Open a partition that no log directory holds in this one.
+    /// Creates a new partition in this log directory.
     fn make(
         &self,
         dir: &Arc<LogDir>,
@@ -90,8 +90,7 @@ impl Placement {
         })
     }
 
-    /// How full a log directory is in comparison with others: one that is held up, or failed a moment ago, comes behind
-    /// all others.
+    /// Returns a log directory's sort key: its partition count, with stalled or recently failed directories last.
     fn rank(&self, log_dir: usize, partition_count: usize, wall_ms: i64) -> (bool, usize) {
         let under_way = lock(&self.under_way);
         let here = under_way.iter().filter(|opening| opening.log_dir == log_dir);
@@ -103,7 +102,7 @@ impl Placement {
         (is_held_up || is_shunned, partition_count + here.count())
     }
 
-    /// A partition is being opened until what this returns is dropped.
+    /// Registers an open as in progress until the returned guard is dropped.
     fn begin(&self, id: PartitionId, log_dir: usize, wall_ms: i64) -> impl Drop {
         lock(&self.under_way).push(Opening {
             id,

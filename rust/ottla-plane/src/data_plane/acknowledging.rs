@@ -1,4 +1,4 @@
-//! Acknowledging produced records: when the high watermark is above them, when they are lost, or when it takes too long.
+//! Completes Produce requests when their records are replicated, are lost, or time out.
 
 use std::collections::VecDeque;
 
@@ -18,17 +18,17 @@ const NOT_ENOUGH_REPLICAS_AFTER_APPEND: i16 = 20;
 const KAFKA_STORAGE_ERROR: i16 = 56;
 const LED_ELSEWHERE: &str = "this broker does not lead the partition any more";
 
-/// Whom a producer waits for.
+/// The replicas that a producer waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Acks {
     /// This broker (acks=1).
     Leader,
-    /// All replicas in sync (acks=-1).
+    /// All in-sync replicas (acks=-1).
     All,
 }
 
 impl Acks {
-    /// Whether an append can be answered.
+    /// Returns whether an append in `state` is ready for its response.
     pub fn are_settled(self, state: AppendState) -> bool {
         match state {
             AppendState::Pending => false,
@@ -39,7 +39,7 @@ impl Acks {
 }
 
 impl ServedPartition {
-    /// Appends that wait, by rising last offset.
+    /// Returns the queue of pending appends, in ascending order of last offset.
     pub(super) fn queue(&mut self, acks: Acks) -> &mut VecDeque<(Appended, SessionId, u64)> {
         match acks {
             Acks::All => &mut self.unacknowledged,
@@ -49,14 +49,14 @@ impl ServedPartition {
 }
 
 impl DataPlane {
-    /// Whether some producer waits for records that were taken and are not written yet.
+    /// Returns whether any producer is still waiting for an acknowledgement.
     pub fn owes_acknowledgements(&self) -> bool {
         self.table
             .iter()
             .any(|(_, entry)| !entry.attached.unacknowledged.is_empty() || !entry.attached.unwritten.is_empty())
     }
 
-    /// Settle the appends of a partition that have all that they wait for by now, or are lost.
+    /// Completes the appends of a partition that have met their `acks` requirement or were lost.
     pub(super) fn acknowledge(&mut self, id: PartitionId, failed: bool, now: Now) {
         self.acknowledge_those(id, Acks::All, failed, now);
         self.acknowledge_those(id, Acks::Leader, failed, now);
@@ -100,7 +100,7 @@ impl DataPlane {
         }
     }
 
-    /// A partition is served no longer, or led elsewhere: what waits for it is refused.
+    /// Fails the pending appends of a partition that this broker no longer serves or leads.
     pub(super) fn abandon(&mut self, id: PartitionId, now: Now) {
         self.acknowledge(id, true, now);
         let Some(entry) = self.table.get_mut(id) else { return };

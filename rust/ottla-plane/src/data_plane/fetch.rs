@@ -1,4 +1,4 @@
-//! Serving Fetch: reads, sessions, and waiting for bytes.
+//! Fetch request handling: reads, fetch sessions and long polling.
 
 use std::collections::HashMap;
 
@@ -23,13 +23,13 @@ const OFFSET_OUT_OF_RANGE: i16 = 1;
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 const FENCED_LEADER_EPOCH: i16 = 74;
 
-/// What a look at all partitions of a fetch came to.
+/// The result of reading all partitions of a fetch.
 struct Look {
     responses: Vec<PartitionResponse>,
     bytes: u64,
-    /// Waiting would be wrong: an error, a diverging epoch, or records of an older segment.
+    /// The response must not wait: there is an error, a diverging epoch, or records from an older segment.
     is_urgent: bool,
-    /// Partitions that were left out because what is wanted of them is not in memory.
+    /// Partitions that were skipped because reading them needs the disk.
     cold: Vec<Cold>,
 }
 
@@ -77,11 +77,11 @@ impl DataPlane {
             .fetch_sessions
             .begin(session_request, wanted, &forgotten, now.now_ms)
         {
-            // The isolation is looked at where there is something to read; then it fails the whole, as in Kafka.
+            // As in Kafka, an invalid isolation level fails the whole request, but only if a partition exists.
             Ok(_) if decoded.isolation.is_none() && self.reads_any(&decoded) => {
                 let mut response = self.refuse_fetch(&decoded, UNKNOWN_SERVER_ERROR);
                 if uses_topic_ids(version) {
-                    response.partitions.clear(); // from then on the error of the whole is enough
+                    response.partitions.clear(); // these versions need only the top-level error
                 }
                 self.answer_fetch(session_id, slot_id, call, response, now);
             }
@@ -95,7 +95,7 @@ impl DataPlane {
                     ..self.limits(&decoded, version, isolation)
                 };
                 if decoded.replica_id >= 0 && self.may_follow(principal) {
-                    // Replication counts for no client's quota.
+                    // Replication is not charged to a client quota.
                     self.charge_to(session_id, 0, 0);
                     self.on_follower_fetch(&fetch, limits, now);
                 }
@@ -126,7 +126,7 @@ impl DataPlane {
         (wanted, forgotten)
     }
 
-    /// Whether a request names a partition that exists.
+    /// Returns whether a request names at least one existing partition.
     fn reads_any(&self, request: &FetchRequest<'_>) -> bool {
         let (wanted, _) = self.keys(request);
         let mut existing = wanted
@@ -135,7 +135,7 @@ impl DataPlane {
         existing.next().is_some()
     }
 
-    /// Every partition and the whole with one error, as for a request that makes no sense.
+    /// Builds the response to an invalid request: the same error at the top level and for every partition.
     fn refuse_fetch(&self, request: &FetchRequest<'_>, error_code: i16) -> FetchResponse {
         let (wanted, _) = self.keys(request);
         let refuse = |(topic, wanted): (TopicKey, FetchPartition)| {
@@ -198,9 +198,10 @@ impl DataPlane {
         self.park(session_id, slot_id, parked, &look.cold, now);
     }
 
-    /// Read all partitions in order, within the limits. The first that has any records returns a whole batch, however
+    /// Reads all partitions in order, within the limits. The first one with records returns a whole batch, however
     /// large (KIP-74).
-    /// `found`, by place: what was looked up before; what is used of it is taken out.
+    ///
+    /// `found` holds completed disk lookups by index in the fetch. Entries are removed as they are used.
     fn look(
         &self,
         wanted: &[(TopicKey, FetchPartition)],
@@ -227,7 +228,7 @@ impl DataPlane {
             let response = match id {
                 Err(code) => PartitionResponse::error(partition.partition, code),
                 Ok(id) if self.is_throttled(id, limits.replica_id, now) => {
-                    // The follower still learns of errors and of a diverging epoch.
+                    // The follower still receives errors and a diverging epoch.
                     match self.read_one(id, partition, 0, false, limits, None) {
                         Some((response, _)) => response,
                         None => self.read_nothing(id, partition, limits.isolation),
@@ -259,7 +260,7 @@ impl DataPlane {
         look
     }
 
-    /// The answer for a partition of which nothing is read this time.
+    /// Returns a partition response with the current offsets and no records.
     fn read_nothing(&self, id: PartitionId, wanted: &FetchPartition, isolation: Isolation) -> PartitionResponse {
         let Some(entry) = self.table.get(id) else {
             return PartitionResponse::error(wanted.partition, NOT_LEADER_OR_FOLLOWER);
@@ -279,7 +280,8 @@ impl DataPlane {
         }
     }
 
-    /// The answer for a partition, and whether it should not wait. None: what is wanted is not in memory, nor `found`.
+    /// Returns a partition's response and whether it must be sent without waiting. Returns `None` if the data is
+    /// neither in memory nor in `found`.
     fn read_one(
         &self,
         id: PartitionId,
@@ -302,7 +304,7 @@ impl DataPlane {
                 ..PartitionResponse::error(wanted.partition, error_code)
             };
             if is_follower && error_code == OFFSET_OUT_OF_RANGE {
-                // So that it need not ask where to begin anew.
+                // Saves the follower a separate request to find out where to restart.
                 let offsets = entry.partition.offsets();
                 response.high_watermark = offsets.high_watermark;
                 response.log_start_offset = offsets.log_start_offset;
@@ -325,7 +327,7 @@ impl DataPlane {
             return Some((response, true));
         }
         let bytes_max = wanted_bytes(wanted).min(left_bytes);
-        let is_any_size = min_one || wanted.max_bytes < 0; // a negative limit is refused below
+        let is_any_size = min_one || wanted.max_bytes < 0; // a negative limit is rejected below
         let fits = |found: &LookedUp| is_any_size || !found.as_ref().is_ok_and(|read| read.size_bytes() > bytes_max);
         let in_memory = entry.partition.read_in_memory(
             wanted.fetch_offset,
@@ -335,7 +337,7 @@ impl DataPlane {
             wanted.current_leader_epoch,
             wanted.last_fetched_epoch,
         );
-        // What was looked up may be older.
+        // Prefer the read from memory: the lookup result may be stale.
         let read = in_memory.map_err(|error| error.kafka_code()).transpose();
         match read.or_else(|| found.filter(fits))? {
             Err(code) => refuse(code),
@@ -414,7 +416,7 @@ impl DataPlane {
         }
     }
 
-    /// Take a waiting fetch out of everything that would wake it.
+    /// Removes a parked fetch from the deadlines and from the partitions that it watches.
     pub(super) fn unpark(&mut self, session_id: SessionId, slot_id: u64) -> Option<Box<ParkedFetch>> {
         let slot = self.sessions.get_mut(&session_id)?.slot(slot_id)?;
         if !matches!(slot, Slot::Fetch(_)) {
@@ -432,8 +434,8 @@ impl DataPlane {
         Some(parked)
     }
 
-    /// A partition has more to read (or, with `at_once`, something that no fetch should wait for): answer the fetches
-    /// that have enough. Costs one look at this partition for each fetch that watches it.
+    /// Completes the fetches that have enough bytes after a partition has grown, or all of them if `at_once` is set.
+    /// Checks the partition once for each fetch that watches it.
     pub(super) fn wake_fetchers(&mut self, id: PartitionId, at_once: bool, now: Now) {
         let Some(entry) = self.table.get(id) else { return };
         let mut ready = Vec::new();
@@ -465,7 +467,7 @@ impl DataPlane {
         }
     }
 
-    /// Answer a fetch if it has enough and nothing of it is being looked up; else see how long it waits from now on.
+    /// Completes a fetch that has enough bytes and no lookup in flight. Otherwise, updates its deadline.
     pub(super) fn end_wait(&mut self, session_id: SessionId, slot_id: u64, now: Now) {
         let session = self.sessions.get_mut(&session_id);
         let Some(Slot::Fetch(parked)) = session.and_then(|session| session.slot(slot_id)) else {
@@ -480,7 +482,7 @@ impl DataPlane {
         self.deadlines.insert((deadline_ms, session_id, slot_id));
     }
 
-    /// The sessions whose fetches watch a partition.
+    /// Removes and returns the session and slot of each fetch that watches a partition.
     pub(super) fn take_fetchers(&mut self, id: PartitionId) -> Vec<(SessionId, u64)> {
         let Some(entry) = self.table.get_mut(id) else {
             return Vec::new();
@@ -495,7 +497,7 @@ impl DataPlane {
             .collect()
     }
 
-    /// Answer a fetch that waited, with what there is.
+    /// Responds to a parked fetch with the available data.
     pub(super) fn complete_fetch(&mut self, session_id: SessionId, slot_id: u64, now: Now) {
         let Some(parked) = self.unpark(session_id, slot_id) else {
             return;
@@ -512,7 +514,7 @@ impl DataPlane {
         for (place, code) in refused {
             look.responses[place] = PartitionResponse::error(look.responses[place].partition, code);
         }
-        // An ACL may have changed during the wait. The client's next fetch is authorized anew.
+        // An ACL may have changed during the wait. The client's next fetch is authorized again.
         for ((topic, _), response) in fetch.wanted.iter().zip(&mut look.responses) {
             if !response.records.is_empty() && !self.is_fetch_granted(&limits, topic) {
                 response.records.clear();
@@ -549,12 +551,12 @@ impl DataPlane {
     }
 }
 
-/// How many bytes of a partition are wanted at most. A negative number is looked at where there is something to read.
+/// Returns a partition's byte limit. A negative limit is rejected later, and only if there is data to read.
 fn wanted_bytes(wanted: &FetchPartition) -> usize {
     usize::try_from(wanted.max_bytes).unwrap_or(0)
 }
 
-/// Where what a reader may see ends.
+/// Returns the end offset of the records that are visible under `isolation`.
 fn visible_end(read: &ReadResult, isolation: Isolation) -> i64 {
     match isolation {
         Isolation::ReadUncommitted | Isolation::LogEnd => read.high_watermark,

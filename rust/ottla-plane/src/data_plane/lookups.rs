@@ -1,7 +1,7 @@
-//! Fetches of what is not in memory: the readers of the log directory look it up, and nobody else waits for the disk.
+//! Disk lookups for fetches. They run on the log directory's reader threads, so no other request waits for the disk.
 //!
-//! The same lookup is under way once, however many fetches want it and however often. What it found is given to those
-//! who wait for it; for those that come later it is in memory.
+//! Fetches that need the same lookup share one that is in flight, and all receive its result. Later fetches find the
+//! data in memory.
 
 use std::collections::hash_map::Entry::{Occupied, Vacant};
 use std::collections::{BTreeSet, HashMap};
@@ -21,17 +21,17 @@ use crate::session::waiting::{LookedUp, ParkedFetch};
 
 const UNKNOWN_SERVER_ERROR: i16 = -1;
 
-/// A partition of a fetch that is not in memory, and what of it is wanted.
+/// A partition of a fetch whose data is not in memory, and the limits for reading it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Cold {
-    /// Its place in the fetch.
+    /// Index of the partition in the fetch.
     pub place: usize,
     pub partition_id: PartitionId,
     pub bytes_max: usize,
     pub min_one: bool,
 }
 
-/// Lookups under way at most: beyond that a fetch waits for nothing but its deadline.
+/// Maximum number of lookups in flight. Above it, a fetch only waits for its deadline.
 const UNDER_WAY_MAX: usize = 10_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -62,7 +62,7 @@ impl Lookup {
                 wanted.last_fetched_epoch,
             )
         };
-        // A bug that bytes on a disk can reach must cost one answer.
+        // A panic triggered by data on disk must fail only this read.
         match catch_unwind(AssertUnwindSafe(read)) {
             Ok(read) => read.map_err(|error| error.kafka_code()),
             Err(_) => Err(UNKNOWN_SERVER_ERROR),
@@ -70,7 +70,7 @@ impl Lookup {
     }
 }
 
-/// A fetch that waits for a lookup, and where in it the partition is.
+/// A fetch that waits for a lookup, and the partition's index in that fetch.
 #[derive(Debug, Clone, Copy)]
 struct Waiter {
     session_id: SessionId,
@@ -78,7 +78,7 @@ struct Waiter {
     place: usize,
 }
 
-/// The lookups under way.
+/// The lookups in flight.
 #[derive(Default)]
 pub(super) struct Lookups {
     under_way: HashMap<Lookup, Vec<Waiter>>,
@@ -94,7 +94,7 @@ impl fmt::Debug for Lookups {
 }
 
 impl DataPlane {
-    /// Have the cold partitions of a fetch looked up, which is about to be parked in that slot.
+    /// Starts lookups for the cold partitions of a fetch that is about to be parked in the given slot.
     pub(super) fn look_up(&mut self, parked: &ParkedFetch, cold: &[Cold], (session_id, slot_id): (SessionId, u64)) {
         for cold in cold {
             let Some(entry) = self.table.get(cold.partition_id) else {
@@ -123,7 +123,7 @@ impl DataPlane {
                     place.insert(Vec::new())
                 }
             };
-            // A disk that does not answer is asked for by the same client again and again.
+            // If the disk hangs, a client keeps retrying: drop the waiters of its earlier fetches.
             waiters.retain(|waiter| waiter.session_id != session_id || waiter.slot_id == slot_id);
             waiters.push(Waiter {
                 session_id,
@@ -133,7 +133,7 @@ impl DataPlane {
         }
     }
 
-    /// Take in what was looked up: fetches that wait for it have it from now on, and are answered if it is enough.
+    /// Delivers completed lookups to the waiting fetches, and completes those that now have enough bytes.
     pub(super) fn take_in_lookups(&mut self, now: Now) {
         let done = std::mem::take(&mut *lock(&self.lookups.done));
         let mut concerned = BTreeSet::new();

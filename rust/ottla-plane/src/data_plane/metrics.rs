@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-/// Upper bounds of the latency buckets, in µs; one more bucket holds what is above.
+/// Upper bounds of the latency buckets, in µs. One more bucket counts higher latencies.
 pub const LATENCY_BUCKETS_US: [u64; 16] = [
     50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000, 500_000, 1_000_000, 5_000_000,
     30_000_000,
 ];
 
-/// Of one API.
+/// Counters of one API.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ApiMetrics {
-    /// Requests answered (or, with acks=0, served without an answer).
+    /// Completed requests, including those with acks=0, which have no response.
     pub requests: u64,
-    /// Partition entries answered with an error, and requests refused as a whole.
+    /// Partition errors plus top-level errors.
     pub errors: u64,
     /// Bytes of request frames.
     pub request_bytes: u64,
@@ -21,12 +21,12 @@ pub struct ApiMetrics {
     pub record_bytes: u64,
     /// Sum of all latencies, in µs.
     pub latency_sum_us: u64,
-    /// Answers by latency, as of `LATENCY_BUCKETS_US`.
+    /// Number of responses in each bucket of `LATENCY_BUCKETS_US`.
     pub latency_counts: [u64; LATENCY_BUCKETS_US.len() + 1],
 }
 
 impl ApiMetrics {
-    /// Count an answer.
+    /// Records one response.
     pub fn observe(&mut self, request_bytes: usize, latency_us: u64) {
         self.requests += 1;
         self.request_bytes += request_bytes as u64;
@@ -36,12 +36,12 @@ impl ApiMetrics {
     }
 }
 
-/// Of the whole data plane.
+/// Counters of the whole data plane.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Metrics {
-    /// Of Produce.
+    /// Produce counters.
     pub produce: ApiMetrics,
-    /// Of Fetch.
+    /// Fetch counters.
     pub fetch: ApiMetrics,
     /// Requests served from cached responses, by API key.
     pub answered: BTreeMap<i16, u64>,
@@ -49,6 +49,6 @@ pub struct Metrics {
     pub fetches_parked: u64,
     /// Times that a connection had to wait because a log directory's tail was full.
     pub stalls: u64,
-    /// Connections closed from this side for what they sent.
+    /// Connections that the broker closed because of what the client sent.
     pub refused_connections: u64,
 }

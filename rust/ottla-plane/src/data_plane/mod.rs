@@ -1,8 +1,9 @@
-//! All connections of a broker, its partitions, and the replies that wait for them.
+//! A broker's connections, partitions and pending responses.
 //!
-//! Sans-I/O: who owns the sockets feeds bytes in (`on_received`), lets requests be handled (`advance`) and sends
-//! `Session::output`. Appends go into the partitions' tails; `poll` takes in what the log directories' writers completed,
-//! makes the replies that waited for it ready, and names the sessions concerned, so that whoever polled sends at once.
+//! Sans-I/O: the runtime that owns the sockets feeds in bytes (`on_received`), has the requests handled (`advance`) and
+//! sends `Session::output`. Appends go to the partitions' in-memory tails. `poll` processes the completions of the log
+//! directories' writers, finishes the responses that waited for them, and returns the sessions that have output to
+//! send.
 
 mod acknowledging;
 mod fetch;
@@ -43,44 +44,44 @@ use crate::session::fetch_session::FetchSessionCache;
 use crate::session::header::PRODUCE;
 use crate::session::pipeline::{ControlRequest, Session, Slot, Step};
 
-/// Names a connection; never reused.
+/// Identifies a connection; never reused.
 pub type SessionId = u64;
 
-/// The clocks at a call.
+/// The clock readings for one call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
     /// Monotonic, for deadlines.
     pub now_ms: i64,
     /// Unix time, for records.
     pub wall_ms: i64,
-    /// Monotonic in µs from any start, for measuring only: nothing is decided by it.
+    /// Monotonic time in µs from an arbitrary origin. Used only for metrics.
     pub stopwatch_us: u64,
 }
 
-/// What the data plane keeps of each partition.
+/// The data plane's state for one partition.
 #[derive(Debug, Default)]
 pub struct ServedPartition {
-    /// What its topic's configuration says of produced records.
+    /// The topic's validation rules for produced records.
     rules: ProduceRules,
     /// Index of its log directory.
     log_dir: usize,
-    /// Appends not yet acknowledged, by rising last offset: (append, session, slot).
+    /// Unacknowledged appends as (append, session, slot), in ascending order of last offset.
     unacknowledged: VecDeque<(Appended, SessionId, u64)>,
-    /// As `unacknowledged`, of producers that wait for this broker alone (acks=1).
+    /// Like `unacknowledged`, for producers with acks=1.
     unwritten: VecDeque<(Appended, SessionId, u64)>,
     /// Sessions with a parked fetch, each with the index in its `ParkedFetch::watched`.
     fetchers: HashMap<SessionId, usize>,
-    /// How many want to know when the high watermark moves.
+    /// Number of subscribers to changes of the high watermark.
     watchers: u32,
 }
 
 impl ServedPartition {
-    /// What its topic's configuration says of produced records.
+    /// Returns the topic's validation rules for produced records.
     pub fn rules(&self) -> &ProduceRules {
         &self.rules
     }
 
-    /// Index of its log directory.
+    /// Returns the index of the partition's log directory.
     pub fn log_dir(&self) -> usize {
         self.log_dir
     }
@@ -94,39 +95,39 @@ pub struct DataPlane {
     next_session_id: SessionId,
     table: PartitionTable<ServedPartition>,
     log_dirs: Vec<Arc<LogDir>>,
-    /// Sessions that wait for room in each log directory's tail.
+    /// For each log directory, the sessions that wait for free space in its tail.
     stalled: Vec<Vec<SessionId>>,
     fetch_sessions: FetchSessionCache,
     permissions: Permissions,
     quotas: Quotas,
-    /// How often quotas have changed.
+    /// Number of quota configuration changes so far.
     quota_generations: u64,
     validator: Validator,
     lookups: Lookups,
-    /// (deadline, session, slot) of every waiting reply.
+    /// (deadline, session, slot) of every pending response.
     deadlines: BTreeSet<(i64, SessionId, u64)>,
-    /// Sessions that somebody must advance and send for.
+    /// Sessions that the runtime must advance and send output for.
     touched: Vec<SessionId>,
     /// Watched partitions whose high watermark moved.
     moved: BTreeSet<PartitionId>,
     /// Partitions whose log went offline.
     offline: Vec<PartitionId>,
-    /// The coordinator is asked about transactions of older clients, too.
+    /// Whether the transactions of older clients are also verified with the coordinator.
     verifies_transactions: bool,
     /// Set if a test has advanced the clock.
     clock_shift: Option<ClockShift>,
-    /// Requests that wait for the transaction coordinator and that nobody has taken to it yet.
+    /// Verification requests that have not been passed to the transaction coordinator yet.
     unverified: Vec<Unverified>,
     replication: Replication,
     metrics: Metrics,
 }
 
-/// Topics and partitions that one request may name: ten times what a broker is likely to hold, and no more than can be
-/// answered while others wait.
+/// Maximum number of topics and partitions in one request. It is ten times what a broker is likely to host, and low
+/// enough that one request does not stall other connections.
 const REQUEST_ITEMS_MAX: usize = 100_000;
 
 impl DataPlane {
-    /// No sessions, no partitions.
+    /// Creates a data plane with no sessions or partitions.
     pub fn new(options: Options, log_dirs: Vec<Arc<LogDir>>, validator: Validator) -> Self {
         Self {
             fetch_sessions: FetchSessionCache::new(options.fetch_session_slots, options.seed),
@@ -153,12 +154,12 @@ impl DataPlane {
         }
     }
 
-    /// Translate the timestamps of produced records to a clock that a test has advanced.
+    /// Translates the timestamps of produced records to a clock that a test has advanced.
     pub fn set_clock_shift(&mut self, shift: ClockShift) {
         self.clock_shift = (!shift.0.is_empty()).then_some(shift);
     }
 
-    /// A connection was accepted.
+    /// Creates the session for an accepted connection.
     pub fn open_session(&mut self) -> SessionId {
         let session_id = self.next_session_id;
         self.next_session_id += 1;
@@ -167,7 +168,7 @@ impl DataPlane {
         session_id
     }
 
-    /// A connection is gone: everything it waited for is released. Returns why it was closed from this side, if it was.
+    /// Removes a session and cancels its pending requests. Returns the reason if the broker closed the connection.
     pub fn close_session(&mut self, session_id: SessionId) -> Option<String> {
         let session = self.sessions.remove(&session_id)?;
         for (slot_id, slot) in session.slots() {
@@ -199,65 +200,64 @@ impl DataPlane {
         reason
     }
 
-    /// Why a session is to be closed from this side, if it is.
+    /// Returns the reason if the broker is closing the session.
     pub fn close_reason(&self, session_id: SessionId) -> Option<&str> {
         self.sessions.get(&session_id).and_then(Session::close_reason)
     }
 
-    /// A session by its id.
+    /// Returns the session with this id.
     pub fn session(&mut self, session_id: SessionId) -> Option<&mut Session> {
         self.sessions.get_mut(&session_id)
     }
 
-    /// How many sessions there are.
+    /// Returns the number of sessions.
     pub fn session_count(&self) -> usize {
         self.sessions.len()
     }
 
-    /// What was counted so far.
+    /// Returns the counters.
     pub fn metrics(&self) -> &Metrics {
         &self.metrics
     }
 
-    /// The fetch sessions.
+    /// Returns the fetch session cache.
     pub fn fetch_sessions(&self) -> &FetchSessionCache {
         &self.fetch_sessions
     }
 
-    /// The log directories, in the order of their indexes.
+    /// Returns the log directories in index order.
     pub fn log_dirs(&self) -> &[Arc<LogDir>] {
         &self.log_dirs
     }
 
-    /// The worker of deep checks; a simulation steps it.
+    /// Returns the validation worker pool, so that a simulation can step it.
     pub fn validator(&self) -> &Validator {
         &self.validator
     }
 
-    /// Bytes arrived; `advance` handles them.
+    /// Buffers received bytes for `advance`.
     pub fn on_received(&mut self, session_id: SessionId, chunk: BytesMut) {
         if let Some(session) = self.sessions.get_mut(&session_id) {
             session.frames().push(chunk);
         }
     }
 
-    /// A session has so many bytes behind a request that nothing more is received: if that is a fetch that waits for
-    /// records, answer it with what there is. Otherwise the end of a client that sends without waiting for answers could
-    /// not be seen before the wait is over.
+    /// Completes a session's parked fetch early, with the available data. Call it when the receive buffer is full.
+    /// Otherwise the disconnect of a client that pipelines requests would go unnoticed until the fetch's deadline.
     pub fn hurry(&mut self, session_id: SessionId, now: Now) {
         let Some(session) = self.sessions.get_mut(&session_id) else {
             return;
         };
         let has_left = session.input_ended();
         match session.parked() {
-            // Its records are on their way from the disk: without them, such a client would get only empty answers.
+            // A disk read is in flight. Without waiting for it, such a client would get only empty responses.
             Some((_, parked)) if parked.is_looking() && !has_left => parked.own_deadline_ms = now.now_ms,
             Some((slot_id, _)) => self.complete_fetch(session_id, slot_id, now),
             None => {}
         }
     }
 
-    /// A follower that sends another request behind a fetch that waits has new partitions to ask for.
+    /// Completes a follower's parked fetch if another request follows it, which signals new partitions to fetch.
     fn hurry_follower(&mut self, session_id: SessionId, now: Now) {
         let Some(session) = self.sessions.get_mut(&session_id) else {
             return;
@@ -271,16 +271,16 @@ impl DataPlane {
         }
     }
 
-    /// The peer of a session sent its last byte. `hurry` is to follow: a fetch that waits is answered with what there is,
-    /// as the peer may still listen; if it is gone, that is noticed by it.
+    /// Records that the peer has closed its side. Call `hurry` next to complete a parked fetch: the peer may still be
+    /// reading, and if it is not, sending the response detects that.
     pub fn on_end_of_input(&mut self, session_id: SessionId) {
         if let Some(session) = self.sessions.get_mut(&session_id) {
             session.end_of_input();
         }
     }
 
-    /// Handle what is buffered of a session, at most `requests_max` requests; requests that Python owes are appended to
-    /// `owed`. Returns false if more could be handled at once.
+    /// Handles up to `requests_max` buffered requests of a session, and appends those that Python must handle to
+    /// `owed`. Returns `false` if more requests are ready.
     pub fn advance(
         &mut self,
         session_id: SessionId,
@@ -312,12 +312,12 @@ impl DataPlane {
 
 /// Partitions.
 impl DataPlane {
-    /// An id for the next partition; `serve` makes it known to clients.
+    /// Allocates a partition id. `serve` makes the partition available to clients.
     pub fn next_partition_id(&mut self) -> PartitionId {
         self.table.next_id()
     }
 
-    /// Serve a partition that was opened under an id from `next_partition_id`.
+    /// Serves a partition that was opened with an id from `next_partition_id`.
     pub fn serve(&mut self, partition: Arc<Partition>, log_dir: usize, rules: ProduceRules) {
         let (id, topic_partition) = (partition.id(), partition.topic_partition().clone());
         let topic_id = partition.topic_id();
@@ -337,7 +337,7 @@ impl DataPlane {
         );
     }
 
-    /// Stop serving a partition: whatever waits for it is answered with an error. The caller closes or deletes it.
+    /// Stops serving a partition and fails its pending requests. The caller closes or deletes the partition.
     pub fn stop_serving(&mut self, id: PartitionId, now: Now) -> Option<Arc<Partition>> {
         let partition = Arc::clone(&self.table.get(id)?.partition);
         let fetchers = self.take_fetchers(id);
@@ -350,17 +350,17 @@ impl DataPlane {
         Some(partition)
     }
 
-    /// Name all partitions that are led here and whose logs could not be opened: requests for them are answered so.
+    /// Sets the partitions that this broker leads but could not open. Requests for them get `KAFKA_STORAGE_ERROR`.
     pub fn set_unavailable(&mut self, partitions: impl IntoIterator<Item = (TopicPartition, TopicId)>) {
         self.table.set_unavailable(partitions);
     }
 
-    /// Note how many partitions a topic has in the cluster (0: it is deleted), so that clients look for their leaders.
+    /// Sets a topic's partition count in the cluster (0 if deleted), so that clients are redirected to the leaders.
     pub fn set_partition_count(&mut self, topic: &str, id: TopicId, count: i32) {
         self.table.set_partition_count(topic, id, count);
     }
 
-    /// A `LogMove` has ended, well or not.
+    /// Handles the end of a `LogMove`, whether it succeeded or failed.
     pub fn on_moved(&mut self, id: PartitionId, now: Now) {
         let Some(entry) = self.table.get_mut(id) else { return };
         let holder = self
@@ -371,18 +371,18 @@ impl DataPlane {
         self.on_progress(id, true, now);
     }
 
-    /// The partition of a name.
+    /// Finds a partition by topic name and index.
     pub fn find(&self, topic: &str, partition: i32) -> Option<(PartitionId, &Entry<ServedPartition>)> {
         let id = self.table.find(topic, partition)?;
         Some((id, self.table.get(id)?))
     }
 
-    /// All partitions.
+    /// Returns all partitions.
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, &Entry<ServedPartition>)> {
         self.table.iter()
     }
 
-    /// How many partitions a log directory holds.
+    /// Returns the number of partitions in a log directory.
     pub fn partition_count(&self, log_dir: usize) -> usize {
         self.table
             .iter()
@@ -390,12 +390,12 @@ impl DataPlane {
             .count()
     }
 
-    /// A partition by its id.
+    /// Returns the partition with this id.
     pub fn entry(&self, id: PartitionId) -> Option<&Entry<ServedPartition>> {
         self.table.get(id)
     }
 
-    /// Take a topic's changed settings.
+    /// Applies a topic's changed settings.
     pub fn configure(&mut self, id: PartitionId, log_config: LogConfig, rules: ProduceRules) {
         if let Some(entry) = self.table.get_mut(id) {
             entry.partition.configure(log_config);
@@ -403,7 +403,7 @@ impl DataPlane {
         }
     }
 
-    /// Lead a partition in `leader_epoch`: fetches that wait are answered anew.
+    /// Makes this broker the partition's leader in `leader_epoch`, and completes its parked fetches.
     pub fn set_leadership(&mut self, id: PartitionId, leader_epoch: i32, now: Now) -> Result<()> {
         if let Some(entry) = self.table.get(id) {
             entry.partition.set_leadership(leader_epoch)?;
@@ -412,7 +412,7 @@ impl DataPlane {
         Ok(())
     }
 
-    /// Note the high watermark's moves of a partition for `take_moved`, until everybody who asked for it has taken it back.
+    /// Adds or removes a watcher. While a partition has one, `take_moved` reports changes of its high watermark.
     pub fn watch(&mut self, id: PartitionId, is_watched: bool) {
         if let Some(entry) = self.table.get_mut(id) {
             let watchers = &mut entry.attached.watchers;

@@ -5,25 +5,25 @@ use ottla_log::error::{Error, Result};
 /// Limits of the data plane. Defaults are Kafka's where the key is Kafka's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
-    /// `node.id`: the leader that hints name.
+    /// `node.id`: the id of this broker, as used in leader hints.
     pub broker_id: i32,
     /// `socket.request.max.bytes`: larger frames close the connection.
     pub request_max_bytes: usize,
-    /// `sasl.server.max.receive.size`: larger frames of who is not authenticated do.
+    /// `sasl.server.max.receive.size`: the frame size limit before authentication.
     pub sasl_max_bytes: usize,
-    /// `fetch.max.bytes`: bound of a fetch response's records.
+    /// `fetch.max.bytes`: maximum size of the records in a fetch response.
     pub fetch_max_bytes: usize,
     /// `max.incremental.fetch.session.cache.slots`.
     pub fetch_session_slots: usize,
-    /// `ottla.log.dir.tail.max.bytes`: appends taken and not yet written, a log directory; beyond, producers wait.
+    /// `ottla.log.dir.tail.max.bytes`: limit of unwritten appends per log directory. Above it, producers wait.
     pub tail_max_bytes: u64,
-    /// `replica.lag.time.max.ms`: a follower that was not caught up for so long leaves the ISR.
+    /// `replica.lag.time.max.ms`: a follower that has not caught up within this time leaves the ISR.
     pub replica_lag_time_max_ms: i64,
-    /// `replica.fetch.wait.max.ms`: so long a follower's fetch may wait here.
+    /// `replica.fetch.wait.max.ms`: maximum time that a follower's fetch waits on this broker.
     pub replica_fetch_wait_max_ms: i64,
-    /// `broker.session.timeout.ms`: a follower whose next fetch is so late is taken to be cut off.
+    /// `broker.session.timeout.ms`: a follower whose next fetch is overdue by this time is considered unreachable.
     pub broker_session_timeout_ms: i64,
-    /// Where the ids of fetch sessions start.
+    /// Seed for fetch session ids.
     pub seed: u64,
 }
 
@@ -45,7 +45,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Set one key to its text as in a broker's configuration; other keys are passed over (`false`).
+    /// Applies one broker setting, given as text. Returns `false` if the key is not one of these options.
     ///
     /// # Errors
     /// `InvalidConfig`.

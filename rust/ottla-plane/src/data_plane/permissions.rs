@@ -1,8 +1,8 @@
-//! Who may write to and read from which topic.
+//! Authorization of Produce and Fetch requests.
 //!
-//! Python decides by its ACLs; what it has decided is kept here until an ACL changes. A Produce or Fetch request that
-//! names something on which nothing is decided is held back, and Python is asked by a request of the connection's own,
-//! `QUESTION`, which `permit` answers. Memory is bounded for each principal.
+//! Python evaluates the ACLs, and its decisions are cached here until an ACL changes. A request that misses the cache
+//! is held while the connection passes Python an internal `QUESTION` request, which `permit` completes. The cache size
+//! is bounded per principal.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,15 +21,15 @@ use crate::session::waiting::FetchLimits;
 /// `TOPIC_AUTHORIZATION_FAILED`.
 pub const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 
-/// What stands in the place of an API key where Python is asked for permissions. There is no answer on the wire.
+/// Pseudo API key of an authorization query to Python. It has no response on the wire.
 pub const QUESTION: i16 = -2;
 
-/// Memory for the decisions of one principal, who chooses the names. Beyond it, all are asked anew.
+/// Cache size limit per principal, since clients choose the names. Above it, the principal's cache is cleared.
 const DECISIONS_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Roughly what a decision takes beside its name.
+/// Approximate size of a cached decision, excluding its name.
 const DECISION_BYTES: usize = 64;
 
-/// What is asked for, numbered as Python knows it.
+/// The subject of an authorization query. The numbers are shared with Python.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// WRITE on a topic.
@@ -40,14 +40,14 @@ pub enum Action {
     WriteTransactions = 2,
     /// `CLUSTER_ACTION` on the cluster: fetching as a follower.
     Follow = 3,
-    /// Nothing: whose quotas count for a client id (`charge_to`).
+    /// Not a permission: queries the quotas that apply to a client id (`charge_to`).
     Count = 4,
-    /// Nothing: whose the connection is (`admit`).
+    /// Not a permission: queries the connection's principal (`admit`).
     Identify = 5,
 }
 
 impl Action {
-    /// The action of a number.
+    /// Returns the action with this number.
     pub fn from_number(number: u8) -> Option<Self> {
         [
             Self::Write,
@@ -62,7 +62,7 @@ impl Action {
     }
 }
 
-/// So many actions are granted or not; the others ask for something else.
+/// Number of leading actions that are permissions. The others are queries for other data.
 const GRANTED: usize = 4;
 
 #[derive(Debug, Default)]
@@ -71,7 +71,7 @@ struct Decisions {
     size_bytes: usize,
 }
 
-/// What Python has decided.
+/// The cache of Python's authorization decisions.
 #[derive(Debug, Default)]
 pub struct Permissions {
     decided: HashMap<PrincipalId, Decisions>,
@@ -102,7 +102,7 @@ impl Permissions {
     }
 }
 
-/// What is to be asked, as Python reads it: for each an action in one byte, the length of the name in four, the name.
+/// An encoded query for Python. Each entry is an action (one byte), a name length (four bytes) and the name.
 #[derive(Debug, Default)]
 struct Question {
     body: BytesMut,
@@ -130,7 +130,7 @@ impl Question {
 }
 
 impl DataPlane {
-    /// Let a connection's peer in, or keep it out.
+    /// Sets a connection's authentication state and the matching frame size limit.
     pub fn admit(&mut self, session_id: SessionId, admission: Admission) {
         let request_max_bytes = self.options.request_max_bytes;
         let max_bytes = if admission.is_let_in() {
@@ -147,17 +147,17 @@ impl DataPlane {
         }
     }
 
-    /// An ACL has changed: all is asked anew.
+    /// Clears all cached decisions after an ACL change.
     pub fn clear_permissions(&mut self) {
         self.permissions = Permissions::default();
     }
 
-    /// A principal has no connection any more.
+    /// Evicts the decisions of a principal that has no connections left.
     pub fn forget_principal(&mut self, principal: PrincipalId) {
         self.permissions.decided.remove(&principal);
     }
 
-    /// Take what Python has decided, and serve the request that waits for it.
+    /// Caches Python's decisions and serves the request that was held for them.
     pub fn permit(&mut self, session_id: SessionId, decided: Vec<(Action, String, bool)>, now: Now) {
         let Some(session) = self.sessions.get_mut(&session_id) else {
             return;
@@ -177,24 +177,24 @@ impl DataPlane {
         } else {
             self.on_fetch(session_id, request, now);
         }
-        // Only now: a request that lost a part of its decisions would be asked about for ever.
+        // Trim only after serving: a request that lost some of its decisions would repeat its query forever.
         if let Some(principal) = principal {
             self.permissions.trim(principal);
         }
         self.touch(session_id);
     }
 
-    /// Whose permissions count for a session; None: everything is allowed.
+    /// Returns the principal to authorize for a session, or `None` if everything is allowed.
     pub(super) fn principal(&self, session_id: SessionId) -> Option<PrincipalId> {
         self.sessions.get(&session_id)?.principal
     }
 
-    /// Whether something was not refused. A request begins only when all that it names is decided.
+    /// Returns `false` if the action was denied. A request starts only after all its resources have a decision.
     pub(super) fn may(&self, principal: Option<PrincipalId>, action: Action, name: &str) -> bool {
         principal.is_none_or(|principal| self.permissions.find(principal, action, name) != Some(false))
     }
 
-    /// Whether a topic was not refused. One that is not known has no name, and is not found anyway.
+    /// Returns `false` if the action was denied on a topic. An unknown topic id passes, and fails to resolve later.
     pub(super) fn may_use(&self, principal: Option<PrincipalId>, action: Action, topic: &TopicKey) -> bool {
         principal.is_none()
             || self
@@ -203,12 +203,12 @@ impl DataPlane {
                 .is_none_or(|name| self.may(principal, action, name))
     }
 
-    /// Whether a fetch may be a follower's.
+    /// Returns whether the principal may fetch as a follower.
     pub(super) fn may_follow(&self, principal: Option<PrincipalId>) -> bool {
         self.may(principal, Action::Follow, CLUSTER_NAME)
     }
 
-    /// Whether a fetch may read a topic: a consumer by the topic, a follower by the cluster.
+    /// Returns whether a fetch may read a topic. Consumers are authorized on the topic, followers on the cluster.
     pub(super) fn may_fetch(&self, limits: &FetchLimits, topic: &TopicKey) -> bool {
         if limits.replica_id >= 0 {
             return self.may_follow(limits.principal);
@@ -216,7 +216,7 @@ impl DataPlane {
         self.may_use(limits.principal, Action::Read, topic)
     }
 
-    /// As `may_fetch`, for a fetch that has waited: a decision that was cleared meanwhile grants nothing.
+    /// Like `may_fetch`, for a fetch that was parked: a decision that was cleared in the meantime counts as denied.
     pub(super) fn is_fetch_granted(&self, limits: &FetchLimits, topic: &TopicKey) -> bool {
         let Some(principal) = limits.principal else {
             return true;
@@ -229,7 +229,7 @@ impl DataPlane {
         name.and_then(|name| self.permissions.find(principal, action, name)) == Some(true)
     }
 
-    /// What must be asked before a Produce request is served.
+    /// Returns the query that Python must resolve before a Produce request is served, if any.
     pub(super) fn question_of_produce(
         &self,
         session_id: SessionId,
@@ -252,7 +252,8 @@ impl DataPlane {
         question.finish()
     }
 
-    /// What must be asked before a Fetch request is served, also for the partitions that its session knows of.
+    /// Returns the query that Python must resolve before a Fetch request is served, if any. It also covers the
+    /// partitions in the fetch session.
     pub(super) fn question_of_fetch(&self, session_id: SessionId, request: &FetchRequest<'_>) -> Option<BytesMut> {
         let mut question = self.question_of_client(session_id);
         let Some(principal) = self.principal(session_id) else {
@@ -279,7 +280,7 @@ impl DataPlane {
         question.finish()
     }
 
-    /// What must be known of the client itself.
+    /// Starts a query with the client's identity and quotas, if they are not known yet.
     fn question_of_client(&self, session_id: SessionId) -> Question {
         let mut question = Question::default();
         let admission = self.sessions.get(&session_id).map(|session| session.admission);
@@ -300,7 +301,7 @@ impl DataPlane {
         }
     }
 
-    /// Hold a request back until `permit`.
+    /// Holds a request until `permit` is called.
     pub(super) fn hold_for_permission(&mut self, session_id: SessionId, request: NativeRequest, body: BytesMut) {
         debug_assert!(matches!(request.api_key, PRODUCE | FETCH));
         let question = ControlRequest {
@@ -317,7 +318,7 @@ impl DataPlane {
         }
     }
 
-    /// What Python is to be asked for a session.
+    /// Takes a session's pending query for Python.
     pub(super) fn take_question(&mut self, session_id: SessionId) -> Option<ControlRequest> {
         self.sessions.get_mut(&session_id).and_then(Session::take_question)
     }

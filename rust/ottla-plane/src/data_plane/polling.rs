@@ -1,4 +1,4 @@
-//! What happens without a client: writes that are completed, deadlines, room in a tail.
+//! Events that do not come from a client: completed writes, deadlines and free space in a tail.
 
 use ottla_log::log_dir::PartitionId;
 use ottla_record::types::TopicPartition;
@@ -7,7 +7,7 @@ use super::{DataPlane, Now, SessionId};
 use crate::session::pipeline::{Session, Slot};
 
 impl DataPlane {
-    /// Take in completions and expired deadlines. Returns the sessions to `advance` and to send for.
+    /// Processes completions and expired deadlines. Returns the sessions to `advance` and to send output for.
     pub fn poll(&mut self, now: Now) -> Vec<SessionId> {
         self.take_in_completions(now);
         for index in 0..self.log_dirs.len() {
@@ -26,7 +26,7 @@ impl DataPlane {
         self.take_touched()
     }
 
-    /// Take in completions alone, at any moment. Returns the sessions to send for.
+    /// Processes only completions; safe to call at any time. Returns the sessions to send output for.
     pub fn pass_on(&mut self, now: Now) -> Vec<SessionId> {
         self.take_in_completions(now);
         self.take_touched()
@@ -44,14 +44,14 @@ impl DataPlane {
             if progress.high_watermark_moved || progress.appends_failed || progress.went_offline {
                 self.on_progress(id, progress.appends_failed || progress.went_offline, now);
             } else if progress.written_moved {
-                // The high watermark waits for followers, and these for the records.
+                // The high watermark cannot advance until the followers have fetched these records.
                 self.acknowledge(id, false, now);
                 self.wake_fetchers(id, false, now);
             }
         }
     }
 
-    /// The sessions that got something to do since the last call.
+    /// Returns the sessions that have had new work since the last call.
     pub fn take_touched(&mut self) -> Vec<SessionId> {
         for session_id in &self.touched {
             if let Some(session) = self.sessions.get_mut(session_id) {
@@ -61,17 +61,18 @@ impl DataPlane {
         std::mem::take(&mut self.touched)
     }
 
-    /// Whether `poll` has something to do or to name even without a completion or a deadline.
+    /// Returns whether `poll` has work even without a completion or an expired deadline.
     pub fn has_touched(&self) -> bool {
         !self.touched.is_empty() || !self.moved.is_empty() || self.stalled.iter().any(|stalled| !stalled.is_empty())
     }
 
-    /// When `poll` must be called next.
+    /// Returns the time at which `poll` must be called next.
     pub fn next_deadline_ms(&self) -> Option<i64> {
         self.deadlines.first().map(|(deadline_ms, ..)| *deadline_ms)
     }
 
-    /// Watched partitions whose high watermark moved since the last call, or whose appends failed, with where it is now.
+    /// Returns the watched partitions whose high watermark moved or whose appends failed since the last call, each with
+    /// its current high watermark.
     pub fn take_moved(&mut self) -> Vec<(TopicPartition, i64)> {
         let moved = std::mem::take(&mut self.moved).into_iter();
         let entries = moved.filter_map(|id| self.table.get(id));
@@ -80,12 +81,12 @@ impl DataPlane {
             .collect()
     }
 
-    /// Partitions whose log went offline since the last call; they come back through `Partition::reopen`.
+    /// Returns the partitions whose log went offline since the last call. `Partition::reopen` brings them back.
     pub fn take_offline(&mut self) -> Vec<PartitionId> {
         std::mem::take(&mut self.offline)
     }
 
-    /// Have `poll` name a session.
+    /// Marks a session so that `poll` returns it.
     pub fn touch(&mut self, session_id: SessionId) {
         if let Some(session) = self.sessions.get_mut(&session_id)
             && !session.is_touched
@@ -110,7 +111,7 @@ impl DataPlane {
         }
     }
 
-    /// The high watermark of a partition moved, or (`failed`) appends were lost.
+    /// Wakes a partition's waiters after its high watermark moved or, if `failed`, after appends were lost.
     pub(super) fn on_progress(&mut self, id: PartitionId, failed: bool, now: Now) {
         self.acknowledge(id, failed, now);
         self.wake_fetchers(id, failed, now);

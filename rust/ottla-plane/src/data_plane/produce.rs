@@ -1,7 +1,7 @@
-//! Serving Produce: checks, appends, acknowledgements.
+//! Produce request handling: validation, appends and acknowledgements.
 //!
-//! acks=1 waits until the log directory's writer has written the records, acks=all for the high watermark, which on a lone
-//! broker is the same.
+//! acks=1 waits until the log directory's writer has written the records. acks=all waits for the high watermark, which
+//! is equivalent on a single broker.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -33,14 +33,14 @@ const INVALID_TOPIC_EXCEPTION: i16 = 17;
 const INVALID_REQUIRED_ACKS: i16 = 21;
 const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
 
-/// Said of every transactional produce until there are transactions. The code is the one by which a Kafka that does not
-/// grant the transactional id refuses it: clients take it as final.
+/// Error message for transactional records without a transactional id. It is sent with
+/// `TRANSACTIONAL_ID_AUTHORIZATION_FAILED`, which clients treat as fatal.
 const NO_TRANSACTIONAL_ID: &str = "transactional records in a request without a transactional id";
 
-/// Said where the transactional id is not the client's.
+/// Error message for a transactional id that the client is not authorized to use.
 const NOT_AUTHORIZED: &str = "transactional id authorization failed";
 
-/// Errors beside which the response does not name where the log starts: `CORRUPT_MESSAGE`, `UNKNOWN_TOPIC_OR_PARTITION`,
+/// Errors whose response omits the log start offset: `CORRUPT_MESSAGE`, `UNKNOWN_TOPIC_OR_PARTITION`,
 /// `NOT_LEADER_OR_FOLLOWER`, `MESSAGE_TOO_LARGE`, `RECORD_LIST_TOO_LARGE`, `KAFKA_STORAGE_ERROR`, `UNKNOWN_TOPIC_ID`.
 const WITHOUT_LOG_START: [i16; 7] = [2, 3, 6, 10, 18, 56, 100];
 
@@ -52,12 +52,12 @@ const INTERNAL_TOPICS: [&str; 4] = [
     "__cluster_metadata",
 ];
 
-/// Records of at least so many bytes keep the memory of the frame that brought them; smaller ones are copied, so that
-/// a few of them do not hold a whole receive buffer until they are written.
+/// Records of at least this size share the memory of their frame. Smaller ones are copied, so that they do not keep a
+/// whole receive buffer alive until they are written.
 const KEEP_BYTES_MIN: usize = 32 * 1024;
 
-/// A produce request waits so long at least for its records to be written, whatever timeout it names: Kafka's leaders write before the timeout
-/// counts, so a producer with a timeout of 0 still expects its record to be written.
+/// Lower bound of a Produce request's timeout. A Kafka leader writes before the timeout starts, so a producer with a
+/// timeout of 0 still expects its records to be written.
 const TIMEOUT_MS_MIN: i64 = 1000;
 
 impl DataPlane {
@@ -135,7 +135,7 @@ impl DataPlane {
         self.append_all(session_id, None, prepared, checks.into_checked().into_iter(), now);
     }
 
-    /// The answers of a worker came.
+    /// Resumes a request after a worker has validated its records.
     pub(super) fn on_checked(&mut self, done: Done, now: Now) {
         let Done {
             session_id,
@@ -153,7 +153,7 @@ impl DataPlane {
         self.touch(session_id);
     }
 
-    /// A log directory that the request writes to and whose tail is full.
+    /// Returns a log directory that the request writes to and whose tail is full, if any.
     fn full_log_dir(&self, request: &ProduceRequest<'_>, version: i16) -> Option<usize> {
         let is_full = |index: usize| self.log_dirs[index].tail_bytes() >= self.options.tail_max_bytes;
         if !(0..self.log_dirs.len()).any(is_full) {
@@ -180,9 +180,9 @@ impl DataPlane {
         }
     }
 
-    /// Look the partitions up and sort out those that are refused whatever their records are. Returns also where the
-    /// records of each target lie in the frame. A partition that is named twice counts and is answered once, with its
-    /// last records (Kafka collects a request in a map).
+    /// Resolves the partitions and rejects those that fail regardless of their records. Also returns the byte range of
+    /// each target's records in the frame. A partition that is listed twice gets one response, and only its last
+    /// records are used (Kafka collects a request in a map).
     fn prepare(
         &self,
         request: &ProduceRequest<'_>,
@@ -254,7 +254,7 @@ impl DataPlane {
         )
     }
 
-    /// Why a request is refused for a whole topic.
+    /// Returns the error that applies to all partitions of a topic, if any.
     fn refusal(
         &self,
         request: &ProduceRequest<'_>,
@@ -268,7 +268,7 @@ impl DataPlane {
         (is_internal && !from_admin_client).then_some((INVALID_TOPIC_EXCEPTION, None))
     }
 
-    /// Take the records out of the frame, with the rules they are under.
+    /// Splits the records off the frame and pairs them with their topic's validation rules.
     fn checks(
         &self,
         prepared: &PreparedProduce,
@@ -306,8 +306,8 @@ impl DataPlane {
             .collect()
     }
 
-    /// Append what passed its check, then answer or wait for acknowledgements. `slot_id` is the request's slot if it
-    /// has one already.
+    /// Appends the valid batches, then responds or waits for acknowledgements. `slot_id` is the request's slot if it
+    /// already has one.
     fn append_all(
         &mut self,
         session_id: SessionId,
@@ -329,7 +329,7 @@ impl DataPlane {
         }
     }
 
-    /// Append what may be appended, as far as transactions are concerned.
+    /// Appends the batches that passed transaction verification or do not need it.
     pub(super) fn append_verified(
         &mut self,
         session_id: SessionId,
@@ -396,7 +396,7 @@ impl DataPlane {
             if acks != 0 {
                 reply.push(Chunk::Bytes(write_response(&call, &topics)));
             } else if let Some((topic, error)) = first_error(&topics) {
-                // There is no response to carry the error: a closed connection is the sign (as in Kafka).
+                // There is no response to carry the error, so close the connection, as Kafka does.
                 let message = error.error_message.as_deref().unwrap_or_default();
                 let (partition, code) = (error.partition, error.error_code);
                 session.close(format!(
@@ -423,7 +423,7 @@ impl DataPlane {
         for (partition_id, appended) in waiting {
             if let Some(entry) = self.table.get_mut(partition_id) {
                 let queue = entry.attached.queue(waits_for);
-                // Appends come in order; only the repetition of an older one does not.
+                // Appends arrive in offset order, except for a retry of an older batch.
                 let place = match queue.back() {
                     Some((last, ..)) if last.last_offset > appended.last_offset => {
                         queue.partition_point(|(other, ..)| other.last_offset <= appended.last_offset)
@@ -436,7 +436,7 @@ impl DataPlane {
     }
 }
 
-/// Append checked records and fill in the response. Returns what the append was given, if there was one.
+/// Appends validated records and fills in the response. Returns the assigned offsets, or `None` on error.
 fn append(
     entry: &Entry<ServedPartition>,
     checked: Checked,
@@ -477,13 +477,13 @@ fn append(
     }
 }
 
-/// Who leads, if the client should have asked there.
+/// Returns the current leader and its epoch if the client sent the request to the wrong broker.
 pub(super) fn leader_hint(entry: &Entry<ServedPartition>, error_code: i16) -> Option<(i32, i32)> {
     let leader = entry.partition.leader();
     (error_code == NOT_LEADER_OR_FOLLOWER && leader.0 >= 0).then_some(leader)
 }
 
-/// Say where the log starts beside an error of the log's, but not beside those that Kafka takes for everyday ones
+/// Adds the log start offset to an error response, except for errors that Kafka treats as expected
 /// (`ReplicaManager.appendRecordsToLocalLog`).
 fn name_log_start(entry: &Entry<ServedPartition>, response: &mut PartitionResponse) {
     if !WITHOUT_LOG_START.contains(&response.error_code) {

@@ -1,30 +1,30 @@
-//! Quotas of bytes: produced and fetched records are counted, and whoever is above his quota is not read from for a while.
+//! Byte-rate quotas: produced and fetched bytes are metered, and a client that exceeds its quota is throttled.
 //!
-//! Python knows which quota a client has, and with whom it shares it. It is asked as for permissions, when a connection's
-//! first request comes, when its client id changes, and when a quota does. What goes beyond a quota is served; the answer
-//! says how long the client is to wait, and its connection is mute for as long (KIP-219). `ottla.broker.security.core.quotas` counts
-//! in the same way what Python answers.
+//! Python resolves which quota applies to a client, and which clients share it. It is queried in the same way as for
+//! permissions: on a connection's first request, when its client id changes, and when a quota changes. A request that
+//! exceeds a quota is still served. Its response carries the throttle time, and the connection is muted for that time
+//! (KIP-219). `ottla.broker.security.core.quotas` meters the requests that Python handles in the same way.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use super::{DataPlane, Now, SessionId};
 use crate::session::quota::{Charged, QuotaId};
 
-/// A slot that no request has: the deadline of a mute connection.
+/// A slot id that no request uses. It marks the deadline of a muted connection.
 const NO_SLOT: u64 = 0;
 
 #[derive(Debug)]
 struct Meter {
     bytes_per_second: f64,
-    /// (begin in ms, bytes) of each window in which there were any.
+    /// (start in ms, bytes) of each window that had traffic.
     windows: VecDeque<(i64, f64)>,
     total: f64,
 }
 
-/// All quotas that somebody has.
+/// The meters of all active quotas.
 #[derive(Debug)]
 pub struct Quotas {
-    /// Rises with each change; 0 is no quotas at all.
+    /// Increases with each change; 0 if quotas are disabled.
     generation: u64,
     meters: HashMap<QuotaId, Meter>,
     windows_max: usize,
@@ -43,7 +43,7 @@ impl Default for Quotas {
 }
 
 impl Quotas {
-    /// Count bytes; returns for how long nothing more should come.
+    /// Records `bytes` and returns the throttle time in ms.
     fn count(&mut self, id: QuotaId, bytes: usize, now_ms: i64) -> i64 {
         let Some(meter) = self.meters.get_mut(&id) else {
             return 0;
@@ -78,9 +78,9 @@ impl Quotas {
 }
 
 impl DataPlane {
-    /// Take the quotas that there are from now on, in bytes a second; who had one goes on being counted.
+    /// Replaces the quotas, given in bytes per second. Quotas that remain keep their recorded usage.
     ///
-    /// `windows_max` windows of `window_ms` are looked at (`quota.window.num`, `quota.window.size.seconds`).
+    /// Rates are measured over `windows_max` windows of `window_ms` (`quota.window.num`, `quota.window.size.seconds`).
     pub fn set_quotas(&mut self, quotas: &[(QuotaId, f64)], is_on: bool, windows_max: usize, window_ms: i64) {
         let before = std::mem::take(&mut self.quotas);
         let mut meters = before.meters;
@@ -103,7 +103,7 @@ impl DataPlane {
         self.quota_generations += 1;
     }
 
-    /// Begin to count for one more quota.
+    /// Adds a meter for a quota, unless it has one.
     pub fn add_quota(&mut self, id: QuotaId, bytes_per_second: f64) {
         self.quotas.meters.entry(id).or_insert_with(|| Meter {
             bytes_per_second,
@@ -112,7 +112,7 @@ impl DataPlane {
         });
     }
 
-    /// Say whose quotas a connection's records count for; 0 is none.
+    /// Sets the quotas that a connection's produced and fetched bytes are charged to; 0 means no quota.
     pub fn charge_to(&mut self, session_id: SessionId, produced: QuotaId, fetched: QuotaId) {
         let generation = self.quotas.generation;
         if let Some(session) = self.sessions.get_mut(&session_id) {
@@ -126,19 +126,19 @@ impl DataPlane {
         }
     }
 
-    /// After `charge_to`: name the quota, in µs a second, that the I/O thread's work for a connection counts for.
+    /// Sets the quota, in µs per second, that a connection's I/O thread time is charged to. Call it after `charge_to`.
     pub fn charge_time_to(&mut self, session_id: SessionId, time: QuotaId) {
         if let Some(session) = self.sessions.get_mut(&session_id) {
             session.charged.time = time;
         }
     }
 
-    /// Whether any client has a quota.
+    /// Returns whether any client has a quota.
     pub fn has_quotas(&self) -> bool {
         self.quotas.generation != 0
     }
 
-    /// Note work that was done for a connection.
+    /// Records time spent on a connection.
     pub fn on_worked(&mut self, session_id: SessionId, worked_us: usize) {
         if let Some(session) = self.sessions.get_mut(&session_id)
             && session.charged.time != 0
@@ -147,23 +147,23 @@ impl DataPlane {
         }
     }
 
-    /// Count request time, and return the client's wait in ms. As in Kafka, that is one window at most.
+    /// Records request time and returns the throttle time in ms. As in Kafka, it is at most one window.
     pub fn count_time(&mut self, id: QuotaId, worked_us: usize, now_ms: i64) -> i64 {
         self.quotas.count(id, worked_us, now_ms).min(self.quotas.window_ms)
     }
 
-    /// Whether it must be asked whose quotas count for a connection.
+    /// Returns whether a connection's quotas are up to date. If not, Python must be queried.
     pub(super) fn is_charged(&self, session_id: SessionId) -> bool {
         let charged = self.sessions.get(&session_id).map(|session| session.charged.generation);
         self.quotas.generation == 0 || charged == Some(self.quotas.generation)
     }
 
-    /// Count a Produce request; returns for how long its client is to wait.
+    /// Charges a Produce request and returns the throttle time in ms.
     pub(super) fn charge_produced(&mut self, session_id: SessionId, bytes: usize, now: Now) -> i32 {
         self.charge(session_id, |charged| charged.produced, bytes, now)
     }
 
-    /// Count a Fetch response; returns for how long its client is to wait.
+    /// Charges a Fetch response and returns the throttle time in ms.
     pub(super) fn charge_fetched(&mut self, session_id: SessionId, bytes: usize, now: Now) -> i32 {
         self.charge(session_id, |charged| charged.fetched, bytes, now)
     }
@@ -184,7 +184,7 @@ impl DataPlane {
         i32::try_from(wait_ms).unwrap_or(i32::MAX)
     }
 
-    /// Begin no request of a connection until then (monotonic ms); answers go on leaving.
+    /// Stops starting a connection's requests until `until_ms` (monotonic). Responses are still sent.
     pub fn mute(&mut self, session_id: SessionId, until_ms: i64) {
         let Some(session) = self.sessions.get_mut(&session_id) else {
             return;
@@ -199,7 +199,7 @@ impl DataPlane {
         self.deadlines.insert((until_ms, session_id, NO_SLOT));
     }
 
-    /// A deadline has come; returns whether it was that of a mute connection, which goes on.
+    /// Unmutes the connection if an expired deadline is its mute deadline, and returns whether it was.
     pub(super) fn unmute(&mut self, session_id: SessionId, slot_id: u64) -> bool {
         if slot_id != NO_SLOT {
             return false;

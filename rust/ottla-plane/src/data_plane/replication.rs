@@ -1,4 +1,4 @@
-//! Partitions with other replicas: roles, what followers have, and changes of the ISR for the controller.
+//! Replicated partitions: roles, follower progress, and ISR changes to propose to the controller.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
@@ -18,20 +18,20 @@ use crate::session::waiting::FetchLimits;
 /// The slowest link that keeps a follower in sync by Kafka's defaults: a response of 10 MiB in 30 seconds.
 const SLOW_LINK_BYTES_A_MS: usize = 350;
 
-/// Called when there is something for `take_isr_changes`.
+/// Called when `take_isr_changes` has changes to return.
 type Waker = Arc<dyn Fn() + Send + Sync>;
 
-/// What the data plane keeps for partitions that it leads and others follow.
+/// The data plane's state for replicated partitions that this broker leads.
 pub(super) struct Replication {
     context: LeaderContext,
-    /// Partitions that are led here and have followers.
+    /// Partitions that this broker leads and that have followers.
     led: BTreeSet<PartitionId>,
-    /// Those of them whose ISR should change.
+    /// The partitions in `led` that have an ISR change to propose.
     changing: BTreeSet<PartitionId>,
     /// When each registered broker last fetched as a follower, in monotonic ms: see `Silence`.
     last_fetch_ms: BTreeMap<i32, i64>,
     waker: Option<Waker>,
-    /// Brokers by rack, where consumers are sent to the nearest replica.
+    /// Brokers by rack, for redirecting consumers to the nearest replica.
     racks: Vec<(String, Vec<i32>)>,
     /// `leader.replication.throttled.rate`.
     throttle: Throttle,
@@ -71,14 +71,14 @@ impl Replication {
         }
     }
 
-    /// The place of a rack among those that are known; None: consumers there read from the leader.
+    /// Returns a rack's index in `racks`, or `None` if consumers in that rack read from the leader.
     pub fn rack(&self, name: &str) -> Option<usize> {
         let place = self.racks.iter().position(|(rack, _)| rack == name)?;
         let is_own = self.racks[place].1.contains(&self.context.node_id);
         (!is_own).then_some(place)
     }
 
-    /// The brokers of a rack.
+    /// Returns the brokers of a rack.
     pub fn brokers_of(&self, rack: usize) -> &[i32] {
         self.racks.get(rack).map_or(&[], |(_, brokers)| brokers)
     }
@@ -90,17 +90,17 @@ impl Replication {
 }
 
 impl DataPlane {
-    /// Have `waker` called when there is something for `take_isr_changes`.
+    /// Sets the callback that runs when `take_isr_changes` has changes to return.
     pub fn wake_for_isr_changes(&mut self, waker: Waker) {
         self.replication.waker = Some(waker);
     }
 
-    /// The epochs in which all brokers are registered, this one included; -1 for one that may not join an ISR now.
+    /// Sets the epochs of all registered brokers, including this one; -1 for a broker that may not join an ISR now.
     pub fn set_broker_epochs(&mut self, epochs: HashMap<i32, i64>) {
         self.replication.context.broker_epochs.set(epochs);
     }
 
-    /// Send consumers to a replica in their rack (KIP-392): the rack of each broker. Empty: they read from the leader.
+    /// Sets each broker's rack for follower fetching (KIP-392). With an empty map, consumers read from the leader.
     pub fn set_racks(&mut self, racks: HashMap<i32, String>) {
         let mut by_rack: BTreeMap<String, Vec<i32>> = BTreeMap::new();
         for (node_id, rack) in racks {
@@ -109,20 +109,20 @@ impl DataPlane {
         self.replication.racks = by_rack.into_iter().collect();
     }
 
-    /// `node.id`.
+    /// Returns `node.id`.
     pub fn broker_id(&self) -> i32 {
         self.options.broker_id
     }
 
-    /// The registered brokers, for who asks in this broker's name.
+    /// Returns the epochs of the registered brokers, for callers that send requests on behalf of this broker.
     pub fn broker_epochs(&self) -> &Arc<BrokerEpochs> {
         &self.replication.context.broker_epochs
     }
 
-    /// Lead a partition, by the controller's word.
+    /// Makes this broker a partition's leader, as decided by the controller.
     ///
     /// # Errors
-    /// As `Partition::lead`.
+    /// See `Partition::lead`.
     pub fn lead(&mut self, id: PartitionId, role: LeaderRole<'_>, now: Now) -> Result<()> {
         let Some(entry) = self.table.get(id) else { return Ok(()) };
         let was_leading = entry.partition.leader() == (self.options.broker_id, role.leader_epoch);
@@ -138,12 +138,13 @@ impl DataPlane {
         Ok(())
     }
 
-    /// Follow another broker, by the controller's word: whoever waits for the partition is told that it is led elsewhere.
+    /// Makes this broker a partition's follower, as decided by the controller. Pending appends fail with
+    /// `NOT_LEADER_OR_FOLLOWER`, and parked fetches complete.
     ///
     /// # Errors
-    /// As `Partition::follow`.
+    /// See `Partition::follow`.
     pub fn follow(&mut self, id: PartitionId, role: FollowerRole, now: Now) -> Result<()> {
-        // What is committed by now stays so.
+        // First acknowledge the appends that are already committed.
         self.acknowledge(id, true, now);
         let Some(entry) = self.table.get(id) else { return Ok(()) };
         if entry.partition.follow(role)? {
@@ -154,7 +155,7 @@ impl DataPlane {
         Ok(())
     }
 
-    /// Changes of ISRs that the controller is to be asked for, each once.
+    /// Returns the ISR changes to propose to the controller. Each is returned only once.
     pub fn take_isr_changes(&mut self) -> Vec<(TopicPartition, IsrChange)> {
         let changing = std::mem::take(&mut self.replication.changing).into_iter();
         let changes = changing.filter_map(|id| {
@@ -164,7 +165,7 @@ impl DataPlane {
         changes.collect()
     }
 
-    /// See which followers fell behind for too long, or have gone silent. Call about once a second.
+    /// Checks for followers that have lagged too long or stopped fetching. Call it about once per second.
     pub fn check_in_sync(&mut self, now: Now) {
         let silence = Silence {
             since_ms: now.now_ms - self.options.replica_fetch_wait_max_ms - self.options.broker_session_timeout_ms,
@@ -186,12 +187,12 @@ impl DataPlane {
         }
     }
 
-    /// The quota for what this broker sends to followers.
+    /// Returns the quota for data that this broker sends to followers.
     pub fn leader_throttle(&self) -> &Throttle {
         &self.replication.throttle
     }
 
-    /// Whether a follower gets no records of a partition now: it is out of sync, and the quota is used up.
+    /// Returns whether a follower is throttled on a partition: it is out of sync, and the quota is exceeded.
     pub(super) fn is_throttled(&self, id: PartitionId, replica_id: i32, now: Now) -> bool {
         let throttle = &self.replication.throttle;
         replica_id >= 0
@@ -206,7 +207,7 @@ impl DataPlane {
             })
     }
 
-    /// Counts an answer to a follower against the quota, and gives the follower the time to receive it.
+    /// Charges a response to the replication quota, and allows the follower time to receive it.
     pub(super) fn record_replicated(&mut self, fetch: &Fetch, read: &[PartitionResponse], replica_id: i32, now: Now) {
         if let Some(last_fetch_ms) = self.replication.last_fetch_ms.get_mut(&replica_id) {
             let bytes: usize = read.iter().map(PartitionResponse::records_bytes).sum();
@@ -228,7 +229,7 @@ impl DataPlane {
         }
     }
 
-    /// A follower fetches: it has everything before what it asks for.
+    /// Records a follower's progress: it has every record before its fetch offsets.
     pub(super) fn on_follower_fetch(&mut self, fetch: &Fetch, limits: FetchLimits, now: Now) {
         if self.replication.context.broker_epochs.get(limits.replica_id) >= 0 {
             self.replication.last_fetch_ms.insert(limits.replica_id, now.now_ms);
@@ -246,7 +247,7 @@ impl DataPlane {
                 last_fetched_epoch: wanted.last_fetched_epoch,
                 current_leader_epoch: wanted.current_leader_epoch,
             };
-            // What is wrong is answered where the records are read.
+            // Errors are reported later, when the records are read.
             let Ok((progress, is_changing)) = entry.partition.on_follower_fetch(of_follower, now.now_ms) else {
                 continue;
             };

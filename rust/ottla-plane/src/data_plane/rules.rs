@@ -1,19 +1,19 @@
-//! What a topic's configuration says about produced records, under Kafka's own keys and defaults.
+//! A topic's validation rules for produced records, with Kafka's configuration keys and defaults.
 
 use ottla_log::error::{Error, Result};
 use ottla_record::batch::TimestampType;
 use ottla_record::compression::{Codec, Compression};
 use ottla_record::validate::{Origin, TopicCompression, ValidateContext};
 
-/// Records may expand to this many bytes at least when decompressed, however small `max.message.bytes` is.
+/// Lower bound of the decompressed size limit, however small `max.message.bytes` is.
 const EXPANSION_BYTES_MIN: usize = 64 * 1024 * 1024;
-/// Records may expand to so many times `max.message.bytes`.
+/// The decompressed size limit as a multiple of `max.message.bytes`.
 const EXPANSION_FACTOR: usize = 64;
 
-/// A topic's settings as far as the check of produced batches is concerned.
+/// The topic settings that affect the validation of produced batches.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProduceRules {
-    /// `compression.type`; None keeps what the producer chose.
+    /// `compression.type`; `None` keeps the producer's codec.
     codec: Option<Codec>,
     gzip_level: i32,
     lz4_level: i32,
@@ -44,10 +44,10 @@ impl Default for ProduceRules {
 }
 
 impl ProduceRules {
-    /// Set one key to its text as in a topic's configuration; other keys are passed over (`false`).
+    /// Applies one topic setting, given as text. Returns `false` if the key is not one of these rules.
     ///
     /// # Errors
-    /// `InvalidConfig` if the text is not a value of the key. Ranges are the controller's business.
+    /// `InvalidConfig` if the value cannot be parsed. The controller validates ranges.
     pub fn set(&mut self, key: &str, value: &str) -> Result<bool> {
         let value = value.trim();
         let refuse = |expected: &str| Error::InvalidConfig {
@@ -104,12 +104,12 @@ impl ProduceRules {
         TopicCompression::Fixed(Compression { codec, level })
     }
 
-    /// Whether a batch in this codec must be compressed anew.
+    /// Returns whether a batch with this codec must be recompressed.
     pub fn recompresses(&self, codec: Codec) -> bool {
         self.codec.is_some_and(|wanted| wanted != codec)
     }
 
-    /// The context of one check.
+    /// Returns the context for validating one batch.
     pub fn context(&self, origin: Origin, produce_version: i16, wall_ms: i64) -> ValidateContext {
         ValidateContext {
             origin,

@@ -1,7 +1,8 @@
-//! Transactional Produce: a transaction's first batch in a partition waits until the coordinator knows of it.
+//! Transactional Produce: a transaction's first batch in a partition waits for verification by the coordinator.
 //!
-//! Older clients have added the partition before they produce to it, and the coordinator is asked whether they have; from
-//! Produce 12 on it is told to add the partition (KIP-890). While a transaction is open in a partition nobody is asked.
+//! Older clients add the partition to the transaction before they produce, and the coordinator verifies that they did.
+//! From Produce version 12, the coordinator adds the partition (KIP-890). Further batches of an open transaction need
+//! no verification.
 
 use std::sync::Arc;
 
@@ -14,59 +15,59 @@ use crate::session::produce::PartitionResponse;
 use crate::session::waiting::{Candidate, PreparedProduce, VerifyingProduce};
 
 const INVALID_PRODUCER_ID_MAPPING: i16 = 49;
-/// From this version of Produce on partitions are added to transactions by producing to them.
+/// The first Produce version that adds partitions to a transaction implicitly.
 const ADDS_PARTITIONS_VERSION: i16 = 12;
 
 /// A Produce request that waits for the transaction coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unverified {
-    /// Whose.
+    /// The connection that sent the request.
     pub session_id: SessionId,
-    /// Names it in `DataPlane::on_verified`.
+    /// Identifies the request in `DataPlane::on_verified`.
     pub request_id: u64,
     /// Version of the request.
     pub api_version: i16,
-    /// The transaction.
+    /// The transactional id.
     pub transactional_id: String,
-    /// The producer.
+    /// The producer id.
     pub producer_id: i64,
-    /// Its epoch.
+    /// The producer epoch.
     pub producer_epoch: i16,
-    /// Where it has no transaction open that is known of.
+    /// The partitions in which the producer has no known open transaction.
     pub partitions: Vec<(Arc<str>, i32)>,
 }
 
-/// A partition that is not part of the transaction, and how the client is told.
+/// A partition that failed transaction verification, and the error for the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refused {
-    /// Topic.
+    /// Topic name.
     pub topic: String,
-    /// Index.
+    /// Partition index.
     pub partition: i32,
     /// Kafka's error code.
     pub code: i16,
-    /// In words.
+    /// Error message.
     pub message: Option<String>,
 }
 
 impl DataPlane {
-    /// Whether the transaction coordinator is asked about clients that do not have their partitions added by producing to
-    /// them (`transaction.partition.verification.enable`).
+    /// Sets whether the transactions of clients that add partitions explicitly are verified with the coordinator
+    /// (`transaction.partition.verification.enable`).
     pub fn verify_transactions(&mut self, verifies: bool) {
         self.verifies_transactions = verifies;
     }
 
-    /// Whether `take_unverified` would return any.
+    /// Returns whether `take_unverified` would return any requests.
     pub fn has_unverified(&self) -> bool {
         !self.unverified.is_empty()
     }
 
-    /// Requests for the transaction coordinator since the last call; `on_verified` answers them.
+    /// Returns the new requests for the transaction coordinator. Pass each result to `on_verified`.
     pub fn take_unverified(&mut self) -> Vec<Unverified> {
         std::mem::take(&mut self.unverified)
     }
 
-    /// Have the coordinator asked where it must be; else append at once.
+    /// Queues a verification request if one is needed. Otherwise, appends immediately.
     pub(super) fn verify(
         &mut self,
         session_id: SessionId,
@@ -151,8 +152,8 @@ impl DataPlane {
         });
     }
 
-    /// The coordinator has answered about a request of `take_unverified`: `refused` are the partitions that are not part of
-    /// the transaction. Returns false if nothing waits for it (any more).
+    /// Resumes a request from `take_unverified` with the coordinator's result. `refused` lists the partitions that are
+    /// not part of the transaction. Returns `false` if the request is no longer pending.
     pub fn on_verified(&mut self, session_id: SessionId, request_id: u64, refused: &[Refused], now: Now) -> bool {
         let slot = self
             .sessions
@@ -174,7 +175,7 @@ impl DataPlane {
             };
             let target = candidate.target;
             let Some(entry) = self.table.get(target.partition_id) else {
-                return true; // the append says so
+                return true; // the append reports the error
             };
             let named = &entry.topic_partition;
             let found = refused
@@ -191,7 +192,7 @@ impl DataPlane {
         true
     }
 
-    /// When each open transaction that is the oldest of its partition was last written to, in Unix ms.
+    /// Returns the time of the last write to each partition's oldest open transaction, in Unix ms.
     pub fn oldest_transactions_ms(&self) -> impl Iterator<Item = i64> {
         self.table
             .iter()

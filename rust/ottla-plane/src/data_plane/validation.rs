@@ -1,8 +1,8 @@
-//! Deep checks of produced batches (decompression, recompression) away from the event loop.
+//! Runs expensive validation of produced batches (decompression, recompression) off the event loop.
 //!
-//! A connection waits for its own check before anything behind it is decoded, so its records keep their order; other
-//! connections go on meanwhile. Workers take one batch of one request at a time, in turn, so that a request of many
-//! batches that expand without end delays nobody else's by more than one of them.
+//! A connection decodes no further requests until its validation is done, so its records stay in order. Other
+//! connections are not blocked. Workers serve requests round-robin, one batch at a time, so a request with many highly
+//! compressed batches delays another request by at most one batch.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -19,16 +19,16 @@ use ottla_record::validate::{ProduceRejection, ValidateContext, validate_produce
 use super::SessionId;
 use crate::session::waiting::Checked;
 
-/// Compressed payloads from this size on are checked by a worker: below, the hand-over costs more than the check.
+/// Compressed payloads of at least this size go to a worker. For smaller ones, the handoff costs more than the check.
 const DEEP_PAYLOAD_BYTES_MIN: usize = 8 * 1024;
-/// The same for the codecs that decompress at more than 1 GB/s.
+/// The same threshold for codecs that decompress at more than 1 GB/s.
 const DEEP_FAST_PAYLOAD_BYTES_MIN: usize = 32 * 1024;
 
-/// So far may a small payload expand on the event loop; the check of one that goes on is begun again by a worker.
+/// Maximum decompressed size on the event loop. If a payload exceeds it, a worker restarts the check.
 const QUICK_EXPANSION_BYTES_MAX: usize = 128 * 1024;
-/// Compressed batches of one request that are checked on the event loop at most.
+/// Maximum number of compressed batches per request to check on the event loop.
 const QUICK_COMPRESSED_MAX: usize = 8;
-/// Bytes of records of one request that are checked on the event loop at most.
+/// Maximum record bytes per request to check on the event loop.
 const QUICK_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// `MESSAGE_TOO_LARGE`.
@@ -39,19 +39,19 @@ const UNKNOWN_SERVER_ERROR: i16 = -1;
 /// One batch to check.
 #[derive(Debug)]
 pub struct Check {
-    /// The batch; None where the request had null.
+    /// The batch; `None` if the request's records were null.
     pub records: Option<BytesMut>,
-    /// Rules and circumstances.
+    /// The topic's rules and the request's context.
     pub context: ValidateContext,
     /// Set if a test has advanced the clock.
     pub clock_shift: Option<ClockShift>,
 }
 
 impl Check {
-    /// Check the batch. Takes long for large compressed ones.
+    /// Validates the batch. This is slow for large compressed batches.
     pub fn run(self) -> Checked {
         let records = self.records.unwrap_or_default();
-        // A bug that foreign bytes can reach must cost one request, not the worker that all connections share.
+        // A panic triggered by client data must fail one request, not kill a worker that all connections share.
         let check = AssertUnwindSafe(|| match self.clock_shift {
             None => validate_produce(records, &self.context),
             Some(shift) => shift.validate(records, &self.context),
@@ -66,8 +66,8 @@ impl Check {
         })
     }
 
-    /// Check the batch on the event loop. Returns the check for a worker if the payload, small as it is, expands to
-    /// more than the loop has time for.
+    /// Validates the batch on the event loop. Returns the check as `Err`, for a worker to run, if the payload
+    /// decompresses to more than `QUICK_EXPANSION_BYTES_MAX`.
     fn run_quickly(self) -> Result<Checked, Self> {
         let records = self.records.as_deref().unwrap_or_default();
         let is_compressed = BatchHeader::parse(records).is_ok_and(|header| header.codec() != Ok(Codec::None));
@@ -88,13 +88,13 @@ impl Check {
         }
     }
 
-    /// Whether the batch says that it is part of a transaction.
+    /// Returns whether the batch header has the transactional flag.
     pub fn is_transactional(records: &[u8]) -> bool {
         BatchHeader::parse(records).is_ok_and(BatchHeader::is_transactional)
     }
 }
 
-/// What the checks of one request will cost, as far as that can be seen from outside.
+/// The cost of validating one request, estimated from its batch headers and sizes.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Effort {
     is_deep: bool,
@@ -103,7 +103,7 @@ pub struct Effort {
 }
 
 impl Effort {
-    /// Add a batch. `recompresses` says whether a codec differs from the topic's.
+    /// Adds a batch. `recompresses` returns whether a codec differs from the topic's.
     pub fn add(&mut self, records: &[u8], recompresses: impl Fn(Codec) -> bool) {
         self.bytes += records.len();
         let Ok(Ok(codec)) = BatchHeader::parse(records).map(BatchHeader::codec) else {
@@ -119,7 +119,7 @@ impl Effort {
         self.is_deep |= records.len() >= bytes_min;
     }
 
-    /// Whether the checks belong to a worker.
+    /// Returns whether the checks must run on a worker.
     pub fn is_deep(self) -> bool {
         self.is_deep || self.compressed > QUICK_COMPRESSED_MAX || self.bytes > QUICK_BYTES_MAX
     }
@@ -128,14 +128,14 @@ impl Effort {
 /// The checks of one request, some of which may be done.
 #[derive(Debug, Default)]
 pub struct Checks {
-    /// What came of each; None: not checked (yet), or the partition is gone.
+    /// The result of each check; `None` if it has not run yet or the partition was removed.
     checked: Vec<Option<Checked>>,
-    /// Those to do, the last one first, each with its place in `checked`.
+    /// The remaining checks in reverse order, each with its index in `checked`.
     left: Vec<(usize, Check)>,
 }
 
 impl Checks {
-    /// One check for each partition of a request; None: the partition is gone.
+    /// Takes one check per partition of a request; `None` if the partition was removed.
     pub fn new(checks: Vec<Option<Check>>) -> Self {
         let mut all = Self::default();
         all.checked.resize_with(checks.len(), || None);
@@ -149,7 +149,7 @@ impl Checks {
         all
     }
 
-    /// Do what can be done on the event loop; false: the rest belongs to a worker.
+    /// Runs the checks that are cheap enough for the event loop. Returns `false` if some remain for a worker.
     pub fn run_quickly(&mut self) -> bool {
         let mut deep = Vec::new();
         while let Some((place, check)) = self.left.pop() {
@@ -163,7 +163,7 @@ impl Checks {
         self.left.is_empty()
     }
 
-    /// Do one check; false: none is left.
+    /// Runs one check and returns whether any remain.
     fn step(&mut self) -> bool {
         if let Some((place, check)) = self.left.pop() {
             self.checked[place] = Some(check.run());
@@ -171,7 +171,7 @@ impl Checks {
         !self.left.is_empty()
     }
 
-    /// What came of each check, in the order of the request.
+    /// Returns the results in request order.
     pub fn into_checked(self) -> Vec<Option<Checked>> {
         self.checked
     }
@@ -180,22 +180,22 @@ impl Checks {
 /// The checks of one request.
 #[derive(Debug)]
 pub struct Job {
-    /// Whose.
+    /// The connection that sent the request.
     pub session_id: SessionId,
-    /// Its slot.
+    /// The request's slot.
     pub slot_id: u64,
-    /// What to do.
+    /// The checks to run.
     pub checks: Checks,
 }
 
-/// The answers to a `Job`.
+/// The results of a `Job`.
 #[derive(Debug)]
 pub struct Done {
-    /// Whose.
+    /// The connection that sent the request.
     pub session_id: SessionId,
-    /// Its slot.
+    /// The request's slot.
     pub slot_id: u64,
-    /// In the order of the request; None: the partition is gone.
+    /// The results in request order; `None` if the partition was removed.
     pub checked: Vec<Option<Checked>>,
 }
 
@@ -234,7 +234,7 @@ impl fmt::Debug for Validator {
 }
 
 impl Validator {
-    /// Start `threads` workers; with 0 the caller runs `step`. `waker` is called by a worker when answers are there.
+    /// Starts `threads` workers; with 0, the caller runs `step`. A worker calls `waker` when results are ready.
     pub fn new(threads: usize, waker: Arc<dyn Fn() + Send + Sync>) -> std::io::Result<Self> {
         let shared = Arc::new(Shared {
             queues: Mutex::default(),
@@ -252,18 +252,18 @@ impl Validator {
         Ok(Self { shared, threads })
     }
 
-    /// Queue a job.
+    /// Queues a job.
     pub fn submit(&self, job: Job) {
         self.shared.lock().jobs.push_back(job);
         self.shared.work.notify_one();
     }
 
-    /// The answers since the last call.
+    /// Returns the jobs completed since the last call.
     pub fn drain(&self) -> Vec<Done> {
         std::mem::take(&mut self.shared.lock().done)
     }
 
-    /// Without threads: do one check; `false` if there was none.
+    /// Runs one check, for use without threads. Returns `false` if the queue is empty.
     pub fn step(&self) -> bool {
         let Some(job) = self.shared.lock().jobs.pop_front() else {
             return false;
@@ -278,13 +278,14 @@ impl Drop for Validator {
         self.shared.lock().stopped = true;
         self.shared.work.notify_all();
         for thread in self.threads.drain(..) {
-            // A worker that panicked has printed its message; there is nobody to hand it to here.
+            // A worker that panicked has already printed its message, and `drop` cannot propagate the panic.
             drop(thread.join());
         }
     }
 }
 
-/// Do one check of a job, after which it is another's turn. True: it was the last one, and answers wait for nobody yet.
+/// Runs one check of a job and requeues the job if more remain. Returns `true` if the job finished and the result queue
+/// was empty, so the event loop must be woken.
 fn step(shared: &Shared, mut job: Job) -> bool {
     let has_more = job.checks.step();
     let mut queues = shared.lock();

@@ -1,4 +1,4 @@
-//! Reading whole batches with their extents, for who hands out records by offset without looking at them (share groups).
+//! Reads whole batches with their offset ranges, for share groups, which deliver records without decoding them.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -11,31 +11,31 @@ use ottla_record::types::Isolation;
 
 use super::{AbortedTxn, Partition};
 
-/// Where in the bytes of a `BatchesRead` a batch is.
+/// The offset range and position of one batch in a `BatchesRead`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchExtent {
-    /// Its first offset, as it was built.
+    /// The batch's original first offset.
     pub base_offset: i64,
-    /// Its last offset, as it was built.
+    /// The batch's original last offset.
     pub last_offset: i64,
-    /// Where it starts, in bytes.
+    /// Start position in `BatchesRead::bytes`.
     pub position: usize,
-    /// Its records are of a transaction that was aborted. Known only of committed reads.
+    /// Whether the batch belongs to an aborted transaction. Set only under `ReadCommitted`.
     pub is_aborted: bool,
 }
 
-/// Whole batches, one after the other.
+/// A sequence of whole batches.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BatchesRead {
-    /// The batches as they are in the log; of older formats, made into batches of v2.
+    /// The batches as stored in the log, with older formats converted to v2.
     pub bytes: Vec<u8>,
-    /// What is where in them.
+    /// The extent of each batch in `bytes`.
     pub batches: Vec<BatchExtent>,
 }
 
 impl Partition {
-    /// Whole batches that are visible under `isolation`, from the one that holds `offset` on; the first comes whatever its
-    /// size, the others while `max_bytes` allow. SLOW.
+    /// Reads whole batches that are visible under `isolation`, starting with the one that contains `offset`. The first
+    /// batch is always returned, and further ones while they fit in `max_bytes`. Blocking.
     ///
     /// # Errors
     /// `OffsetOutOfRange`, `NotLeader`, `LogOffline`, `CorruptBatch`, `Storage`.
@@ -56,7 +56,7 @@ impl Partition {
         while let Some(batch) = walk.next() {
             let batch = match batch {
                 Ok(batch) => batch,
-                // What is whole before corruption is served; a reader that comes to the corruption is told.
+                // Return the intact batches. The read that starts at the corrupt batch gets the error.
                 Err(_) if !batches.is_empty() => break,
                 Err(error) => {
                     return Err(Error::CorruptBatch {
@@ -79,9 +79,9 @@ impl Partition {
     }
 }
 
-/// Follows aborted transactions through the batches of a read, as consumers do (KIP-98).
+/// Tracks aborted transactions across the batches of a read, as consumers do (KIP-98).
 struct Aborting {
-    /// By first offset, the next one last.
+    /// Transactions not reached yet, in descending order of first offset.
     to_come: Vec<AbortedTxn>,
     /// Producers whose transaction has begun and will be aborted.
     open: HashSet<i64>,

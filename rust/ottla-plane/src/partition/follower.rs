@@ -1,4 +1,4 @@
-//! What a follower does with its log: append what the leader has, and cut what it has not.
+//! A follower's log operations: appending the leader's records and truncating diverging ones.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,25 +14,25 @@ use ottla_record::batch::{BatchError, Batches};
 
 use super::{EpochEndOffset, Partition, State, Status};
 
-/// Where a follower goes on.
+/// The position from which a follower fetches next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FollowerPosition {
-    /// Everything below is in this broker's files.
+    /// All records before this offset are in this broker's files.
     pub fetch_offset: i64,
     /// Epoch of the last record; -1 for none.
     pub last_fetched_epoch: i32,
-    /// First offset held.
+    /// The follower's log start offset.
     pub log_start_offset: i64,
 }
 
-/// What a leader says of its log beside the records.
+/// The leader's offsets from a fetch response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaderOffsets {
-    /// The epoch in which it is followed.
+    /// The leader epoch in which they were fetched.
     pub leader_epoch: i32,
-    /// Its high watermark.
+    /// The leader's high watermark.
     pub high_watermark: i64,
-    /// First offset that it holds.
+    /// The leader's log start offset.
     pub log_start_offset: i64,
 }
 
@@ -49,11 +49,11 @@ impl Partition {
         Ok(())
     }
 
-    /// What to fetch next from the leader of `leader_epoch`; None: some of the log is still to be written (`wait_written`),
-    /// and what is not in the file counts for nothing. QUICK.
+    /// Returns the position to fetch from the leader of `leader_epoch`. Returns `None` while appends are unwritten (see
+    /// `wait_written`), because only written records count as replicated. Non-blocking.
     ///
     /// # Errors
-    /// `FencedLeaderEpoch`: that is followed no more. `LogOffline`, `LogClosed`.
+    /// `FencedLeaderEpoch` if this broker no longer follows in that epoch, `LogOffline`, `LogClosed`.
     pub fn follower_position(&self, leader_epoch: i32) -> Result<Option<FollowerPosition>> {
         let state = lock(&self.state);
         self.check_follower(&state, leader_epoch)?;
@@ -67,12 +67,13 @@ impl Partition {
         Ok((fetch_offset == state.log.next_offset).then_some(position))
     }
 
-    /// Append batches of the leader's log as they are, which were asked for from `fetch_offset` on. They count as held once
-    /// `wait_written` returned. QUICK.
+    /// Appends, unchanged, the leader's batches that were fetched from `fetch_offset`. They count as replicated once
+    /// `wait_written` has returned. Non-blocking.
     ///
     /// # Errors
-    /// `CorruptBatch`, `FencedLeaderEpoch`, `LogCut` (the log does not end there any more), `OffsetOutOfRange` (the first batch
-    /// begins below the end of this log), `NoSpace`, `LogOffline`, `LogClosed`. Nothing is appended then.
+    /// `CorruptBatch`, `FencedLeaderEpoch`, `LogCut` (the log no longer ends at `fetch_offset`), `OffsetOutOfRange`
+    /// (the first batch starts below the log end offset), `NoSpace`, `LogOffline`, `LogClosed`. Nothing is appended on
+    /// error.
     pub fn append_as_follower(
         &self,
         records: &Bytes,
@@ -109,7 +110,7 @@ impl Partition {
         Ok(())
     }
 
-    /// The whole batches of a leader's answer, checked.
+    /// Parses and validates the complete batches in a leader's response.
     fn parse(&self, records: &Bytes) -> Result<Vec<Incoming>> {
         let mut batches = Batches::new(records);
         let mut incoming: Vec<Incoming> = Vec::new();
@@ -146,21 +147,22 @@ impl Partition {
         Ok(incoming)
     }
 
-    /// Wait until everything that was appended to this log, and to others of its directory before, is in the files. SLOW.
+    /// Waits until all appends to this log, and earlier appends to other logs in its directory, are written. Blocking.
     pub fn wait_written(&self) {
         let io = Arc::clone(&lock(&self.state).log.io);
         self.dir.wait_written(&io);
     }
 
-    /// Take in what the writer has done by now, before its completions come. QUICK, but for a disk that the writer is at.
+    /// Applies the writer's progress without waiting for its completions. Blocks only while the writer waits for the
+    /// disk.
     pub fn catch_up_with_writer(&self) {
         let (io, generation) = {
             let state = lock(&self.state);
             (Arc::clone(&state.log.io), state.log.generation)
         };
-        // Not under the lock: the writer may wait for a disk with this in its hands.
+        // Not under the state lock: the writer may hold this progress lock while it waits for the disk.
         let Some((written_offset, is_synced)) = io.progress(generation) else {
-            return; // its completion says what is lost
+            return; // the writer's completion reports the loss
         };
         let mut state = lock(&self.state);
         if state.log.generation == generation {
@@ -168,7 +170,7 @@ impl Partition {
         }
     }
 
-    /// Take the leader's high watermark and log start offset, as far as this log has what they stand for. QUICK.
+    /// Adopts the leader's high watermark and log start offset, capped to what this log contains. Non-blocking.
     ///
     /// # Errors
     /// `FencedLeaderEpoch`, `LogOffline`, `LogClosed`.
@@ -181,7 +183,7 @@ impl Partition {
         let log_start_offset = leader.log_start_offset.min(state.high_watermark.offset);
         state.log.advance_log_start_offset(log_start_offset);
         if state.high_watermark.offset > state.reported_high_watermark {
-            // Consumers may wait here for it (KIP-392).
+            // Wake the consumers that fetch from this follower (KIP-392).
             self.dir.queue.tell(Completion {
                 partition: self.id,
                 outcome: Outcome::Replicated,
@@ -190,8 +192,9 @@ impl Partition {
         Ok(())
     }
 
-    /// Cut what the leader does not have: its history leaves this one's at `diverging` (Kafka:
-    /// `AbstractFetcherThread.getOffsetTruncationState`). The next fetch shows whether that was enough. SLOW.
+    /// Truncates the records that diverge from the leader's log at `diverging` (Kafka:
+    /// `AbstractFetcherThread.getOffsetTruncationState`). The next fetch shows whether more must be truncated.
+    /// Blocking.
     ///
     /// # Errors
     /// `FencedLeaderEpoch`, `Storage`, `LogOffline`, `LogClosed`.
@@ -201,7 +204,7 @@ impl Partition {
             self.check_follower(&state, leader_epoch)?;
             let log_end_offset = state.log.next_offset;
             let offset = match state.log.epochs.end_offset_for(diverging.leader_epoch, log_end_offset) {
-                // Whatever came after the newest epoch that both may know is not the leader's.
+                // Records after the latest epoch that both logs may share are not in the leader's log.
                 Some((epoch, end_offset)) if epoch != diverging.leader_epoch => end_offset,
                 Some((_, end_offset)) => end_offset.min(diverging.end_offset),
                 None => diverging.end_offset,
@@ -221,7 +224,7 @@ impl Partition {
         }
     }
 
-    /// Drop everything, and begin at `offset`, where the leader's log begins. SLOW.
+    /// Deletes all records and restarts the log at `offset`, the leader's log start offset. Blocking.
     ///
     /// # Errors
     /// `FencedLeaderEpoch`, `Storage`, `LogOffline`, `LogClosed`.
@@ -238,7 +241,7 @@ impl Partition {
         self.dir.wait_written(&io);
         io.on_cut();
         self.change_files(|| {
-            // Interrupted from here on, the next start finds a log that ends below its start, or one that is shorter.
+            // After a crash from here on, startup finds a log that is shorter or that ends below its start offset.
             io.cell.set_recovery_point(0);
             io.cell.log_start_offset.store(offset, Ordering::Relaxed);
             self.dir.write_checkpoints()?;

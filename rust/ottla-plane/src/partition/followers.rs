@@ -1,12 +1,12 @@
-//! What a leader knows of its followers, and what follows from it: who is in sync, and what all of those have.
+//! The leader's view of its followers, from which it derives the ISR and the high watermark.
 //!
-//! Kafka: `Partition` and `Replica`. The leader proposes changes of the ISR and the controller decides: until its word
-//! comes, the high watermark counts on both, the ISR that is and the one that is proposed ("maximal ISR").
+//! Kafka: `Partition` and `Replica`. The leader proposes ISR changes and the controller decides. Until the decision
+//! arrives, the high watermark waits for both the current and the proposed ISR (the "maximal ISR").
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// The epochs in which brokers are registered (KIP-903): of a broker that was restarted, what it had before counts no more.
+/// The epochs of the registered brokers (KIP-903). They invalidate the progress that a broker made before a restart.
 #[derive(Debug, Default)]
 pub struct BrokerEpochs(RwLock<HashMap<i32, i64>>);
 
@@ -14,18 +14,18 @@ pub struct BrokerEpochs(RwLock<HashMap<i32, i64>>);
 const UNKNOWN_BROKER_EPOCH: i64 = -1;
 
 impl BrokerEpochs {
-    /// Take all brokers' epochs; -1 for one that may not join an ISR now.
+    /// Replaces all broker epochs; -1 for a broker that may not join an ISR now.
     pub fn set(&self, epochs: HashMap<i32, i64>) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = epochs;
     }
 
-    /// A broker's epoch; -1 if none is known.
+    /// Returns a broker's epoch, or -1 if it is unknown.
     pub fn get(&self, node_id: i32) -> i64 {
         let epochs = self.0.read().unwrap_or_else(PoisonError::into_inner);
         epochs.get(&node_id).copied().unwrap_or(UNKNOWN_BROKER_EPOCH)
     }
 
-    /// Whether the broker has registered anew since that epoch.
+    /// Returns whether the broker has registered again since `broker_epoch`.
     pub fn is_stale(&self, node_id: i32, broker_epoch: i64) -> bool {
         broker_epoch != UNKNOWN_BROKER_EPOCH && broker_epoch < self.get(node_id)
     }
@@ -36,23 +36,24 @@ impl BrokerEpochs {
     }
 }
 
-/// What leaders need of their broker.
+/// Broker-wide state that partition leaders need.
 #[derive(Clone, Debug)]
 pub struct LeaderContext {
-    /// This broker.
+    /// This broker's id.
     pub node_id: i32,
-    /// `replica.lag.time.max.ms`: a follower that was not caught up for so long is out of sync.
+    /// `replica.lag.time.max.ms`: a follower that has not caught up within this time is out of sync.
     pub lag_time_max_ms: i64,
     /// The registered brokers.
     pub broker_epochs: Arc<BrokerEpochs>,
 }
 
-/// Tells which followers have gone silent. The controller cannot fence those that only their leader does not hear.
+/// Detects followers that have stopped fetching. The controller cannot fence a broker that is unreachable only from the
+/// leader.
 #[derive(Clone, Copy, Debug)]
 pub struct Silence<'a> {
-    /// A broker that has fetched nothing since then is silent, in monotonic ms.
+    /// A broker that has not fetched since this time (monotonic ms) is silent.
     pub since_ms: i64,
-    /// When each broker last fetched any partition from this one; later by the time that it needs to receive the response.
+    /// When each broker last fetched any partition from this one, plus the time it needs to receive the response.
     pub last_fetch_ms: &'a BTreeMap<i32, i64>,
 }
 
@@ -63,34 +64,34 @@ impl Silence<'_> {
     }
 }
 
-/// A change of the ISR that the leader asks the controller for.
+/// An ISR change that the leader proposes to the controller.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IsrChange {
     /// The epoch in which this broker leads.
     pub leader_epoch: i32,
-    /// The partition epoch that the change rests on.
+    /// The partition epoch that the change is based on.
     pub partition_epoch: i32,
-    /// Who shall be in sync, each with its broker epoch (-1 if unknown).
+    /// The proposed ISR as (node id, broker epoch); the epoch is -1 if unknown.
     pub new_isr: Vec<(i32, i64)>,
 }
 
 /// A follower as its leader sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Follower {
-    /// Which broker.
+    /// The follower's broker id.
     pub node_id: i32,
-    /// The controller counts it as in sync.
+    /// Whether it is in the ISR that the controller committed.
     pub is_in_isr: bool,
-    /// Where its log ends, by its last fetch; -1 before the first.
+    /// Its log end offset as of its last fetch; -1 before the first.
     pub log_end_offset: i64,
-    /// Where its log starts, by its last fetch; -1 before the first.
+    /// Its log start offset as of its last fetch; -1 before the first.
     pub log_start_offset: i64,
-    /// When it last had everything, in monotonic ms.
+    /// When it was last caught up, in monotonic ms.
     pub last_caught_up_ms: i64,
-    /// Of its last fetch.
+    /// The broker epoch in its last fetch.
     broker_epoch: i64,
     last_fetch_ms: i64,
-    /// Where the leader's log ended then.
+    /// The leader's log end offset at that fetch.
     leader_end_offset: i64,
 }
 
@@ -125,12 +126,12 @@ pub(super) struct Followers {
     context: LeaderContext,
     all: Vec<Follower>,
     proposal: Option<Proposal>,
-    /// The latest time that anybody told.
+    /// The latest time that a caller has passed in.
     now_ms: i64,
 }
 
 impl Followers {
-    /// Nobody has fetched yet.
+    /// Creates the state with no followers.
     pub fn new(context: LeaderContext) -> Self {
         Self {
             context,
@@ -140,8 +141,8 @@ impl Followers {
         }
     }
 
-    /// Take the controller's word on who is a replica, and who is in sync. `is_new_epoch`: of the leader; all who are in sync
-    /// then get the whole time to show up.
+    /// Applies the controller's replica list and ISR. In a new leader epoch (`is_new_epoch`), every in-sync follower
+    /// gets the full lag time to start fetching.
     pub fn update(&mut self, replicas: &[i32], isr: &[i32], is_new_epoch: bool, now_ms: i64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.proposal = None;
@@ -157,34 +158,34 @@ impl Followers {
         }
     }
 
-    /// As the leader sees them.
+    /// Returns all followers.
     pub fn list(&self) -> &[Follower] {
         &self.all
     }
 
-    /// The followers whose brokers are not fenced.
+    /// Returns the followers whose brokers are not fenced.
     pub fn alive(&self) -> impl Iterator<Item = &Follower> {
         let is_alive = |follower: &&Follower| self.context.broker_epochs.get(follower.node_id) != UNKNOWN_BROKER_EPOCH;
         self.all.iter().filter(is_alive)
     }
 
-    /// Whether that broker is a follower.
+    /// Returns whether the broker is a follower.
     pub fn contains(&self, node_id: i32) -> bool {
         self.all.iter().any(|follower| follower.node_id == node_id)
     }
 
-    /// How many are in sync by the controller's word, the leader included.
+    /// Returns the size of the committed ISR, including the leader.
     pub fn in_sync_count(&self) -> usize {
         1 + self.all.iter().filter(|follower| follower.is_in_isr).count()
     }
 
-    /// As `in_sync_count`, with those that are about to join.
+    /// Like `in_sync_count`, but includes followers that are proposed to join.
     pub fn maximal_in_sync_count(&self) -> usize {
         let count = self.all.iter().filter(|follower| self.is_in_maximal_isr(follower));
         1 + count.count()
     }
 
-    /// `min.insync.replicas`, as far as there are so many replicas.
+    /// Returns `min.insync.replicas`, capped at the number of replicas.
     pub fn required(&self, min_insync_replicas: i32) -> usize {
         let required = usize::try_from(min_insync_replicas).unwrap_or(1);
         required.min(self.all.len() + 1)
@@ -195,7 +196,7 @@ impl Followers {
         follower.is_in_isr || self.proposal.as_ref().is_some_and(is_proposed)
     }
 
-    /// A follower fetches from `fetch_offset` on: it has everything below.
+    /// Records a follower's fetch, which confirms that it has every record before `fetch_offset`.
     pub fn on_fetch(
         &mut self,
         node_id: i32,
@@ -209,14 +210,14 @@ impl Followers {
         let Some(follower) = self.all.iter_mut().find(|follower| follower.node_id == node_id) else {
             return;
         };
-        // What a broker had before it was restarted, it may have lost.
+        // Ignore a fetch from before the broker's restart: it may have lost those records.
         if broker_epoch != UNKNOWN_BROKER_EPOCH && broker_epoch < registered_epoch.max(follower.broker_epoch) {
             return;
         }
         if fetch_offset >= leader_end_offset {
             follower.last_caught_up_ms = follower.last_caught_up_ms.max(now_ms);
         } else if fetch_offset >= follower.leader_end_offset {
-            // It had then what there was at its last fetch.
+            // It has everything that the leader had at its previous fetch.
             follower.last_caught_up_ms = follower.last_caught_up_ms.max(follower.last_fetch_ms);
         }
         follower.log_end_offset = fetch_offset;
@@ -226,8 +227,9 @@ impl Followers {
         follower.last_fetch_ms = now_ms;
     }
 
-    /// The offset below which all who are in sync have everything; None: they are too few, so nothing more is committed.
-    /// A follower that keeps up and may join the ISR is waited for: it could not join behind a high watermark that runs away.
+    /// Returns the offset up to which all in-sync replicas have replicated, or `None` if the ISR is too small to
+    /// commit. It also waits for a caught-up follower that is eligible for the ISR, which otherwise might never reach
+    /// the high watermark and join.
     pub fn replicated_offset(&self, leader_end_offset: i64, min_insync_replicas: i32) -> Option<i64> {
         if self.in_sync_count() < self.required(min_insync_replicas) {
             return None;
@@ -254,7 +256,7 @@ impl Followers {
         Some(offset)
     }
 
-    /// Propose that a follower joins the ISR if it has all that is committed, and all from before this leader.
+    /// Proposes adding a follower to the ISR if it has reached the high watermark and the start of this leader epoch.
     pub fn consider_joining(&mut self, node_id: i32, high_watermark: i64, epoch_start_offset: i64) -> bool {
         let joins = |follower: &Follower| {
             follower.node_id == node_id
@@ -269,8 +271,8 @@ impl Followers {
         true
     }
 
-    /// End the lag time of silent followers at once, if enough others are in sync to go on without them. The leader
-    /// alone is never enough.
+    /// Expires the lag time of silent followers immediately, if enough other replicas are in sync to continue without
+    /// them. The leader alone is never enough.
     pub fn give_up_on_silent(&mut self, silence: Silence<'_>, min_insync_replicas: i32) {
         let heard = self.all.iter().filter(|each| each.is_in_isr && !silence.covers(each));
         if 1 + heard.count() >= self.required(min_insync_replicas).max(2) {
@@ -280,7 +282,7 @@ impl Followers {
         }
     }
 
-    /// Propose that those leave the ISR who were not caught up for too long.
+    /// Proposes removing the followers that have lagged for too long from the ISR.
     pub fn consider_leaving(&mut self, leader_end_offset: i64, now_ms: i64) -> bool {
         self.now_ms = self.now_ms.max(now_ms);
         let lag_time_max_ms = self.context.lag_time_max_ms;
@@ -305,7 +307,7 @@ impl Followers {
         });
     }
 
-    /// The proposed ISR with broker epochs, once.
+    /// Returns the proposed ISR with broker epochs. Each proposal is returned only once.
     pub fn take_proposal(&mut self) -> Option<Vec<(i32, i64)>> {
         let proposal = self.proposal.as_mut().filter(|proposal| !proposal.is_taken)?;
         proposal.is_taken = true;
@@ -326,7 +328,7 @@ impl Followers {
         )
     }
 
-    /// Whether that is the ISR that was proposed.
+    /// Returns whether `isr` is the proposed ISR.
     pub fn has_proposed(&self, isr: &[i32]) -> bool {
         let is_it = |proposal: &Proposal| {
             proposal.isr.len() == isr.len() && isr.iter().all(|node_id| proposal.isr.contains(node_id))
@@ -334,7 +336,7 @@ impl Followers {
         self.proposal.as_ref().is_some_and(is_it)
     }
 
-    /// The controller refused what was proposed: the ISR is what it was.
+    /// Discards the proposal after the controller has rejected it.
     pub fn refuse_proposal(&mut self) {
         self.proposal = None;
     }
@@ -396,7 +398,7 @@ mod tests {
         assert_eq!(followers.replicated_offset(20, 1), Some(20));
     }
 
-    /// The ISR that is proposed at 4 s, if both followers had everything at `caught_up_ms` and lack records now.
+    /// Returns the ISR proposed at 4 s, if both followers were caught up at `caught_up_ms` and are lagging now.
     fn proposed_after_silence(caught_up_ms: i64, last_fetch_ms: &[(i32, i64)]) -> Option<Vec<i32>> {
         let mut followers = led_by_1(&[1, 2, 3]);
         followers.on_fetch(2, 12, (0, 10), 10, caught_up_ms);

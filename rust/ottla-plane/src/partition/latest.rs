@@ -1,7 +1,7 @@
-//! Reading a compacted log for who wants to know what is the case in the end: a coordinator that is loaded.
+//! Reads the latest values from a compacted log, for a coordinator that is loading its state.
 //!
-//! A log that was not cleaned lately is mostly records that later ones stand for: a group commits the same offsets again
-//! and again. Compaction would remove them, so nobody needs to be shown them.
+//! A log that has not been cleaned recently consists mostly of superseded records, because a group keeps committing
+//! offsets under the same keys. Compaction would remove them, so the reader can skip them.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -14,16 +14,17 @@ use ottla_record::types::Isolation;
 
 use super::Partition;
 
-/// One call looks at so much of the log at most (it is asked for by a thread that somebody may wait for).
+/// Maximum bytes that one call scans, because other work may be waiting for the calling thread.
 const LOOKED_AT_BYTES_MAX: usize = 64 << 20;
 
 impl Partition {
-    /// Whole batches below the high watermark, from the one that holds `offset` on, without those that later ones stand
-    /// for: batches of no transaction of which each key came again in another such batch. The last batch that was looked
-    /// at is always there, so a reader goes on behind it. About `max_bytes`; far more of the log may have been looked at.
-    /// SLOW.
+    /// Reads about `max_bytes` of whole batches below the high watermark, starting with the one that contains `offset`.
+    /// Skips superseded batches: non-transactional ones whose keys all recur in later non-transactional batches. The
+    /// last batch scanned is always included, so the reader continues after it. May scan far more than `max_bytes`.
+    /// Blocking.
     ///
-    /// An answer that comes to corruption ends with it, as it is: whoever decodes it can say what is wrong.
+    /// If the scan reaches corrupt data, the result ends with those bytes unchanged, so that the decoder reports the
+    /// error.
     ///
     /// # Errors
     /// `OffsetOutOfRange`, `NotLeader`, `LogOffline`, `CorruptBatch`, `Storage`.
@@ -39,7 +40,7 @@ impl Partition {
             let (before, mut position) = (next_offset, 0);
             let mut batches = Batches::new(&bytes);
             while let Some(batch) = batches.next() {
-                // No checksum covers where a batch says that it is.
+                // The checksum does not cover the base offset.
                 let is_sound = |batch: &BatchView<'_>| {
                     (next_offset..log_end_offset).contains(&batch.last_offset()) && batch.verify_crc().is_ok()
                 };
@@ -61,10 +62,10 @@ impl Partition {
     }
 }
 
-/// Batches in their order, without those that later ones stand for.
+/// Batches in log order, excluding superseded ones.
 #[derive(Debug, Default)]
 struct LatestBatches {
-    /// By the number of their coming.
+    /// Keyed by arrival number.
     batches: BTreeMap<u64, Kept>,
     /// The last batch of each key.
     of_keys: HashMap<Box<[u8]>, u64>,
@@ -75,14 +76,14 @@ struct LatestBatches {
 #[derive(Debug)]
 struct Kept {
     bytes: Box<[u8]>,
-    /// Of how many keys it is the last; None: it stays in any case.
+    /// Number of keys for which this is the latest batch; `None` if the batch is always kept.
     keys: Option<usize>,
 }
 
 impl LatestBatches {
-    /// Take the next batch. On an error nothing has changed.
+    /// Adds the next batch. On error, nothing is changed.
     fn add(&mut self, batch: &BatchView<'_>) -> std::result::Result<(), RecordsError> {
-        // What is in a transaction counts from its end on, if at all.
+        // Transactional records take effect only if and when the transaction commits.
         let always_stays = batch.is_control() || batch.is_transactional() || batch.record_count() == 0;
         let payload = batch.decompressed(EXPANSION_LIMIT_BYTES)?;
         let keys = Records::new(&payload, batch.record_count()).map(|record| Ok(record?.key.unwrap_or_default()));
@@ -109,7 +110,7 @@ impl LatestBatches {
         Ok(())
     }
 
-    /// A key of this batch, if there is such a batch, came again.
+    /// Records that one key of batch `number` was superseded, and drops the batch when all its keys are.
     fn forget_key_of(&mut self, number: u64) {
         let Some(Kept {
             bytes,

@@ -20,7 +20,7 @@ use ottla_record::types::TopicId;
 use super::{Leadership, Partition, PartitionOptions, Replaceable, State, Status};
 
 impl State {
-    /// Fails from a failed sync until the log is recovered.
+    /// Fails if a sync has failed and the log has not been recovered since.
     pub(super) fn check_synced(&self) -> Result<()> {
         if self.log.io.cell.has_sync_failed() {
             return Err(Error::storage("syncing a log")(std::io::Error::other(
@@ -32,11 +32,11 @@ impl State {
 }
 
 impl Partition {
-    /// Open the partition's directory below `dir`, creating it if absent and recovering it if the last shutdown was not
-    /// clean. SLOW only when it must recover.
+    /// Opens the partition's directory in `dir`. Creates it if it is missing, and recovers it after an unclean
+    /// shutdown. Slow only if it must recover.
     ///
     /// # Errors
-    /// `Storage`, `Corrupt` (fenced off: bad bytes with good ones behind them), `InconsistentTopicId`.
+    /// `Storage`, `Corrupt` (corrupt bytes followed by valid ones; the log stays offline), `InconsistentTopicId`.
     pub fn open(dir: &Arc<LogDir>, options: PartitionOptions, wall_ms: i64) -> Result<Arc<Self>> {
         let PartitionOptions {
             id,
@@ -67,7 +67,7 @@ impl Partition {
             },
             log_start_offset: io.cell.log_start_offset.load(Ordering::Relaxed),
             recovery_point: io.cell.recovery_point(),
-            // A log that was rolled here has a recovery point.
+            // A log that this broker has rolled has a recovery point.
             may_have_gaps: is_foreign || (config.cleanup_policy.compact && !io.cell.has_recovery_point()),
             wall_ms,
             recoveries: &dir.recoveries,
@@ -84,7 +84,7 @@ impl Partition {
         dir.inventory.note_opened(&topic_partition)?;
         let mut log = make_log(dir, &topic_partition, &path, Arc::new(config), parts, io);
         if log.config.flush_messages <= 1 && log.synced_offset < log.next_offset {
-            // Nobody may see what a power failure could still take away.
+            // Readers must not see records that a power failure could still lose.
             log.request_sync();
             dir.wait_written(&log.io);
             if log.io.failed_generation().is_some() {
@@ -135,7 +135,7 @@ impl Partition {
         }))
     }
 
-    /// Sync everything appended so far; returns the offset below which all survives a power failure. SLOW.
+    /// Syncs everything appended so far. Returns the offset below which all records survive a power failure. Blocking.
     ///
     /// # Errors
     /// `LogOffline`, `LogClosed`.
@@ -156,15 +156,15 @@ impl Partition {
         }
     }
 
-    /// Bring an offline log back through recovery. Data that was not synced is written once more: after a failed sync the
-    /// system counts it as written whether or not it is. The system may also have dropped it, so all of it is checked as
-    /// after a power failure. SLOW.
+    /// Recovers an offline log and brings it back online. Unsynced data is rewritten, because after a failed sync the
+    /// kernel marks it as clean even if it is not on disk. The kernel may also have dropped it, so it is validated as
+    /// after a power failure. Blocking.
     ///
-    /// `must_be_whole`: the log stays offline if it ends before what it has acknowledged. Other replicas would cut those
-    /// records off too.
+    /// With `must_be_whole`, the log stays offline if it has lost acknowledged records. Otherwise the other replicas
+    /// would truncate those records too.
     ///
     /// # Errors
-    /// `Storage`, `Corrupt` and `LogOffline`: it stays offline. `LogClosed`.
+    /// `Storage`, `Corrupt` and `LogOffline`: the log stays offline. `LogClosed`.
     pub fn reopen(&self, must_be_whole: bool, wall_ms: i64) -> Result<()> {
         let _maintenance = lock(&self.maintenance);
         let (io, config, log_start_offset) = {
@@ -185,7 +185,7 @@ impl Partition {
             )
         };
         self.dir.wait_written(&io);
-        // For a start that comes first.
+        // In case the broker restarts before this recovery finishes.
         self.dir.inventory.note_refused(&self.topic_partition);
         io.on_cut();
         io.cell.has_sync_failed.store(false, Ordering::Release);
@@ -214,8 +214,8 @@ impl Partition {
         })
     }
 
-    /// Cut the log so that it ends at `offset`. The caller appends nothing meanwhile (followers do this before they fetch).
-    /// SLOW.
+    /// Truncates the log so that it ends at `offset`. The caller must not append concurrently (followers truncate
+    /// before they fetch). Blocking.
     ///
     /// # Errors
     /// `OffsetOutOfRange` below the log start offset, `Storage`, `LogOffline`, `LogClosed`.
@@ -223,7 +223,7 @@ impl Partition {
         self.truncate(offset, None, wall_ms)
     }
 
-    /// As `truncate_to`, for a follower of the leader of that epoch.
+    /// Like `truncate_to`. If `leader_epoch` is given, this broker must be a follower in that epoch.
     pub(super) fn truncate(&self, offset: i64, leader_epoch: Option<i32>, wall_ms: i64) -> Result<()> {
         let _maintenance = lock(&self.maintenance);
         let (io, config, log_start_offset) = {
@@ -244,7 +244,7 @@ impl Partition {
             if offset >= log_end_offset {
                 return Ok(());
             }
-            // Nobody appends or reads while the files are cut.
+            // Reject appends and reads while the files are truncated.
             state.status = Status::Truncating;
             state.cutting_at = Some(offset);
             state.log.flush_for_close();
@@ -266,7 +266,7 @@ impl Partition {
         })
     }
 
-    /// As `go_online_after`, for a log that was online: a failure is reported, so that the broker recovers the log.
+    /// Like `go_online_after`, for a log that was online. A failure is reported, so that the broker recovers the log.
     pub(super) fn change_files(&self, change: impl FnOnce() -> Result<()>) -> Result<()> {
         self.go_online_after(change).inspect_err(|_| {
             self.dir.queue.tell(Completion {
@@ -277,7 +277,7 @@ impl Partition {
         })
     }
 
-    /// The log serves again once its files are changed; if that fails, it is offline until it is recovered.
+    /// Runs `change` on the files and brings the log online. If that fails, the log is offline until it is recovered.
     fn go_online_after(&self, change: impl FnOnce() -> Result<()>) -> Result<()> {
         let changed = change();
         let mut state = lock(&self.state);
@@ -298,7 +298,7 @@ impl Partition {
         wall_ms: i64,
     ) -> Result<()> {
         let recovered = self.recover(io, config, log_start_offset, LastShutdown::ProcessDied, wall_ms)?;
-        // `reopen` compares the files with what this life of the log has acknowledged, so that must stay known.
+        // Keep the current state after a failed sync: `reopen` compares the files with the offsets it acknowledged.
         lock(&self.state).check_synced()?;
         if lock(&self.state).cutting_at.is_none() {
             self.check_whole(recovered.0.next_offset)?;
@@ -307,7 +307,7 @@ impl Partition {
         Ok(())
     }
 
-    /// Mend the files, and read what they hold.
+    /// Repairs the files and loads their contents.
     fn recover(
         &self,
         io: &LogIo,
@@ -316,7 +316,7 @@ impl Partition {
         last_shutdown: LastShutdown,
         wall_ms: i64,
     ) -> Result<(LogParts, RecoveryReport)> {
-        // Recovery carries a swap to its end by the names of the files.
+        // Recovery completes an unfinished swap based on the file names.
         lock(&self.unfinished_swap).take();
         let (parts, report) = recovery::load(&LoadContext {
             files: &self.dir.files,
@@ -362,10 +362,10 @@ impl Partition {
         }
     }
 
-    /// Write out what is pending, the final index entries and the producer snapshot; nothing can be appended after. SLOW.
+    /// Writes the pending appends, the final index entries and the producer snapshot, and closes the log. Blocking.
     ///
     /// # Errors
-    /// `LogOffline` if the log cannot be closed in order; it is closed all the same.
+    /// `LogOffline` if the log cannot be closed cleanly. It is still closed.
     pub fn close(&self) -> Result<()> {
         let _maintenance = lock(&self.maintenance);
         let (io, generation, next_offset) = {
@@ -390,7 +390,7 @@ impl Partition {
                 reason: "its last writes failed".to_owned(),
             });
         }
-        // The completions may be drained after this, or never; what they say is known.
+        // The completions may be drained later or never, so apply their known result now.
         let mut state = lock(&self.state);
         state.check_synced()?;
         state.log.on_written(next_offset);
@@ -399,7 +399,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Close and remove: renamed to `<topic>-<n>.<32 hex digits>-delete` at once, the files go in a background job. SLOW.
+    /// Closes and deletes the partition. The directory is renamed to `<topic>-<n>.<32 hex digits>-delete` immediately,
+    /// and a background job removes the files. Blocking.
     ///
     /// # Errors
     /// `Storage`.
@@ -415,7 +416,7 @@ impl Partition {
     }
 }
 
-/// A log did not open. If the disk failed, a sync may be what failed.
+/// Records that a log failed to open. A storage error marks it as suspect, because a sync may have failed.
 fn refuse(dir: &LogDir, context: &LoadContext<'_>, error: &Error) {
     if matches!(error, Error::Storage { .. }) {
         dir.inventory.set_suspect(context.topic_partition, false);
@@ -423,7 +424,7 @@ fn refuse(dir: &LogDir, context: &LoadContext<'_>, error: &Error) {
     dir.inventory.note_refused(context.topic_partition);
 }
 
-/// Recover a log that the start found. One that may have gaps is synced to its end: any later gap is a loss.
+/// Recovers a log found at startup. A log that may have gaps is synced to its end, so any later gap means data loss.
 fn load_found(dir: &LogDir, context: &LoadContext<'_>, io: &LogIo) -> Result<(LogParts, RecoveryReport)> {
     if dir.inventory.needs_rewrite(context.topic_partition) {
         repair::rewrite_unsynced(&dir.files, context.dir, context.recovery_point)?;
@@ -446,7 +447,7 @@ fn load_found(dir: &LogDir, context: &LoadContext<'_>, io: &LogIo) -> Result<(Lo
     Ok((parts, report))
 }
 
-/// The disk has lost what was synced: what is written in its place is not, and must not count as such.
+/// Lowers the recovery point if the disk lost synced data, so that new records at those offsets do not count as synced.
 fn lower_recovery_point(dir: &LogDir, io: &LogIo, next_offset: i64) -> Result<()> {
     if io.cell.recovery_point() > next_offset {
         io.cell.set_recovery_point(next_offset);
@@ -480,8 +481,8 @@ fn make_log(
     log
 }
 
-/// The high watermark as it was last written down. Whoever leads alone moves it to the end at once; among several replicas
-/// nobody knows yet whether the others have what is above.
+/// Returns the position of the checkpointed high watermark. A leader without followers advances it to the log end
+/// immediately. With followers, it is not yet known whether they have the records above it.
 fn find_high_watermark(dir: &LogDir, log: &Log) -> std::io::Result<LogPosition> {
     let written_down = log.io.cell.high_watermark.load(Ordering::Relaxed);
     let offset = written_down.max(log.log_start_offset);
@@ -512,8 +513,8 @@ fn find_high_watermark(dir: &LogDir, log: &Log) -> std::io::Result<LogPosition> 
     })
 }
 
-/// Make the directory if it is new and see that `partition.metadata` names the topic. The metadata log knows the topic's
-/// id, so the file is not synced and one that cannot be read is made anew.
+/// Creates the directory if it is new, and ensures that `partition.metadata` has the topic id. The metadata log also
+/// has the id, so the file is not synced, and an unreadable one is rewritten.
 fn prepare(dir: &LogDir, path: &Path, topic_id: TopicId, is_new: bool) -> Result<TopicId> {
     let fs = &dir.files.fs;
     let file = path.join(PARTITION_METADATA);

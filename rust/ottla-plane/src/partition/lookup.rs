@@ -1,4 +1,4 @@
-//! Looking offsets up by timestamp and by leader epoch.
+//! Offset lookups by timestamp and by leader epoch.
 
 use std::io;
 use std::sync::Arc;
@@ -28,22 +28,22 @@ const NONE: ListedOffset = ListedOffset {
     leader_epoch: -1,
 };
 
-/// A segment as a lookup by time sees it.
+/// A snapshot of a segment for a lookup by timestamp.
 struct TimedSegment {
     segment: Arc<Segment>,
     size_bytes: u64,
-    /// Bytes that may be looked at.
+    /// Number of readable bytes.
     bound: u64,
-    /// Of a segment whose indexes are not all in their files.
+    /// Set if the segment's indexes are not fully written to their files.
     in_memory: Option<TimesInMemory>,
 }
 
-/// What memory knows of a segment.
+/// The in-memory index data of a segment.
 struct TimesInMemory {
     max: MaxTimestamp,
-    /// An offset at or before the first record wanted; `None`: before all that memory knows.
+    /// An offset at or before the first matching record; `None` if it precedes all entries in memory.
     from_offset: Option<i64>,
-    /// Where that is.
+    /// The file position of `from_offset`.
     place: Place,
     /// Entries that are only in the index files.
     times_in_file: usize,
@@ -59,14 +59,14 @@ struct TimePlan {
 }
 
 impl Partition {
-    /// Look an offset up by timestamp (Unix ms) or by one of the special values. QUICK for `LATEST`, `EARLIEST` and their
-    /// kin; SLOW otherwise (reads and decompresses a batch).
+    /// Looks up an offset by timestamp (Unix ms) or by one of the special values. Non-blocking for `LATEST`, `EARLIEST`
+    /// and their variants. Otherwise blocking: it reads and decompresses a batch.
     ///
-    /// `isolation`: `None` for followers, who see everything up to the log end offset.
+    /// `isolation` is `None` for followers, which see everything up to the log end offset.
     ///
     /// # Errors
-    /// `OffsetNotAvailable` right after an election, `FencedLeaderEpoch`, `UnknownLeaderEpoch`, `NotLeader`, `LogOffline`,
-    /// `CorruptBatch`, `Storage`.
+    /// `OffsetNotAvailable` right after an election, `FencedLeaderEpoch`, `UnknownLeaderEpoch`, `NotLeader`,
+    /// `LogOffline`, `CorruptBatch`, `Storage`.
     pub fn list_offset(
         &self,
         timestamp: i64,
@@ -76,7 +76,7 @@ impl Partition {
         let mut attempt = 1;
         loop {
             match self.try_list_offset(timestamp, isolation, current_leader_epoch) {
-                // Retention or the cleaner took a segment away between plan and reading.
+                // Retention or the cleaner removed a segment between planning and reading.
                 Err(Error::Storage { source, .. })
                     if source.kind() == io::ErrorKind::NotFound && attempt < ATTEMPTS_MAX =>
                 {
@@ -162,7 +162,7 @@ impl Partition {
         Ok(None)
     }
 
-    /// Where a leader epoch ended (KIP-320); (-1, -1) if that is not known. QUICK.
+    /// Returns the end offset of a leader epoch (KIP-320), or (-1, -1) if it is unknown. Non-blocking.
     ///
     /// # Errors
     /// `FencedLeaderEpoch`, `UnknownLeaderEpoch`, `NotLeader`, `LogOffline`.
@@ -254,8 +254,8 @@ impl TimedSegment {
         }
     }
 
-    /// The first record at or after `timestamp` (and at or above the log start offset), or, with `batch_of`, in the batch
-    /// that ends there.
+    /// Finds the first record at or after `timestamp` and the log start offset. With `batch_of`, the search starts at
+    /// the batch that ends at that offset.
     fn search(
         &self,
         files: &Files,
@@ -307,7 +307,7 @@ impl TimedSegment {
     }
 }
 
-/// The first record of a batch at or after a timestamp and at or above an offset.
+/// Finds the first record in a batch that is at or after both `timestamp` and `from_offset`.
 fn first_at_or_after(
     file: &dyn LogFile,
     position: u64,

@@ -1,4 +1,4 @@
-//! Retention and compaction of one partition. These calls read and write files; a worker thread makes them.
+//! Retention and compaction of one partition. These calls do file I/O and run on a worker thread.
 
 use std::collections::HashMap;
 use std::io;
@@ -17,27 +17,27 @@ use ottla_log::walk::Walk;
 
 use super::{Partition, State, Status};
 
-/// How much there is to clean.
+/// The dirty range of a log.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) struct CleanCandidate {
     pub first_dirty_offset: i64,
     /// Base offset of the first segment that may not be cleaned yet.
     pub end_offset: i64,
     pub dirty_bytes: u64,
-    /// The dirty part of what could be cleaned.
+    /// The dirty fraction of the cleanable bytes.
     pub dirty_ratio: f64,
-    /// `min.cleanable.dirty.ratio` is exceeded, or `max.compaction.lag.ms` is over.
+    /// `min.cleanable.dirty.ratio` or `max.compaction.lag.ms` is exceeded.
     pub is_due: bool,
 }
 
-/// A swap whose files are not all in their place.
+/// A segment swap whose files are not all renamed yet.
 #[derive(Debug)]
 pub(super) struct UnfinishedSwap {
     group: CleanedGroup,
     new: Arc<Segment>,
 }
 
-/// The closed segments and the end of each, as they were at one moment.
+/// A snapshot of the closed segments, each with its end offset.
 struct Closed {
     segments: Vec<(ClosedSegment, i64)>,
     config: Arc<LogConfig>,
@@ -54,15 +54,16 @@ impl Closed {
         }
     }
 
-    /// From the segment on that contains `offset`.
+    /// Returns the segments starting with the one that contains `offset`.
     fn from(&self, offset: i64) -> &[(ClosedSegment, i64)] {
         &self.segments[self.segments.partition_point(|(_, end)| *end <= offset)..]
     }
 }
 
 impl Partition {
-    /// Delete the oldest segments as `retention.ms`, `retention.bytes` and the log start offset say; returns how many.
-    /// If all are to go, a new one is begun first. SLOW; call every `log.retention.check.interval.ms`.
+    /// Deletes the oldest segments according to `retention.ms`, `retention.bytes` and the log start offset, and returns
+    /// their number. Rolls a new segment first if all would be deleted. Blocking; call every
+    /// `log.retention.check.interval.ms`.
     ///
     /// # Errors
     /// `Storage`, `LogOffline`, `LogClosed`.
@@ -87,7 +88,7 @@ impl Partition {
         };
         let config = &closed.config;
         let expires = config.cleanup_policy.delete && config.retention_ms >= 0;
-        // Reading the age of a segment may read a file: only as far as it matters.
+        // Finding a segment's age may read a file, so stop at the first segment that has not expired.
         let mut may_be_over = expires;
         let mut segments = Vec::with_capacity(closed.segments.len() + 1);
         for (
@@ -122,7 +123,7 @@ impl Partition {
             self.check_online(&state)?;
             if count > closed.segments.len() {
                 if state.log.next_offset > active.end_offset {
-                    return Ok(0); // appended meanwhile: the next check sees it
+                    return Ok(0); // appended to in the meantime; leave it to the next check
                 }
                 state.log.roll(wall_ms);
             }
@@ -131,7 +132,7 @@ impl Partition {
             let remaining = is_emptied.then(|| Arc::clone(&log.active.segment));
             (Arc::clone(&log.io), remaining)
         };
-        // The last index entries of what was just closed have files to come.
+        // The last index entries of the segment that was just closed may still have to create their files.
         self.dir.wait_written(&io);
         if let Some(segment) = remaining {
             self.make_file(&segment)
@@ -148,15 +149,14 @@ impl Partition {
         Ok(count)
     }
 
-    /// Make the file of a segment without records: of a log that is emptied only its name says, after a crash, how far the
-    /// offsets had got.
+    /// Creates the file of an empty segment. After a crash, its name is the only record of an emptied log's end offset.
     fn make_file(&self, segment: &Segment) -> io::Result<()> {
         let fs = &self.dir.files.fs;
         fs.open(&segment.path("log"), OpenMode::Create)?;
         fs.sync_dir(&self.path)
     }
 
-    /// The greatest timestamp of a closed segment; if its records have none, when its file was last written.
+    /// Returns a closed segment's largest timestamp, or its file's modification time if its records have no timestamps.
     fn newest_ms(&self, segment: &Arc<Segment>, size_bytes: u64, config: &LogConfig) -> Result<Option<i64>> {
         let files = &self.dir.files;
         let max = segment
@@ -168,22 +168,22 @@ impl Partition {
         Ok(self.modified_ms(segment))
     }
 
-    /// When a segment was last written. Not every file system knows; then the segment stays.
+    /// Returns a segment's modification time. If the file system has none, returns `None` and the segment is retained.
     fn modified_ms(&self, segment: &Segment) -> Option<i64> {
         self.dir.files.fs.modified_ms(&segment.path("log")).ok()
     }
 
-    /// Below it, the log was compacted; `None`: it never was. QUICK.
+    /// Returns the offset below which the log is compacted, or `None` if it never was. Non-blocking.
     pub fn clean_offset(&self) -> Option<i64> {
         lock(&self.state).log.io.cell.clean_offset()
     }
 
-    /// A round of cleaning is over. The next checkpoint says so.
+    /// Sets the clean offset after a round of cleaning. The next checkpoint persists it.
     pub(crate) fn set_clean_offset(&self, offset: i64) {
         lock(&self.state).log.io.cell.set_clean_offset(offset);
     }
 
-    /// What there is to clean, if the topic is compacted. SLOW.
+    /// Returns the dirty range if the topic is compacted. Blocking.
     pub(crate) fn assess_cleaning(&self, wall_ms: i64) -> Result<Option<CleanCandidate>> {
         let checkpoint = self.clean_offset();
         let (closed, log_start_offset, log_end_offset, active_offset, mut limit) = {
@@ -191,7 +191,7 @@ impl Partition {
             self.check_online(&state)?;
             let log = &state.log;
             let active_offset = log.active.base_offset();
-            // Above the recovery point recovery takes a gap for a loss.
+            // Above the recovery point, recovery would treat a gap as data loss.
             let limit = state
                 .last_stable_offset()
                 .min(log.io.cell.recovery_point())
@@ -208,7 +208,7 @@ impl Partition {
         if !config.cleanup_policy.compact {
             return Ok(None);
         }
-        // One that is out of range is of an earlier life of the log: everything is dirty.
+        // An out-of-range checkpoint is stale, so the whole log is dirty.
         let first_dirty_offset = checkpoint
             .filter(|offset| (log_start_offset..=log_end_offset).contains(offset))
             .unwrap_or(log_start_offset);
@@ -267,7 +267,7 @@ impl Partition {
         }))
     }
 
-    /// Whether some dirty segment began before `max.compaction.lag.ms` ago.
+    /// Returns whether the first batch of any dirty segment is older than `max.compaction.lag.ms`.
     fn max_lag_is_over(&self, dirty: &[(ClosedSegment, i64)], config: &LogConfig, wall_ms: i64) -> io::Result<bool> {
         if config.max_compaction_lag_ms == i64::MAX {
             return Ok(false);
@@ -291,7 +291,7 @@ impl Partition {
         Ok(false)
     }
 
-    /// What a round of cleaning works on. SLOW.
+    /// Collects the input for a round of cleaning. Blocking.
     pub(crate) fn plan_cleaning(&self, candidate: &CleanCandidate, wall_ms: i64) -> Result<CleanPlan> {
         let _maintenance = lock(&self.maintenance);
         self.finish_swap()?;
@@ -299,7 +299,7 @@ impl Partition {
         // The indexes of the newest closed segment may still be in the writer's queue.
         self.dir.wait_written(&io);
         let is_durable = io.cell.recovery_point() >= candidate.end_offset;
-        // The recovery point that allows gaps must be the one that a start would find.
+        // Persist the recovery point, so that startup accepts the gaps that cleaning leaves below it.
         self.dir.write_checkpoints()?;
         let (segments, producers, config, aborted_in, mut aborted) = {
             let state = lock(&self.state);
@@ -328,7 +328,7 @@ impl Partition {
                     size_bytes: closed.size_bytes,
                 })
                 .collect();
-            // A transaction of these segments may have ended in any later one.
+            // A transaction in these segments may have ended in any later segment.
             let aborted_in: Vec<Arc<Segment>> = log
                 .closed
                 .iter()
@@ -367,8 +367,8 @@ impl Partition {
         })
     }
 
-    /// Put a cleaned segment in the place of its sources; `false`: they are not what they were (deleted, truncated), and
-    /// the cleaned one is gone. SLOW.
+    /// Replaces the source segments with the cleaned one. If they were deleted or truncated in the meantime, discards
+    /// the cleaned segment and returns `false`. Blocking.
     pub(crate) fn swap_in(&self, group: CleanedGroup) -> Result<bool> {
         let failed = |source| Error::Storage {
             doing: "putting a cleaned segment in its place",
@@ -397,7 +397,7 @@ impl Partition {
         Ok(true)
     }
 
-    /// Carry a swap to its end that an error interrupted. Meanwhile the new segment is read under its interim names, and
+    /// Completes a swap that an error interrupted. Until then, the new segment is read under its temporary names, and
     /// no file of the log is removed.
     pub(super) fn finish_swap(&self) -> Result<()> {
         let mut unfinished = lock(&self.unfinished_swap);
@@ -412,7 +412,7 @@ impl Partition {
 }
 
 impl State {
-    /// Replace segments in memory; `false` if they are not all there.
+    /// Replaces the source segments in memory. Returns `false` if any of them is missing.
     fn replace(&mut self, group: &CleanedGroup, new: &Arc<Segment>) -> bool {
         let closed = &mut self.log.closed;
         let Some(first) = closed
@@ -441,7 +441,7 @@ impl State {
         let next_offset = closed
             .get(first + 1)
             .map_or(self.log.active.base_offset(), |closed| closed.segment.base_offset());
-        // A position at the end of what was replaced is now at the start of what follows.
+        // A position at the end of the replaced range moves to the start of the next segment.
         for position in [&mut self.high_watermark, &mut self.log.visible] {
             if (group.base_offset..next_offset).contains(&position.segment) {
                 *position = LogPosition {

@@ -1,8 +1,9 @@
 //! Moving a partition to another log directory of the same broker (`AlterReplicaLogDirs`, KIP-113).
 //!
-//! The partition serves while its segments are copied into a future directory. It pauses for the last bytes and two renames:
-//! the copy gets the partition's name, then the original loses it. The copy holds [`MOVED_IN`] until both are durable, so a
-//! start that finds the partition twice drops the marked one. Role, followers and producers stay in memory throughout.
+//! The partition stays online while its segments are copied into a future directory. It pauses for the last bytes and
+//! two renames: first the copy gets the partition's name, then the original is renamed away. The copy contains
+//! [`MOVED_IN`] until both renames are durable, so if startup finds the partition twice, it deletes the marked one. The
+//! role, followers and producer state stay in memory throughout.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -62,7 +63,7 @@ impl<T> Deref for Replaceable<T> {
     }
 }
 
-/// A move under way. Its owner removes the future directory if it gives up.
+/// A move in progress. If the caller abandons it, the caller removes the future directory.
 #[derive(Debug)]
 pub struct LogMove {
     partition: Arc<Partition>,
@@ -74,7 +75,7 @@ pub struct LogMove {
 }
 
 impl LogMove {
-    /// Prepares to copy into `future_name`, a new directory in `target`. QUICK.
+    /// Prepares to copy into `future_name`, a new directory in `target`. Non-blocking.
     pub fn new(partition: Arc<Partition>, target: Arc<LogDir>, future_name: &str) -> Self {
         let future = target.path().join(future_name);
         Self {
@@ -86,13 +87,14 @@ impl LogMove {
         }
     }
 
-    /// Bytes of records in the copy. QUICK.
+    /// Returns the bytes of records copied so far. Non-blocking.
     pub fn size_bytes(&self) -> u64 {
         let logs = self.copied.iter().filter(|(name, _)| extension(name) == "log");
         logs.map(|(_, (_, bytes))| bytes).sum()
     }
 
-    /// Copies and syncs about `bytes_max` bytes, and returns how many. Fewer mean that the copy has caught up. SLOW.
+    /// Copies and syncs about `bytes_max` bytes and returns the count. A lower count means that the copy has caught up.
+    /// Blocking.
     ///
     /// # Errors
     /// `Storage`, `NoSpace`, `LogOffline`, `LogClosed`.
@@ -104,10 +106,10 @@ impl LogMove {
             .map_err(Error::storage("copying a partition"))
     }
 
-    /// Pauses the partition, completes the copy and serves from it. SLOW.
+    /// Pauses the partition, completes the copy and switches to it. Blocking.
     ///
     /// # Errors
-    /// As `copy`. `Partition::log_dir` says where the partition is then.
+    /// See `copy`. After an error, `Partition::log_dir` returns the directory that holds the partition.
     pub fn finish(&mut self, wall_ms: i64) -> Result<()> {
         let partition = Arc::clone(&self.partition);
         let _maintenance = lock(&partition.maintenance);
@@ -185,7 +187,7 @@ impl LogMove {
         partition.finish_swap()
     }
 
-    /// After an error the original still has its name.
+    /// Completes the copy and renames both directories. On error, the original keeps its name.
     fn switch(&mut self, original: &CheckpointCell, end_offset: i64) -> Result<Arc<CheckpointCell>> {
         let fs = Arc::clone(&self.target.files.fs);
         self.copy_files(u64::MAX, true)
@@ -295,7 +297,7 @@ impl LogMove {
     }
 }
 
-/// Everything behind the first dot.
+/// Returns everything after the first dot.
 fn extension(name: &str) -> &str {
     name.split_once('.').map_or("", |(_, extension)| extension)
 }

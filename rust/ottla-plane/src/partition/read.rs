@@ -1,7 +1,7 @@
-//! Reading: which part of which file holds the records from an offset on.
+//! Reads: finding the file range that holds the records from a given offset.
 //!
-//! Under the lock a plan is made from what is in memory; the files (an index, a few headers) are read without it. A reader
-//! at the end of the log is served from memory alone, apart from the file that its records are in.
+//! A read is planned under the lock from in-memory state. The files (an index, a few batch headers) are then read
+//! without the lock. A read at the end of the log needs no file access, except for the records themselves.
 
 use std::io;
 use std::sync::Arc;
@@ -18,55 +18,56 @@ use ottla_record::types::Isolation;
 
 use super::{AbortedTxn, EpochEndOffset, FileSlice, Partition, ReadResult, State};
 
-/// A segment may be removed between plan and reading; then the plan is made anew.
+/// Maximum attempts of a read. It is planned again if a segment is removed between planning and reading.
 pub(super) const ATTEMPTS_MAX: usize = 8;
 
-/// Where in a segment's file something is.
+/// What is known about a batch's position in its segment file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Place {
-    /// There.
+    /// Exactly at this position.
     At(u64),
-    /// At or behind that position.
+    /// At or after this position.
     From(u64),
-    /// The index file must tell.
+    /// Must be looked up in the index file.
     InIndex,
 }
 
-/// What a read needs to know of the partition.
+/// A snapshot of the partition state that a read needs.
 struct Plan {
     segment: Arc<Segment>,
     start: Place,
     size_bytes: u64,
-    /// Bytes of the segment that may be looked at.
+    /// Number of readable bytes in the segment.
     bound: u64,
-    /// The first offset that may not be seen, if it lies inside this segment at a place that is not known.
+    /// The first invisible offset, if it is in this segment and its position is unknown.
     limit: Option<i64>,
-    /// A batch starts there, at or before the wanted end.
+    /// A batch boundary at or before the requested end.
     trim: Option<u64>,
-    /// Where to go on if the segment holds nothing at or above the offset.
+    /// The offset to continue from if the segment has nothing at or above the requested offset.
     next_base_offset: Option<i64>,
-    /// Of a segment whose index is not all in its file: how many entries surely are.
+    /// If the segment's index is not fully written, the number of entries known to be in its file.
     in_file: Option<usize>,
     index_interval_bytes: u32,
     aborted: Option<AbortedPlan>,
     head: ReadResult,
 }
 
-/// Where rows of aborted transactions are that may concern a read: in files, and in memory.
+/// The transaction index entries that may overlap a read, in files and in memory.
 struct AbortedPlan {
     segments: Vec<Arc<Segment>>,
     rows: Vec<AbortedTxnRow>,
-    /// What the read may see ends there.
+    /// The end offset of the records visible to the read.
     end_offset: i64,
 }
 
 impl AbortedPlan {
-    /// From that segment on, of what ends at `offset` or behind it: a transaction of its records may end in any later one.
+    /// Plans for the transactions that end at or after `offset`, in segment `number` and all later ones. A transaction
+    /// may end in any segment after its records.
     fn from(log: &Log, number: usize, offset: i64, end_offset: i64) -> Self {
         let (mut segments, mut rows) = (Vec::new(), Vec::new());
         let mut in_memory = |segment: &Arc<Segment>, aborted: &IndexTail<AbortedTxnRow>| {
             let kept = aborted.in_memory();
-            // Rows stand in the order in which their transactions ended.
+            // Rows are ordered by the end of their transactions.
             let is_past_dropped = kept.get(0).is_some_and(|first| first.last_offset <= offset);
             if aborted.dropped_len() > 0 && !is_past_dropped {
                 segments.push(Arc::clone(segment));
@@ -94,12 +95,13 @@ impl AbortedPlan {
         self.segments.is_empty() && self.rows.is_empty()
     }
 
-    /// Aborted transactions that overlap `offset..end_offset`, by first offset (Kafka: `TransactionIndex.collectAbortedTxns`).
+    /// Returns the aborted transactions that overlap `offset..end_offset`, sorted by first offset (Kafka:
+    /// `TransactionIndex.collectAbortedTxns`).
     ///
-    /// Those behind what was read are left out: a reader that is far behind would be told of all that ever were.
+    /// Transactions after that range are omitted. Otherwise a lagging consumer would receive all later ones.
     fn collect(&self, reach: Reach, files: &Files, offset: i64, end_offset: i64) -> io::Result<Vec<AbortedTxn>> {
         let mut found = Vec::new();
-        // Whether nothing later can overlap.
+        // Returns whether no later row can overlap.
         let mut take = |row: &AbortedTxnRow| {
             if row.last_offset >= offset && row.first_offset < end_offset {
                 found.push(AbortedTxn {
@@ -120,7 +122,7 @@ impl AbortedPlan {
             is_complete = segment.aborted_rows(files)?.iter().any(&mut take);
         }
         if !is_complete {
-            // Every row: those of the active segment are in memory.
+            // The remaining rows, including those of the active segment, are in memory.
             let _ = self.rows.iter().any(&mut take);
         }
         found.sort_unstable_by_key(|txn| (txn.first_offset, txn.producer_id));
@@ -129,20 +131,23 @@ impl AbortedPlan {
     }
 }
 
-/// What to do about an offset.
+/// The result of planning a read.
 enum Planned {
     Nothing(ReadResult),
     Read(Box<Plan>),
 }
 
 impl Partition {
-    /// Records from `offset` on, visible under `isolation`, at most `max_bytes` (soft with `min_one`: the first batch comes
-    /// whole even if larger, KIP-74). QUICK when the index and the position are in memory, else a few small file reads.
+    /// Reads up to `max_bytes` of records from `offset` that are visible under `isolation`. With `min_one`, the first
+    /// batch is returned whole even if it is larger (KIP-74). Non-blocking if the index and the position are in memory;
+    /// otherwise it does a few small file reads.
     ///
-    /// `current_leader_epoch`, `last_fetched_epoch`: -1 for none. A follower serves it, too, as far as its high watermark.
+    /// `current_leader_epoch` and `last_fetched_epoch` are -1 if unknown. A follower also serves reads, up to its high
+    /// watermark.
     ///
     /// # Errors
-    /// `OffsetOutOfRange`, `FencedLeaderEpoch`, `UnknownLeaderEpoch`, `NotLeader`, `LogOffline`, `CorruptBatch`, `Storage`.
+    /// `OffsetOutOfRange`, `FencedLeaderEpoch`, `UnknownLeaderEpoch`, `NotLeader`, `LogOffline`, `CorruptBatch`,
+    /// `Storage`.
     pub fn read(
         &self,
         offset: i64,
@@ -156,10 +161,10 @@ impl Partition {
         self.read_within(Reach::Disk, offset, limits, current_leader_epoch, last_fetched_epoch)
     }
 
-    /// As `read`, as far as that needs no disk; `None` where it does. QUICK.
+    /// Like `read`, but returns `None` if the read needs the disk. Non-blocking.
     ///
     /// # Errors
-    /// As `read`.
+    /// See `read`.
     pub fn read_in_memory(
         &self,
         offset: i64,
@@ -215,7 +220,7 @@ impl Partition {
         unreachable!("the loop ends by returning")
     }
 
-    /// Records between segments go missing only where a log is compacted. It is told of once a place.
+    /// Logs a warning about missing offsets between segments, once per gap. Gaps are expected only in a compacted log.
     fn tell_of_gap(&self, from: i64, next_base_offset: i64) {
         let mut state = lock(&self.state);
         let place = (next_base_offset, 0);
@@ -227,8 +232,8 @@ impl Partition {
         }
     }
 
-    /// What a failed look into a segment is called. Bytes that are no batch are corruption: a client that waited for them to
-    /// get better would wait for ever. It is told of once a place.
+    /// Converts the error of a failed segment read. An invalid batch is reported as corruption, because a client would
+    /// retry a storage error forever. It is logged once per position.
     pub(super) fn read_error(&self, segment: &Segment, doing: &'static str, source: io::Error) -> Error {
         let Some(bad) = source.get_ref().and_then(|cause| cause.downcast_ref::<BadBatch>()) else {
             return Error::Storage { doing, source };
@@ -273,7 +278,7 @@ impl Partition {
             log_end_offset,
         };
         if last_fetched_epoch >= 0 {
-            // An unknown epoch leaves the reader no way to tell where it stands; below the start nothing can be compared.
+            // With an unknown epoch or an offset below the log start offset, divergence cannot be determined.
             let (epoch, end_offset) = log
                 .epochs
                 .end_offset_for(last_fetched_epoch, log_end_offset)
@@ -310,7 +315,7 @@ impl Partition {
             None => (&log.active.segment, u64::from(log.active.size_bytes), None),
         };
         let base_offset = segment.base_offset();
-        // Behind the high watermark the file may still be being written.
+        // After the high watermark, a write to the file may still be in progress.
         let bound = if base_offset == end.segment {
             end.position
         } else {
@@ -346,7 +351,7 @@ impl Partition {
         })))
     }
 
-    /// Read what the plan says; `Ok(Err(..))` if the segment holds nothing at or above the offset.
+    /// Executes a read plan. Returns `Ok(Err(..))` if the segment has nothing at or above the offset.
     fn carry_out(
         &self,
         reach: Reach,
@@ -375,7 +380,7 @@ impl Partition {
             Some(entries) => segment.flushed_offset_index(files, entries),
         };
         let found = match plan.start {
-            // The first batch of a segment is named by the file and nothing else: it is looked at.
+            // Only the file name indicates a batch at position 0, so validate its header.
             Place::At(0) => Walk::within(reach, &*file, 0, bound).next_header()?.map(|_| 0),
             Place::At(position) => Some(position).filter(|position| *position < bound),
             Place::From(position) => find_offset(reach, &*file, position, bound, offset)?,
@@ -399,7 +404,7 @@ impl Partition {
                 trim => trim,
             };
             len = match trim {
-                // Whole batches: what a client could not use need not be sent.
+                // End at a batch boundary: a client cannot use a partial batch.
                 Some(trim) if trim > start && trim - start <= max_bytes as u64 => trim - start,
                 _ => first_batches(reach, &*file, start, end, max_bytes, min_one)?,
             };
@@ -424,7 +429,7 @@ impl Partition {
         Ok(Ok(head))
     }
 
-    /// About how many bytes a read from `offset` could return, for `min_bytes`. QUICK, never reads files.
+    /// Estimates the bytes that a read from `offset` could return, for `min_bytes`. Non-blocking: never reads files.
     pub fn bytes_available(&self, offset: i64, isolation: Isolation) -> u64 {
         let state = lock(&self.state);
         let limit = state.visible_end(isolation);
@@ -435,7 +440,7 @@ impl Partition {
         let (first, last) = (log.segment_number(offset), log.segment_number(limit));
         let position_in = |number: usize, offset: i64| match place_of(&state, number, offset) {
             Place::At(position) | Place::From(position) => position,
-            // Not known without reading: take the middle of the segment.
+            // The position is unknown without I/O, so assume the middle of the segment.
             Place::InIndex => log.closed.get(number).map_or(0, |closed| closed.size_bytes / 2),
         };
         let known = state.known_end(isolation);
@@ -451,12 +456,12 @@ impl Partition {
             .iter()
             .map(|closed| closed.size_bytes)
             .sum();
-        // Something is visible, so it is at least one.
+        // Some records are visible, so report at least one byte.
         (between + end).saturating_sub(position_in(first, offset)).max(1)
     }
 }
 
-/// How many bytes of whole batches fit; with `min_one` at least the first.
+/// Returns the size of the whole batches that fit in `max_bytes`. With `min_one`, the first batch always counts.
 fn first_batches(
     reach: Reach,
     file: &dyn LogFile,
@@ -471,7 +476,7 @@ fn first_batches(
         match walk.next_header() {
             Ok(Some(_)) => {}
             Ok(None) => break,
-            // What is whole before corruption is served; a reader that comes to the corruption is told.
+            // Return the intact batches. The read that starts at the corrupt batch gets the error.
             Err(WalkError::Bad { .. }) if len > 0 => break,
             Err(error) => return Err(error),
         }
@@ -487,7 +492,7 @@ fn first_batches(
     Ok(len)
 }
 
-/// The base offset of the batch that starts there; `None` if it is corrupt.
+/// Returns the base offset of the batch at `position`, or `None` if the batch is corrupt.
 fn base_offset_at(reach: Reach, file: &dyn LogFile, position: u64, end: u64) -> io::Result<Option<i64>> {
     match Walk::within(reach, file, position, end).next_header() {
         Ok(found) => Ok(found.map(|(_, header)| header.base_offset())),
@@ -504,7 +509,7 @@ fn segment_base(state: &State, number: usize) -> i64 {
         .map_or(state.log.active.base_offset(), |closed| closed.segment.base_offset())
 }
 
-/// What memory knows of the place of `offset` (above the base offset) in a segment.
+/// Locates `offset`, which is above the segment's base offset, using only in-memory data.
 pub(super) fn place_of(state: &State, number: usize, offset: i64) -> Place {
     let log = &state.log;
     if number == log.closed.len()

@@ -1,5 +1,5 @@
-//! What this broker is to a partition: its leader, a follower, or nothing yet. A role changes under the partition's lock, so
-//! that from then on no append of the one before gets in.
+//! This broker's role for a partition: leader, follower, or none yet. The role changes under the partition's lock, so
+//! no append made under the previous role can succeed afterwards.
 
 use ottla_log::cache::lock;
 use ottla_log::error::{Error, Result};
@@ -7,55 +7,55 @@ use ottla_log::error::{Error, Result};
 use super::followers::{Follower, Followers, IsrChange, LeaderContext, Silence};
 use super::{Partition, Progress, State, Status};
 
-/// Who leads a partition, and since when.
+/// A partition's leader and its epochs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Leadership {
     pub is_leader: bool,
     pub epoch: i32,
-    /// The broker that leads; -1 if none does or it is not known.
+    /// The leader's broker id; -1 if there is none or it is unknown.
     pub leader_id: i32,
-    /// Of the controller's last word on the replicas.
+    /// The partition epoch of the controller's latest update.
     pub partition_epoch: i32,
-    /// The epoch in which this broker became the leader; it has led in all since.
+    /// The epoch since which this broker has been the leader without interruption.
     pub led_since_epoch: i32,
-    /// The log end offset when the epoch began: until the high watermark is there, "latest" is not known.
+    /// The log end offset when the epoch began. The latest offset is unknown until the high watermark reaches it.
     pub epoch_start_offset: i64,
 }
 
-/// That this broker leads, by the controller's word.
+/// The controller's assignment of this broker as the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaderRole<'a> {
     /// The leader epoch.
     pub leader_epoch: i32,
-    /// Rises with every change of leader, replicas or ISR.
+    /// Increases with every change of leader, replicas or ISR.
     pub partition_epoch: i32,
     /// All replicas, this broker included.
     pub replicas: &'a [i32],
-    /// Those in sync, this broker included.
+    /// The in-sync replicas, this broker included.
     pub isr: &'a [i32],
 }
 
-/// That another broker leads, by the controller's word.
+/// The controller's assignment of this broker as a follower.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FollowerRole {
-    /// The leader; -1: there is none.
+    /// The leader's broker id; -1 if there is none.
     pub leader_id: i32,
     /// The leader epoch.
     pub leader_epoch: i32,
-    /// Rises with every change of leader, replicas or ISR.
+    /// Increases with every change of leader, replicas or ISR.
     pub partition_epoch: i32,
 }
 
-/// A fetch of a follower, as far as it says what the follower has.
+/// The fields of a follower's fetch that describe its progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FollowerFetch {
-    /// The follower.
+    /// The follower's broker id.
     pub node_id: i32,
     /// Its broker epoch; -1 if unknown.
     pub broker_epoch: i64,
-    /// Where its log starts.
+    /// Its log start offset.
     pub log_start_offset: i64,
-    /// It has everything below.
+    /// It has every record before this offset.
     pub fetch_offset: i64,
     /// Epoch of its last record; -1 for none.
     pub last_fetched_epoch: i32,
@@ -64,7 +64,7 @@ pub struct FollowerFetch {
 }
 
 impl Partition {
-    /// Lead alone in `leader_epoch`. QUICK.
+    /// Becomes the leader in `leader_epoch`, without followers. Non-blocking.
     ///
     /// # Errors
     /// `FencedLeaderEpoch` if a newer epoch is known, `LogClosed`.
@@ -80,7 +80,7 @@ impl Partition {
         Ok(())
     }
 
-    /// Lead, by the controller's word; what is older than what is known, or the same, changes nothing. QUICK.
+    /// Becomes the leader as assigned by the controller. A stale or repeated update has no effect. Non-blocking.
     ///
     /// # Errors
     /// `FencedLeaderEpoch` if a newer epoch is known, `LogClosed`.
@@ -89,7 +89,7 @@ impl Partition {
         self.check_role_change(&state, role.leader_epoch)?;
         let is_new_epoch = role.leader_epoch > state.leader.epoch;
         let known_epoch = state.leader.partition_epoch;
-        // Of a change that the controller found to be none, only its word comes again.
+        // If the controller treats a proposal as a no-op, it confirms it with the same partition epoch.
         let is_settled = || {
             let followers = state.followers.as_ref();
             role.partition_epoch == known_epoch && followers.is_some_and(|followers| followers.has_proposed(role.isr))
@@ -117,8 +117,8 @@ impl Partition {
         Ok(state.told())
     }
 
-    /// Follow, by the controller's word: from now on every append but those of the leader's records is refused. Returns
-    /// whether that is news. QUICK.
+    /// Becomes a follower as assigned by the controller. From then on, only the leader's records can be appended.
+    /// Returns `false` if the update is stale or repeated. Non-blocking.
     ///
     /// # Errors
     /// `FencedLeaderEpoch` if a newer epoch is known, `LogClosed`.
@@ -161,13 +161,13 @@ impl Partition {
         Ok(())
     }
 
-    /// (leader, leader epoch), as far as this broker knows; -1 for none. QUICK.
+    /// Returns the last known (leader id, leader epoch); -1 if unknown. Non-blocking.
     pub fn leader(&self) -> (i32, i32) {
         let leader = lock(&self.state).leader;
         (leader.leader_id, leader.epoch)
     }
 
-    /// The followers of a partition that is led here. QUICK.
+    /// Returns the followers if this broker is the leader. Non-blocking.
     pub fn followers(&self) -> Vec<Follower> {
         let state = lock(&self.state);
         state
@@ -176,7 +176,7 @@ impl Partition {
             .map_or_else(Vec::new, |followers| followers.list().to_vec())
     }
 
-    /// For what only the leader does. QUICK.
+    /// Checks that this broker is the leader. Non-blocking.
     ///
     /// # Errors
     /// `NotLeader`.
@@ -184,12 +184,12 @@ impl Partition {
         self.check_leader(&lock(&self.state), -1)
     }
 
-    /// Whether this broker leads. QUICK.
+    /// Returns whether this broker is the leader. Non-blocking.
     pub fn is_led_here(&self) -> bool {
         lock(&self.state).leader.is_leader
     }
 
-    /// The least log start offset of the live replicas; -1 while one of them has not fetched yet. QUICK.
+    /// Returns the lowest log start offset of the live replicas, or -1 until all of them have fetched. Non-blocking.
     pub fn low_watermark(&self) -> i64 {
         let state = lock(&self.state);
         let followers = state.followers.iter().flat_map(Followers::alive);
@@ -197,8 +197,8 @@ impl Partition {
         starts.fold(state.log.log_start_offset, i64::min)
     }
 
-    /// Which of these brokers a consumer should read from, that wants `offset`: one in sync that has it, and of those the one
-    /// that has most (KIP-392). None: here. QUICK.
+    /// Chooses the preferred read replica among `brokers`: the in-sync follower that has `offset` and the highest log
+    /// end offset (KIP-392). Returns `None` if the consumer should read from this broker. Non-blocking.
     pub fn nearest_follower(&self, brokers: &[i32], offset: i64) -> Option<i32> {
         let state = lock(&self.state);
         let followers = state.followers.as_ref()?.list().iter();
@@ -212,7 +212,7 @@ impl Partition {
         nearest.map(|follower| follower.node_id)
     }
 
-    /// Whether that broker follows this one here. QUICK.
+    /// Returns whether this broker is the leader and `node_id` is one of its followers. Non-blocking.
     pub fn is_followed_by(&self, node_id: i32) -> bool {
         let state = lock(&self.state);
         state
@@ -221,10 +221,11 @@ impl Partition {
             .is_some_and(|followers| followers.contains(node_id))
     }
 
-    /// Take in what a follower's fetch says of its log. The second value: the ISR should change. QUICK.
+    /// Records a follower's progress from its fetch. The second value is whether an ISR change was proposed.
+    /// Non-blocking.
     ///
     /// # Errors
-    /// `NotLeader` (also for a broker that is no replica), `FencedLeaderEpoch`, `UnknownLeaderEpoch`, `LogOffline`.
+    /// `NotLeader` (also if the sender is not a replica), `FencedLeaderEpoch`, `UnknownLeaderEpoch`, `LogOffline`.
     pub fn on_follower_fetch(&self, fetch: FollowerFetch, now_ms: i64) -> Result<(Progress, bool)> {
         let mut state = lock(&self.state);
         self.check_online(&state)?;
@@ -244,7 +245,7 @@ impl Partition {
             end.is_some_and(|(epoch, end)| epoch == fetch.last_fetched_epoch && fetch.fetch_offset <= end)
         };
         if !is_same_history || !(log_start_offset..=log_end_offset).contains(&fetch.fetch_offset) {
-            return Ok((Progress::default(), false)); // it is told so by what it reads
+            return Ok((Progress::default(), false)); // the read reports this to the follower
         }
         let visible = state.log.visible.offset;
         let offsets = (fetch.log_start_offset, fetch.fetch_offset);
@@ -257,7 +258,8 @@ impl Partition {
         Ok((state.told(), has_proposal))
     }
 
-    /// See whether followers fell behind for too long; whether the ISR should change. QUICK; call about once a second.
+    /// Checks for lagging followers and returns whether an ISR change was proposed. Non-blocking; call about once per
+    /// second.
     pub fn check_in_sync(&self, silence: Silence<'_>, now_ms: i64) -> bool {
         let mut state = lock(&self.state);
         let visible = state.log.visible.offset;
@@ -270,7 +272,7 @@ impl Partition {
         })
     }
 
-    /// The change of the ISR to ask the controller for, once. QUICK.
+    /// Returns the ISR change to propose to the controller. Each is returned only once. Non-blocking.
     pub fn take_isr_change(&self) -> Option<IsrChange> {
         let mut state = lock(&self.state);
         let new_isr = state.followers.as_mut()?.take_proposal()?;
@@ -281,7 +283,7 @@ impl Partition {
         })
     }
 
-    /// The controller refused a change that rested on `partition_epoch`. QUICK.
+    /// Discards the ISR change based on `partition_epoch` after the controller has rejected it. Non-blocking.
     pub fn refuse_isr_change(&self, partition_epoch: i32) {
         let mut state = lock(&self.state);
         if state.leader.partition_epoch == partition_epoch
@@ -291,7 +293,7 @@ impl Partition {
         }
     }
 
-    /// Whether enough replicas are in sync for what was appended, with those that are about to join. QUICK.
+    /// Checks after an append that enough replicas are in sync, including those proposed to join. Non-blocking.
     ///
     /// # Errors
     /// `NotEnoughReplicas`.
@@ -326,7 +328,7 @@ impl State {
         }
         if !self.leader.is_leader {
             self.leader.led_since_epoch = leader_epoch;
-            // Whoever appends from now on reads the log first.
+            // A coordinator reloads the log before it appends, so earlier losses no longer matter.
             self.cut = None;
         }
         self.leader.is_leader = true;
@@ -335,13 +337,13 @@ impl State {
         self.log.begin_epoch(leader_epoch);
     }
 
-    /// The high watermark will stop at places where this log does not end.
+    /// Starts tracking batch end positions, because with replication the high watermark can be below the log end.
     fn remember_ends(&mut self) {
         let visible = self.log.visible;
         self.log.ends.get_or_insert_with(|| [visible].into());
     }
 
-    /// Where the high watermark may be; None: it stays where it is.
+    /// Returns the offset to which the high watermark may advance, or `None` if it must not move.
     pub(super) fn replicated_offset(&self) -> Option<i64> {
         let visible = self.log.visible.offset;
         match &self.followers {

@@ -1,4 +1,4 @@
-//! Transactions in a partition: their first batch, their end, and who takes part.
+//! Transactions in a partition: verification of the first batch, markers and active producers.
 
 use ottla_log::cache::lock;
 use ottla_log::error::Result;
@@ -9,12 +9,12 @@ use ottla_record::validate::ValidatedBatch;
 
 use super::{Appended, LogEnd, Partition};
 
-/// A producer as administrators see it (KIP-664).
+/// A producer's state as reported to admin clients (KIP-664).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ActiveProducer {
-    /// Its id.
+    /// The producer id.
     pub producer_id: i64,
-    /// Its epoch.
+    /// The producer epoch.
     pub producer_epoch: i16,
     /// Sequence of its last record; -1 if none.
     pub last_sequence: i32,
@@ -27,10 +27,10 @@ pub struct ActiveProducer {
 }
 
 impl Partition {
-    /// Find out whether the transaction coordinator must be asked before a transactional batch of this producer may be
-    /// appended; None: the transaction is open. QUICK.
+    /// Starts verifying a producer's transaction with the coordinator before a transactional batch is appended. Returns
+    /// `None` if the transaction is already open and needs no verification. Non-blocking.
     ///
-    /// `base_sequence`: of the batch; -1 if there is none. `now_ms` is monotonic.
+    /// `base_sequence` is the batch's base sequence, or -1 if it has none. `now_ms` is monotonic.
     ///
     /// # Errors
     /// `InvalidProducerEpoch`, `NotLeader`, `LogOffline`, `LogClosed`.
@@ -55,11 +55,11 @@ impl Partition {
         )
     }
 
-    /// End a producer's transaction here: append its marker. The transaction is decided once the high watermark is above it.
-    /// QUICK, touches no disk.
+    /// Appends the marker that ends a producer's transaction. It takes effect once the high watermark passes it.
+    /// Non-blocking: never accesses the disk.
     ///
     /// # Errors
-    /// `InvalidProducerEpoch`, `TransactionCoordinatorFenced`, and those of every append.
+    /// `InvalidProducerEpoch`, `TransactionCoordinatorFenced`, and the errors of `append_as_leader`.
     pub fn append_marker(
         &self,
         marker: &TransactionMarker,
@@ -71,7 +71,7 @@ impl Partition {
         self.append(batch, expected, Checks::Marker { transaction_version }, wall_ms)
     }
 
-    /// The producers that are known here, by id. QUICK.
+    /// Returns the partition's known producers, sorted by id. Non-blocking.
     ///
     /// # Errors
     /// `NotLeader`, `LogOffline`, `LogClosed`.
@@ -94,7 +94,7 @@ impl Partition {
         Ok(found)
     }
 
-    /// When the producer of the oldest open transaction was last heard of, in Unix ms. QUICK.
+    /// Returns the time of the last write to the oldest open transaction, in Unix ms. Non-blocking.
     pub fn oldest_transaction_ms(&self) -> Option<i64> {
         lock(&self.state).log.producers.oldest_transaction_ms()
     }

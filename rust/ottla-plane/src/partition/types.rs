@@ -1,4 +1,4 @@
-//! What goes into a partition's calls and comes out of them.
+//! Argument and result types of `Partition` methods.
 
 use std::io;
 use std::sync::Arc;
@@ -6,69 +6,70 @@ use std::sync::Arc;
 use ottla_log::fs::LogFile;
 use ottla_log::readers::Readers;
 
-/// What an append was given.
+/// The result of an append.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Appended {
     /// Offset of the first record.
     pub base_offset: i64,
     /// Offset of the last record; acknowledge when the high watermark is above it.
     pub last_offset: i64,
-    /// The broker's time if the topic says `LogAppendTime`, else -1.
+    /// The broker's time if the topic uses `LogAppendTime`, else -1.
     pub log_append_time_ms: i64,
-    /// First offset that the log holds.
+    /// The log start offset.
     pub log_start_offset: i64,
-    /// The batch was already in the log: these are its old offsets.
+    /// The batch was already in the log, and these are its original offsets.
     pub duplicate: bool,
-    /// Which life of the tail took it; for `append_state`.
+    /// The log generation that accepted the append, for `append_state`.
     pub generation: u32,
-    /// The epoch in which this broker led.
+    /// The leader epoch at the time of the append.
     pub leader_epoch: i32,
 }
 
-/// Where the log must end for its only appender to append.
+/// The log end that a partition's only writer expects when it appends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogEnd {
-    /// The epoch in which this broker leads, as the appender knows it.
+    /// The leader epoch that the writer expects.
     pub leader_epoch: i32,
     /// The offset that the next record gets.
     pub offset: i64,
 }
 
-/// Where an append stands.
+/// The state of an append.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AppendState {
-    /// Neither.
+    /// Not written yet.
     Pending,
     /// In this broker's file (what `acks=1` waits for), not yet below the high watermark.
     Written,
     /// Below the high watermark.
     Committed,
-    /// Lost to a failed write: answer `KAFKA_STORAGE_ERROR` (56), the client retries.
+    /// Lost to a failed write. Respond with `KAFKA_STORAGE_ERROR` (56), and the client retries.
     Failed,
-    /// This broker leads no more, or does so again: nobody knows whether it stays. Answer `NOT_LEADER_OR_FOLLOWER` (6).
+    /// This broker lost leadership after the append, even if it has regained it, so the outcome is unknown. Respond
+    /// with `NOT_LEADER_OR_FOLLOWER` (6).
     Deposed,
 }
 
-/// What of a log was lost to a failed write.
+/// The tail of a log that was lost to a failed write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LostTail {
-    /// Nothing that was appended from here on is in the log, unless it was appended again since.
+    /// Records from this offset on were lost. The offsets may have been reused since.
     pub offset: i64,
-    /// The log went through recovery, which may have found what was lost for its appender: only the log itself says what is
-    /// in it.
+    /// The log went through recovery, which may have restored appends that were reported as failed. The writer must
+    /// reread the log.
     pub is_reloaded: bool,
 }
 
 /// A range of a segment file, ready for `sendfile`.
 #[derive(Clone, Debug)]
 pub struct FileSlice {
-    /// The segment; stays open while this lives.
+    /// The segment file, which stays open while this slice exists.
     pub file: Arc<dyn LogFile>,
     /// Where the range starts, in bytes.
     pub position: u64,
     /// Its length in bytes.
     pub len: usize,
-    /// Who reads it if it is not in memory.
+    /// The threads that read the range if it is not in memory.
     pub readers: Arc<Readers>,
 }
 
@@ -81,7 +82,7 @@ pub struct AbortedTxn {
     pub first_offset: i64,
 }
 
-/// Where a follower's or consumer's history leaves the leader's (KIP-595).
+/// The point where a follower's or consumer's log diverges from the leader's (KIP-595).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EpochEndOffset {
     /// The epoch; -1 if unknown.
@@ -90,35 +91,35 @@ pub struct EpochEndOffset {
     pub end_offset: i64,
 }
 
-/// What a read found. Only whole batches, except that the last may be cut where the limit fell (as in Kafka).
+/// The result of a read. As in Kafka, the last batch may be truncated at the size limit.
 #[derive(Clone, Debug)]
 pub struct ReadResult {
-    /// The records, in order; starts with the batch that contains the offset asked for.
+    /// The records in order, starting with the batch that contains the requested offset.
     pub slices: Vec<FileSlice>,
     /// The high watermark.
     pub high_watermark: i64,
     /// The last stable offset.
     pub last_stable_offset: i64,
-    /// First offset that the log holds.
+    /// The log start offset.
     pub log_start_offset: i64,
     /// For `ReadCommitted`: aborted transactions that overlap, sorted by first offset.
     pub aborted: Option<Vec<AbortedTxn>>,
-    /// The reader's history diverges there; `slices` is empty then.
+    /// Where the reader's log diverges. If set, `slices` is empty.
     pub diverging: Option<EpochEndOffset>,
-    /// The read came from an older segment: a long poll ends at once, however little there is.
+    /// The read came from an older segment, so a long poll completes immediately, regardless of `min_bytes`.
     pub from_older_segment: bool,
 }
 
 impl ReadResult {
-    /// Bytes in all slices.
+    /// Returns the total size of the slices in bytes.
     pub fn size_bytes(&self) -> usize {
         self.slices.iter().map(|slice| slice.len).sum()
     }
 
-    /// The records themselves. SLOW.
+    /// Reads the records from their files. Blocking.
     ///
     /// # Errors
-    /// What the file says.
+    /// Any I/O error from the read.
     pub fn to_bytes(&self) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; self.size_bytes()];
         let mut rest = &mut bytes[..];
@@ -131,14 +132,14 @@ impl ReadResult {
     }
 }
 
-/// A partition's offsets at one moment.
+/// A snapshot of a partition's offsets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PartitionOffsets {
-    /// First offset held.
+    /// The log start offset.
     pub log_start_offset: i64,
-    /// Consumers see below it.
+    /// Consumers see the records below this offset.
     pub high_watermark: i64,
-    /// `ReadCommitted` consumers see below it.
+    /// `ReadCommitted` consumers see the records below this offset.
     pub last_stable_offset: i64,
     /// The next offset to be assigned.
     pub log_end_offset: i64,
@@ -150,19 +151,19 @@ pub struct PartitionOffsets {
 
 /// What a completion changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[allow(clippy::struct_excessive_bools)] // each is a question of its own
+#[allow(clippy::struct_excessive_bools)] // independent flags
 pub struct Progress {
     /// Readers may see more: wake fetches and acknowledgements.
     pub high_watermark_moved: bool,
-    /// Followers may fetch more, and what only this broker must have is written.
+    /// More records are written: followers can fetch them, and acks=1 appends can be acknowledged.
     pub written_moved: bool,
-    /// Appends of an ended generation were lost: ask `append_state` for every waiting acknowledgement.
+    /// Appends of an earlier generation were lost: call `append_state` for every pending acknowledgement.
     pub appends_failed: bool,
-    /// The log went offline; it comes back through `reopen`.
+    /// The log went offline. `reopen` brings it back.
     pub went_offline: bool,
 }
 
-/// The answer to a lookup by timestamp.
+/// The result of a lookup by timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ListedOffset {
     /// The record's timestamp; -1 for special lookups and "none".

@@ -1,4 +1,4 @@
-//! The machine that follows one leader (Kafka: `ReplicaFetcherThread`).
+//! The state machine that replicates from one leader (Kafka: `ReplicaFetcherThread`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,19 +13,20 @@ use crate::partition::{EpochEndOffset, FollowerPosition, LeaderOffsets, Partitio
 use crate::session::fetch::FetchPartition;
 
 const OFFSET_OUT_OF_RANGE: i16 = 1;
-/// `FETCH_SESSION_ID_NOT_FOUND`, `INVALID_FETCH_SESSION_EPOCH`, `FETCH_SESSION_TOPIC_ID_ERROR`: begin a new one.
+/// Errors that require a new fetch session: `FETCH_SESSION_ID_NOT_FOUND`, `INVALID_FETCH_SESSION_EPOCH`,
+/// `FETCH_SESSION_TOPIC_ID_ERROR`.
 const SESSION_ERRORS: [i16; 3] = [70, 71, 106];
-/// The first wait after an error; each further one in a row is twice as long.
+/// The initial backoff after an error. It doubles with each consecutive error.
 const BACKOFF_MS_MIN: i64 = 10;
-/// A throttled partition looks at the quota again after this time.
+/// A throttled partition checks the quota again after this time.
 const THROTTLED_MS: i64 = 50;
-/// A fetch without a session that asks for nothing: behind it the leader answers the one that waits.
+/// Session id and epoch of the empty, sessionless fetch that makes the leader complete the parked one before it.
 const NO_SESSION: (i32, i32) = (0, -1);
 
-/// How to follow, by Kafka's keys.
+/// Replica fetcher settings, under Kafka's configuration keys.
 #[derive(Debug, Clone)]
 pub struct FetcherOptions {
-    /// This broker.
+    /// This broker's id.
     pub node_id: i32,
     /// `replica.fetch.wait.max.ms`.
     pub max_wait_ms: i32,
@@ -33,11 +34,11 @@ pub struct FetcherOptions {
     pub min_bytes: i32,
     /// `replica.fetch.response.max.bytes`.
     pub max_bytes: i32,
-    /// `replica.fetch.max.bytes`, a partition.
+    /// `replica.fetch.max.bytes`, per partition.
     pub partition_max_bytes: i32,
     /// `replica.fetch.backoff.ms`: the longest wait after errors.
     pub backoff_ms: i64,
-    /// `replica.socket.timeout.ms`: a leader that does not answer for so long is connected to anew.
+    /// `replica.socket.timeout.ms`: the follower reconnects if the leader does not respond within this time.
     pub socket_timeout_ms: i64,
     /// `follower.replication.throttled.rate`, shared by all fetchers of the broker.
     pub throttle: Arc<Throttle>,
@@ -59,7 +60,7 @@ impl Default for FetcherOptions {
 }
 
 impl FetcherOptions {
-    /// Set one key to its text as in a broker's configuration; other keys are passed over (`false`).
+    /// Applies one broker setting, given as text. Returns `false` if the key is not one of these options.
     ///
     /// # Errors
     /// `InvalidConfig`.
@@ -104,36 +105,36 @@ struct Followed {
     partition: Arc<Partition>,
     leader_epoch: i32,
     backoff: Backoff,
-    /// The last answer left the log below the leader's high watermark.
+    /// After the last response, the log still ended below the leader's high watermark.
     is_behind: bool,
 }
 
-/// What a request asked for, until its response is here.
+/// A request that is waiting for its response.
 #[derive(Debug)]
 struct InFlight {
     correlation_id: i32,
-    /// It only has the leader answer the one before.
+    /// The request only makes the leader complete the previous one.
     is_nudge: bool,
 }
 
-/// Follows one leader.
+/// Replicates partitions from one leader.
 #[derive(Debug)]
 pub struct Fetcher {
     options: FetcherOptions,
     partitions: BTreeMap<Key, Followed>,
     /// The fetch session (KIP-227): id and the epoch of the next request.
     session: (i32, i32),
-    /// What the leader knows by the session.
+    /// The partition state that the leader has cached in the session.
     sent: BTreeMap<Key, FetchPartition>,
     in_flight: Vec<InFlight>,
     correlation_id: i32,
     connecting: Backoff,
-    /// Of the next request: it must not wait beyond the retry of a partition that it leaves out.
+    /// `max_wait_ms` of the next request, capped so that it does not delay the retry of an omitted partition.
     max_wait_ms: i32,
 }
 
 impl Fetcher {
-    /// Follows nothing yet.
+    /// Creates a fetcher with no partitions.
     pub fn new(options: FetcherOptions) -> Self {
         Self {
             max_wait_ms: options.max_wait_ms,
@@ -147,7 +148,7 @@ impl Fetcher {
         }
     }
 
-    /// Follow the leader of `leader_epoch` for a partition whose role says so, until that changes or the log is closed.
+    /// Adds a partition that follows in `leader_epoch`. It is replicated until its role changes or its log is closed.
     pub fn follow(&mut self, partition: Arc<Partition>, leader_epoch: i32) {
         let key = (partition.topic_id(), partition.topic_partition().partition);
         let is_known =
@@ -163,17 +164,17 @@ impl Fetcher {
         }
     }
 
-    /// This broker.
+    /// Returns this broker's id.
     pub fn node_id(&self) -> i32 {
         self.options.node_id
     }
 
-    /// Whether a response is to come.
+    /// Returns whether a request is in flight.
     pub fn is_waiting(&self) -> bool {
         !self.in_flight.is_empty()
     }
 
-    /// Drop the partitions whose role has changed; returns whether any are left. SLOW as `next_request`.
+    /// Removes the partitions whose role has changed, and returns whether any remain. May block like `next_request`.
     pub fn forget_unfollowed(&mut self) -> bool {
         self.partitions.retain(|_, followed| {
             !matches!(
@@ -184,8 +185,8 @@ impl Fetcher {
         !self.partitions.is_empty()
     }
 
-    /// The next request to send, with its size in front; None: wait until `next_deadline_ms`, or for the response.
-    /// `broker_epoch`: in which this broker is registered. SLOW only for partitions that were just led here.
+    /// Returns the next request, with its size prefix. On `None`, wait for the response or until `next_deadline_ms`.
+    /// `broker_epoch` is this broker's epoch. Blocks only for partitions that this broker has just stopped leading.
     pub fn next_request(&mut self, broker_epoch: i64, now_ms: i64) -> Option<Vec<u8>> {
         if !self.in_flight.is_empty() || self.connecting.until_ms.is_some_and(|until_ms| until_ms > now_ms) {
             return None;
@@ -273,14 +274,14 @@ impl Fetcher {
         wire::write_request(sender, self.correlation_id, session, wanted, forgotten)
     }
 
-    /// There is more to follow than the request under way says: what to send so that the leader answers it at once. None: it
-    /// was sent, or nothing is under way.
+    /// Returns a request that makes the leader complete the fetch in flight immediately, for use after adding
+    /// partitions. Returns `None` if no fetch is in flight or such a request was already sent.
     pub fn nudge(&mut self, broker_epoch: i64) -> Option<Vec<u8>> {
         let is_waiting = self.in_flight.len() == 1;
         is_waiting.then(|| self.write(broker_epoch, NO_SESSION, &[], &[], true))
     }
 
-    /// When `next_request` has something again, as far as time decides.
+    /// Returns the time at which backoffs next allow `next_request` to return a request.
     pub fn next_deadline_ms(&self) -> Option<i64> {
         if !self.in_flight.is_empty() {
             return None;
@@ -290,7 +291,7 @@ impl Fetcher {
         Some(first_ms.max(self.connecting.until_ms.unwrap_or(i64::MIN)))
     }
 
-    /// The connection is gone, or could not be made.
+    /// Resets the session and backs off after the connection was lost or could not be established.
     pub fn on_disconnected(&mut self, now_ms: i64) {
         self.in_flight.clear();
         self.session = (0, 0);
@@ -298,10 +299,10 @@ impl Fetcher {
         self.connecting.begin(self.options.backoff_ms, now_ms);
     }
 
-    /// A response came, without its size in front. SLOW: returns when what it brought is in the files.
+    /// Handles a response, without its size prefix. Blocks until its records are written.
     ///
     /// # Errors
-    /// It makes no sense: close the connection, and call `on_disconnected`.
+    /// The response is malformed. Close the connection and call `on_disconnected`.
     pub fn on_response(&mut self, frame: BytesMut, now_ms: i64, wall_ms: i64) -> Result<(), WireError> {
         let response = wire::read_response(frame)?;
         self.connecting = Backoff::default();
@@ -328,7 +329,7 @@ impl Fetcher {
         let mut appended: Vec<(Key, LeaderOffsets)> = Vec::new();
         let mut is_all_taken = true;
         for answer in response.answers {
-            // What was asked for in an older epoch is refused by the partition.
+            // Skip data that was requested in an older epoch: the partition would reject it.
             let known = self.partitions.get_mut(&answer.key).zip(self.sent.get(&answer.key));
             let current = known.filter(|(followed, asked)| asked.current_leader_epoch == followed.leader_epoch);
             let Some((followed, asked)) = current else {
@@ -348,13 +349,14 @@ impl Fetcher {
             }
         }
         if !(self.settle(&appended) && is_all_taken) {
-            // Within a session the leader tells each high watermark once. The next request replaces the session.
+            // Within a session, the leader sends each high watermark only once, so start a new session.
             self.session.1 = 0;
         }
         Ok(())
     }
 
-    /// Wait for the disks once for all, then take the leader's offsets. Returns false if a role has changed meanwhile.
+    /// Waits once per log directory for the writes, then applies the leader's offsets. Returns `false` if a role has
+    /// changed in the meantime.
     fn settle(&self, appended: &[(Key, LeaderOffsets)]) -> bool {
         let partitions = || {
             appended
@@ -374,10 +376,10 @@ impl Fetcher {
     }
 }
 
-/// Why a partition is left alone for a while.
+/// An error after which the partition backs off.
 struct Refused;
 
-/// Where a follower goes on. What it was given as a leader may still have to be written.
+/// Returns the follower's fetch position, after waiting for any unwritten appends from its time as the leader.
 fn position_of(followed: &Followed) -> Result<Option<FollowerPosition>, Error> {
     let partition = &followed.partition;
     let position = partition.follower_position(followed.leader_epoch)?;
@@ -389,7 +391,7 @@ fn position_of(followed: &Followed) -> Result<Option<FollowerPosition>, Error> {
     partition.follower_position(followed.leader_epoch)
 }
 
-/// Do what a leader's answer asks for; returns the offsets to take once the records are written.
+/// Applies one partition of a fetch response. Returns the leader's offsets, to apply once the records are written.
 fn take_in(
     followed: &Followed,
     fetch_offset: i64,
@@ -419,7 +421,7 @@ fn take_in(
             let result = if answer.log_start_offset > ours.log_end_offset {
                 partition.begin_anew(answer.log_start_offset, leader_epoch, wall_ms)
             } else if answer.high_watermark < ours.log_end_offset {
-                // Its leader was elected without having everything.
+                // The leader was elected without having all records.
                 let end = EpochEndOffset {
                     leader_epoch: i32::MAX,
                     end_offset: answer.high_watermark.max(answer.log_start_offset),
@@ -445,7 +447,7 @@ fn take_in(
     }) = appended
         && log_start_offset == log_end_offset
     {
-        // The leader's log starts inside a batch, which comes whole.
+        // The leader's log start offset is inside a batch, which is sent whole.
         appended = partition
             .begin_anew(offset, leader_epoch, wall_ms)
             .and_then(|()| partition.append_as_follower(&answer.records, offset, leader_epoch, wall_ms));

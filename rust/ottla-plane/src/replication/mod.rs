@@ -1,7 +1,7 @@
-//! Following a leader: one fetcher for all partitions that are followed there. Bytes in, bytes out.
+//! Sans-I/O replication from a leader, with one fetcher for all partitions that it leads.
 //!
-//! Who has the connection sends what `Fetcher::next_request` returns, hands the response to `on_response`, and asks again. The
-//! fetcher appends to the partitions itself, and cuts what their leader does not have.
+//! The runtime that owns the connection sends what `Fetcher::next_request` returns, passes the response to
+//! `on_response`, and repeats. The fetcher itself appends to the partitions and truncates diverging records.
 
 mod fetcher;
 mod throttle;

@@ -1,6 +1,6 @@
 //! Replication quotas (KIP-73): one byte rate for all throttled replicas of a broker, as leader or as follower.
 //!
-//! All traffic of a throttled replica counts. Only replicas that are out of sync are held back.
+//! All traffic of a throttled replica is charged, but only out-of-sync replicas are delayed.
 
 use std::collections::HashSet;
 use std::sync::Mutex;
@@ -11,7 +11,7 @@ use ottla_record::types::TopicId;
 
 /// Unused quota is saved for this long, so that a fetch that waited can use it.
 const BURST_S: f64 = 1.0;
-/// Older excess is forgiven (Kafka measures over 11 windows of one second).
+/// Excess usage is capped at this many seconds of quota (Kafka measures over 11 windows of one second).
 const MEMORY_S: f64 = 11.0;
 
 /// A token bucket that several threads share. They must use the same clock.
@@ -52,12 +52,12 @@ impl Throttle {
         (bucket.bytes_per_second, bucket.replicas) = (bytes_per_second, replicas);
     }
 
-    /// Whether any replica is throttled.
+    /// Returns whether any replica is throttled.
     pub fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// Whether the replica is throttled and the quota is used up.
+    /// Returns whether the replica is throttled and the quota is exceeded.
     pub fn is_exceeded(&self, replica: (TopicId, i32), now_ms: i64) -> bool {
         self.is_on() && {
             let mut bucket = lock(&self.bucket);

@@ -1,4 +1,4 @@
-//! Fetch of version 17 from the follower's side: requests to bytes, responses from them.
+//! The follower's side of Fetch version 17: request encoding and response decoding.
 
 use bytes::{Bytes, BytesMut};
 use ottla_record::types::TopicId;
@@ -8,18 +8,18 @@ use crate::partition::EpochEndOffset;
 use crate::session::fetch::FetchPartition;
 use crate::session::header::FETCH;
 
-/// The version in which followers ask.
+/// The Fetch version that followers send.
 const VERSION: i16 = 17;
-/// Bytes of a partition's answer at least.
+/// Minimum size of a partition's entry in a response, in bytes.
 const PARTITION_BYTES_MIN: usize = 37;
 
 /// A partition on the wire.
 pub type Key = (TopicId, i32);
 
-/// What every request says.
+/// The fields that every request carries.
 #[derive(Debug, Clone, Copy)]
 pub struct Sender {
-    /// The follower.
+    /// The follower's broker id.
     pub node_id: i32,
     /// Its broker epoch.
     pub broker_epoch: i64,
@@ -28,7 +28,7 @@ pub struct Sender {
     pub max_bytes: i32,
 }
 
-/// Write a whole frame. `wanted` and `forgotten` are sorted by topic.
+/// Encodes a complete request frame. `wanted` and `forgotten` must be sorted by topic.
 pub fn write_request(
     sender: Sender,
     correlation_id: i32,
@@ -77,8 +77,8 @@ pub fn write_request(
     }
     out.string(true, "");
     out.uvarint(1);
-    out.uvarint(1); // ReplicaState,
-    out.uvarint(4 + 8 + 1); // of this size
+    out.uvarint(1); // tag: ReplicaState
+    out.uvarint(4 + 8 + 1); // field size
     out.i32(sender.node_id);
     out.i64(sender.broker_epoch);
     out.uvarint(0);
@@ -87,7 +87,7 @@ pub fn write_request(
     out.into_bytes()
 }
 
-/// What a leader says of one partition.
+/// One partition of a fetch response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
     pub key: Key,
@@ -107,7 +107,7 @@ pub struct Response {
     pub answers: Vec<Answer>,
 }
 
-/// Read a frame without its size. The records keep its memory.
+/// Decodes a response frame without its size prefix. The records share the frame's memory.
 pub fn read_response(frame: BytesMut) -> Result<Response, WireError> {
     let frame = frame.freeze();
     let reader = &mut Reader::new(&frame);
@@ -169,7 +169,7 @@ fn read_answer(frame: &Bytes, reader: &mut Reader<'_>, topic_id: TopicId) -> Res
         error_code,
         high_watermark,
         log_start_offset,
-        // Kafka writes the field also where it says nothing.
+        // Kafka also writes the field when there is no divergence.
         diverging: diverging.filter(|diverging| diverging.end_offset >= 0),
         records,
     })

@@ -1,9 +1,9 @@
-//! How far a connection is let in: decided by Python when it authenticates its peer.
+//! A connection's authentication and authorization state, which Python sets when it authenticates the peer.
 
-/// Names a principal at an address, to which the permission table grants things. Given out by Python, from 1 on.
+/// Identifies a principal and client address in the permission cache. Python assigns ids from 1.
 pub type PrincipalId = u32;
 
-/// What a connection may be served without asking Python.
+/// The requests that a connection may have served without Python.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Admission {
     /// Everything: there is no authorizer, or it allows this principal everything.
@@ -11,16 +11,16 @@ pub enum Admission {
     Everything,
     /// What the permission table grants.
     Granted(PrincipalId),
-    /// It is still to be asked whose it is: its peer has shown a certificate.
+    /// The peer has presented a certificate, and Python has yet to resolve its principal.
     Unidentified,
     /// Nothing: its peer is not authenticated. All its requests go to Python.
     Nothing,
-    /// Nothing, and what it sends are SASL tokens without a request header (`SaslHandshake` 0).
+    /// Nothing, and its frames are SASL tokens without a request header (`SaslHandshake` version 0).
     Tokens,
 }
 
 impl Admission {
-    /// Whose permissions count, if any do.
+    /// Returns the principal to authorize, if any.
     pub fn principal(self) -> Option<PrincipalId> {
         match self {
             Self::Granted(principal) => Some(principal),
@@ -28,7 +28,7 @@ impl Admission {
         }
     }
 
-    /// Whether Produce and Fetch are served here.
+    /// Returns whether the data plane serves this connection's Produce and Fetch requests.
     pub fn is_let_in(self) -> bool {
         matches!(self, Self::Everything | Self::Granted(_) | Self::Unidentified)
     }

@@ -23,18 +23,18 @@ impl Default for CacheUse {
 }
 
 impl CacheUse {
-    /// The last use (monotonic ms) since the previous call. `None` if there was none, or the response is withdrawn.
+    /// Returns the last use (monotonic ms) since the previous call, or `None` if it was unused or is withdrawn.
     pub fn take_given(&self) -> Option<i64> {
         self.update(NOT_GIVEN).filter(|before| *before != NOT_GIVEN)
     }
 
-    /// Stop sending the response. Returns the same as `take_given`.
+    /// Stops sending the response. Returns the same as `take_given`.
     pub fn withdraw(&self) -> Option<i64> {
         let before = self.0.swap(WITHDRAWN, Ordering::AcqRel);
         (before > WITHDRAWN).then_some(before)
     }
 
-    /// None: it was withdrawn, and stays so.
+    /// Stores `state` and returns the previous value. A withdrawn response stays withdrawn, and gives `None`.
     fn update(&self, state: i64) -> Option<i64> {
         let keep = |before| (before != WITHDRAWN).then_some(state);
         self.0.fetch_update(Ordering::AcqRel, Ordering::Acquire, keep).ok()
@@ -44,7 +44,7 @@ impl CacheUse {
 /// The response to one exact request.
 #[derive(Debug)]
 pub struct CachedResponse {
-    /// Which API.
+    /// The API key.
     pub api_key: i16,
     /// Version of the request.
     pub api_version: i16,
@@ -59,7 +59,7 @@ pub struct CachedResponse {
 }
 
 impl CachedResponse {
-    /// The response as a frame, including its size. `None` if the request differs or the response is withdrawn.
+    /// Returns the response frame with its size prefix, or `None` if the request differs or the response is withdrawn.
     pub fn answer(&self, header: &RequestHeader<'_>, body: &[u8], now_ms: i64) -> Option<Vec<u8>> {
         let is_for = self.api_key == header.api_key
             && self.api_version == header.api_version

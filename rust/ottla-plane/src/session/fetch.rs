@@ -1,6 +1,6 @@
-//! Fetch (key 1), versions 4 to 18: from bytes, and the response to buffers and file ranges.
+//! Fetch (key 1), versions 4 to 18: request decoding, and response encoding into buffers and file ranges.
 //!
-//! Version 5 brought log start offsets, 7 fetch sessions (KIP-227), 9 the leader epoch (KIP-320), 10 zstd, 11 the rack
+//! Version 5 added log start offsets, 7 fetch sessions (KIP-227), 9 the leader epoch (KIP-320), 10 zstd, 11 the rack
 //! (KIP-392), 12 the flexible encoding and diverging epochs (KIP-595), 13 topic ids (KIP-516), 15 the replica state
 //! (KIP-903), 16 leader hints (KIP-951), 17 directory ids (KIP-853), 18 the follower's high watermark (KIP-1166).
 //! Source: `FetchRequest.json`, `FetchResponse.json`.
@@ -12,23 +12,23 @@ use super::output::Chunk;
 use crate::partition::{AbortedTxn, EpochEndOffset, FileSlice};
 use crate::partition_table::TopicKey;
 
-/// Versions that are served.
+/// Supported versions.
 pub const VERSIONS: std::ops::RangeInclusive<i16> = 4..=18;
 
-/// From which version on a consumer may be served by a follower, and says where it is.
+/// The first version in which a consumer sends its rack and may fetch from a follower.
 pub const RACKS_FROM: i16 = 11;
 const FLEXIBLE_FROM: i16 = 12;
 const TOPIC_IDS_FROM: i16 = 13;
 const LEADER_HINTS_FROM: i16 = 16;
 
-/// Whether a version names topics by id.
+/// Returns whether a version identifies topics by id.
 pub fn uses_topic_ids(version: i16) -> bool {
     version >= TOPIC_IDS_FROM
 }
 
-/// Bytes of a partition's entry at least: index, offset, size.
+/// Minimum size of a partition entry in bytes: index, offset and size limit.
 const PARTITION_BYTES_MIN: usize = 16;
-/// Bytes of a topic's entry at least: an empty name and an empty array.
+/// Minimum size of a topic entry in bytes: an empty name and an empty array.
 const TOPIC_BYTES_MIN: usize = 2;
 
 /// One partition of the request.
@@ -38,13 +38,13 @@ pub struct FetchPartition {
     pub partition: i32,
     /// Leader epoch that the client knows; -1 for none.
     pub current_leader_epoch: i32,
-    /// First offset wanted.
+    /// The first offset to fetch.
     pub fetch_offset: i64,
     /// Epoch of the last record fetched; -1 for none.
     pub last_fetched_epoch: i32,
-    /// First offset that a follower holds; -1 from consumers.
+    /// The follower's log start offset; -1 from consumers.
     pub log_start_offset: i64,
-    /// Bound of this partition's records in bytes; the first batch of a response may exceed it (KIP-74).
+    /// Size limit for this partition's records, in bytes. The first batch of a response may exceed it (KIP-74).
     pub max_bytes: i32,
 }
 
@@ -60,32 +60,32 @@ pub enum TopicName<'a> {
 /// A Fetch request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchRequest<'a> {
-    /// -1 from consumers.
+    /// The follower's broker id; -1 from consumers.
     pub replica_id: i32,
     /// The follower's broker epoch (KIP-903); -1 if unknown.
     pub replica_epoch: i64,
     /// How long to wait for `min_bytes`.
     pub max_wait_ms: i32,
-    /// Answer at once when there are so many.
+    /// The broker responds as soon as this many bytes are available.
     pub min_bytes: i32,
-    /// Bound of the response's records in bytes.
+    /// Size limit for the response's records, in bytes.
     pub max_bytes: i32,
-    /// What may be seen; None for a level that does not exist.
+    /// The isolation level; `None` if it is invalid.
     pub isolation: Option<Isolation>,
     /// Fetch session, 0 for none.
     pub session_id: i32,
-    /// -1: no session; 0: a new one; n: its nth continuation.
+    /// -1: no session; 0: a new session; n: the session's nth incremental request.
     pub session_epoch: i32,
-    /// What to fetch: in a continued session, what to add or change.
+    /// The partitions to fetch or, in an incremental request, to add or update.
     pub topics: Vec<(TopicName<'a>, Vec<FetchPartition>)>,
-    /// What to drop from the session.
+    /// The partitions to remove from the session.
     pub forgotten: Vec<(TopicName<'a>, Vec<i32>)>,
     /// The consumer's rack; empty for none.
     pub rack_id: &'a str,
 }
 
 impl<'a> FetchRequest<'a> {
-    /// Read a request's body; `reader` stands behind the header.
+    /// Decodes a request body. `reader` must be positioned after the header.
     pub fn read(reader: &mut Reader<'a>, version: i16) -> Result<Self, WireError> {
         let flexible = version >= FLEXIBLE_FROM;
         let mut replica_id = if version <= 14 { reader.i32()? } else { -1 };
@@ -163,7 +163,7 @@ fn read_topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<(TopicName<'a
     let mut partitions = Vec::new();
     for _ in 0..partition_count {
         let partition = reader.i32()?;
-        // As in Kafka any negative epoch is "none" here, though not in ListOffsets.
+        // As in Kafka, any negative epoch means "none" here, but not in ListOffsets.
         let current_leader_epoch = if version >= 9 { reader.i32()?.max(-1) } else { -1 };
         let fetch_offset = reader.i64()?;
         let last_fetched_epoch = if version >= 12 { reader.i32()? } else { -1 };
@@ -195,7 +195,7 @@ fn read_forgotten<'a>(reader: &mut Reader<'a>, version: i16) -> Result<(TopicNam
     Ok((name, partitions))
 }
 
-/// What was read of one partition.
+/// One partition of the response.
 #[derive(Debug, Clone)]
 pub struct PartitionResponse {
     /// Partition index.
@@ -210,9 +210,9 @@ pub struct PartitionResponse {
     pub log_start_offset: i64,
     /// For `ReadCommitted`, sorted by first offset; None for null.
     pub aborted: Option<Vec<AbortedTxn>>,
-    /// The client's history leaves the leader's there.
+    /// Where the client's log diverges from the leader's.
     pub diverging: Option<EpochEndOffset>,
-    /// (leader id, leader epoch) for a client that asked the wrong broker or in an old epoch (KIP-951).
+    /// (leader id, leader epoch) for a client that used the wrong broker or an old epoch (KIP-951).
     pub current_leader: Option<(i32, i32)>,
     /// The broker to read from instead (KIP-392); -1 for none.
     pub preferred_read_replica: i32,
@@ -221,7 +221,7 @@ pub struct PartitionResponse {
 }
 
 impl PartitionResponse {
-    /// An error.
+    /// Creates an error response.
     pub fn error(partition: i32, error_code: i16) -> Self {
         Self {
             partition,
@@ -237,25 +237,25 @@ impl PartitionResponse {
         }
     }
 
-    /// Bytes of records.
+    /// Returns the size of the records in bytes.
     pub fn records_bytes(&self) -> usize {
         self.records.iter().map(|slice| slice.len).sum()
     }
 }
 
-/// A response: partitions of one topic in a row belong together.
+/// A Fetch response. Consecutive partitions of the same topic are encoded as one topic entry.
 #[derive(Debug, Clone)]
 pub struct FetchResponse {
-    /// Kafka's error code of the whole, 0 for none.
+    /// The top-level error code, 0 for none.
     pub error_code: i16,
     /// The fetch session, 0 for none.
     pub session_id: i32,
-    /// What was read, in order.
+    /// The partition responses, in order.
     pub partitions: Vec<(TopicKey, PartitionResponse)>,
 }
 
 impl FetchResponse {
-    /// An error of the whole.
+    /// Creates a response with a top-level error.
     pub fn error(error_code: i16, session_id: i32) -> Self {
         Self {
             error_code,
@@ -264,8 +264,8 @@ impl FetchResponse {
         }
     }
 
-    /// Write the whole frame (size, header, body) as buffers and, between them, file ranges. Endpoints of leaders
-    /// (tagged) are left out: the client knows the only broker.
+    /// Encodes the whole frame (size, header, body) as buffers interleaved with file ranges. The tagged leader
+    /// endpoints are omitted: the client has them in its metadata.
     pub fn into_chunks(self, version: i16, correlation_id: i32, throttle_ms: i32) -> Vec<Chunk> {
         let flexible = version >= FLEXIBLE_FROM;
         let mut writer = FrameWriter {
@@ -303,15 +303,15 @@ fn write_tagged_fields(out: &mut Writer, version: i16, partition: &PartitionResp
     let current_leader = partition.current_leader.filter(|_| version >= LEADER_HINTS_FROM);
     out.uvarint(u32::from(partition.diverging.is_some()) + u32::from(current_leader.is_some()));
     if let Some(diverging) = partition.diverging {
-        out.uvarint(0); // DivergingEpoch,
-        out.uvarint(4 + 8 + 1); // of this size
+        out.uvarint(0); // tag: DivergingEpoch
+        out.uvarint(4 + 8 + 1); // field size
         out.i32(diverging.leader_epoch);
         out.i64(diverging.end_offset);
         out.uvarint(0);
     }
     if let Some((leader_id, leader_epoch)) = current_leader {
-        out.uvarint(1); // CurrentLeader,
-        out.uvarint(4 + 4 + 1); // of this size
+        out.uvarint(1); // tag: CurrentLeader
+        out.uvarint(4 + 4 + 1); // field size
         out.i32(leader_id);
         out.i32(leader_epoch);
         out.uvarint(0);
@@ -320,7 +320,7 @@ fn write_tagged_fields(out: &mut Writer, version: i16, partition: &PartitionResp
 
 struct FrameWriter {
     out: Writer,
-    /// Where each partition's records go between the written bytes.
+    /// The positions in `out` at which each partition's records are inserted.
     splices: Vec<usize>,
 }
 

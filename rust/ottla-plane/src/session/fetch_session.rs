@@ -1,7 +1,7 @@
-//! Fetch sessions (KIP-227): a client names its partitions once, then only what changed.
+//! Fetch sessions (KIP-227): a client lists its partitions once, then sends only changes.
 //!
-//! Source of the rules: Kafka's `FetchSession`. Where that returns a context object, `FetchSessionCache::begin` returns
-//! what the request comes to, and `finish` turns what was read into the response.
+//! The rules follow Kafka's `FetchSession`. Instead of a context object, `FetchSessionCache::begin` returns the
+//! resolved request, and `finish` builds the response from the read results.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -20,18 +20,18 @@ const FINAL_EPOCH: i32 = -1;
 /// Epoch of a request for a new session.
 const INITIAL_EPOCH: i32 = 0;
 
-/// A session unused for so long gives way to a new one (Kafka: `MIN_INCREMENTAL_FETCH_SESSION_EVICTION_MS`).
+/// A session that is idle for this long may be evicted (Kafka: `MIN_INCREMENTAL_FETCH_SESSION_EVICTION_MS`).
 const EVICTION_MS: i64 = 120_000;
 /// A request for more partitions than this is served without a session, so that the cache's memory is bounded.
 const SESSION_PARTITIONS_MAX: usize = 100_000;
 
-/// Partitions in all sessions together; beyond, requests are served without one.
+/// Maximum number of partitions across all sessions. Above it, requests are served without a session.
 const CACHED_PARTITIONS_MAX: usize = 500_000;
 
-/// A partition as a session names it.
+/// The key of a partition in a session.
 pub type SessionKey = (TopicKey, i32);
 
-/// The epoch after `epoch`: from the largest on to 1.
+/// Returns the epoch after `epoch`, wrapping around to 1.
 fn next_epoch(epoch: i32) -> i32 {
     if epoch == i32::MAX { 1 } else { epoch + 1 }
 }
@@ -40,7 +40,7 @@ fn next_epoch(epoch: i32) -> i32 {
 struct Cached {
     key: SessionKey,
     request: FetchPartition,
-    /// What the client was told last; -1 for nothing yet, or after an error.
+    /// The value last sent to the client; -1 initially and after an error.
     high_watermark: i64,
     log_start_offset: i64,
 }
@@ -56,7 +56,7 @@ impl Cached {
         }
     }
 
-    /// Whether the client must be told of `response`; if so, remember that it was.
+    /// Returns whether `response` must be sent to the client, and records its offsets as sent.
     fn must_respond(&mut self, response: &PartitionResponse) -> bool {
         let changed = response.records_bytes() > 0
             || self.high_watermark != response.high_watermark
@@ -74,8 +74,8 @@ impl Cached {
     }
 }
 
-/// A session: its partitions in the order in which they are served. Those that returned records go to the end, so
-/// that every partition gets its turn under a tight size limit.
+/// A session's partitions in serving order. Partitions that returned records move to the end, so that none starves
+/// under a tight size limit.
 #[derive(Debug)]
 struct FetchSession {
     epoch: i32,
@@ -116,7 +116,7 @@ impl FetchSession {
         }
     }
 
-    /// Note what was read at `position`; returns whether the client must be told of it.
+    /// Records the read result for `position`, and returns whether it must be sent to the client.
     fn respond(&mut self, position: u64, response: &PartitionResponse) -> bool {
         let Some(cached) = self.partitions.get_mut(&position) else {
             return false;
@@ -131,42 +131,42 @@ impl FetchSession {
     }
 }
 
-/// How to answer a request.
+/// The kind of response to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Kind {
-    /// Everything that was read, and no session.
+    /// A full response without a session.
     Sessionless,
-    /// Everything that was read, in a new session if there is room.
+    /// A full response, with a new session if the cache has capacity.
     Full {
         /// Whether topics are named by id.
         uses_topic_ids: bool,
     },
-    /// What changed since the last response of a session.
+    /// Only the changes since the session's last response.
     Incremental {
-        /// Which.
+        /// The session id.
         session_id: i32,
         /// The epoch that the session has reached with this request.
         epoch: i32,
-        /// Where the session holds each partition.
+        /// The position of each partition in the session.
         positions: Vec<u64>,
     },
 }
 
-/// A request once sessions are resolved.
+/// A request after its session has been resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetch {
-    /// How to answer.
+    /// The kind of response to send.
     pub kind: Kind,
-    /// What to read, in order.
+    /// The partitions to read, in order.
     pub wanted: Vec<(TopicKey, FetchPartition)>,
 }
 
-/// What a request says of its session.
+/// The session fields of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionRequest {
-    /// 0 for none.
+    /// The session id, 0 for none.
     pub session_id: i32,
-    /// -1: none; 0: a new one; n: its nth continuation.
+    /// -1: no session; 0: a new session; n: the session's nth incremental request.
     pub epoch: i32,
     /// Whether topics are named by id.
     pub uses_topic_ids: bool,
@@ -177,9 +177,9 @@ pub struct SessionRequest {
 pub struct FetchSessionCache {
     slots_max: usize,
     sessions: HashMap<i32, FetchSession>,
-    /// (last use, id): the first is the first to give way once it is idle for `EVICTION_MS`.
+    /// (last use, id). The least recently used session is evicted first, once it has been idle for `EVICTION_MS`.
     by_use: BTreeSet<(i64, i32)>,
-    /// (partitions, id) of sessions older than `EVICTION_MS`: smaller ones give way to larger ones.
+    /// (partition count, id) of sessions older than `EVICTION_MS`. A larger session may evict a smaller one.
     by_size: BTreeSet<(usize, i32)>,
     id_state: u64,
     evictions: u64,
@@ -187,7 +187,8 @@ pub struct FetchSessionCache {
 }
 
 impl FetchSessionCache {
-    /// A cache of at most `slots_max` sessions (`max.incremental.fetch.session.cache.slots`). Ids follow from `seed`.
+    /// Creates a cache of up to `slots_max` sessions (`max.incremental.fetch.session.cache.slots`). `seed` determines
+    /// the session ids.
     pub fn new(slots_max: usize, seed: u64) -> Self {
         Self {
             slots_max,
@@ -200,33 +201,33 @@ impl FetchSessionCache {
         }
     }
 
-    /// Sessions held.
+    /// Returns the number of sessions.
     pub fn len(&self) -> usize {
         self.sessions.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no sessions.
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }
 
-    /// Partitions in all sessions.
+    /// Returns the number of partitions across all sessions.
     pub fn partition_count(&self) -> usize {
         self.partition_count
     }
 
-    /// Sessions that gave way to others so far.
+    /// Returns the number of sessions evicted so far.
     pub fn evictions(&self) -> u64 {
         self.evictions
     }
 
-    /// The topics of a session, once for each partition.
+    /// Returns the topic of each partition in a session.
     pub fn topics(&self, session_id: i32) -> impl Iterator<Item = &TopicKey> {
         let session = self.sessions.get(&session_id).into_iter();
         session.flat_map(|session| session.partitions.values().map(|cached| &cached.key.0))
     }
 
-    /// Resolve a request's session.
+    /// Resolves a request's session.
     ///
     /// # Errors
     /// The error response.
@@ -298,7 +299,7 @@ impl FetchSessionCache {
         })
     }
 
-    /// Turn what was read into the response; `read` is in the order of `Fetch::wanted`.
+    /// Builds the response from `read`, which is in the order of `Fetch::wanted`.
     pub fn finish(&mut self, fetch: Fetch, read: Vec<PartitionResponse>, now_ms: i64) -> FetchResponse {
         debug_assert_eq!(fetch.wanted.len(), read.len());
         match fetch.kind {
@@ -313,7 +314,7 @@ impl FetchSessionCache {
                 positions,
             } => {
                 let Some(session) = self.sessions.get_mut(&session_id) else {
-                    // It gave way to another session while this request waited: the client learns of it by the next.
+                    // The session was evicted while this request waited. The client's next request gets the error.
                     return respond(session_id, fetch.wanted, read);
                 };
                 if session.epoch != epoch {
@@ -334,7 +335,7 @@ impl FetchSessionCache {
         }
     }
 
-    /// Make a session if there is room; returns its id, or 0.
+    /// Creates a session and returns its id, or 0 if the cache is full.
     fn create(
         &mut self,
         uses_topic_ids: bool,
@@ -372,7 +373,7 @@ impl FetchSessionCache {
         session_id
     }
 
-    /// Make room for a session of `size` partitions; false if every session is worth more.
+    /// Evicts a session in favor of one with `size` partitions. Returns `false` if none can be evicted.
     fn evict(&mut self, size: usize, now_ms: i64) -> bool {
         let stale = self
             .by_use
@@ -414,7 +415,7 @@ impl FetchSessionCache {
         }
     }
 
-    /// A positive id that no session has (by `SplitMix64`, so that ids are not guessed by counting).
+    /// Returns an unused positive id. `SplitMix64` keeps ids from being guessed by counting.
     fn new_id(&mut self) -> i32 {
         loop {
             self.id_state = self.id_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -429,7 +430,7 @@ impl FetchSessionCache {
     }
 }
 
-/// A request may name a partition twice: the last one counts, at the place of the first (Kafka: a linked map).
+/// Removes duplicate partitions. The last entry wins, at the position of the first (Kafka uses a linked map).
 fn unique(wanted: Vec<(TopicKey, FetchPartition)>) -> Vec<(TopicKey, FetchPartition)> {
     if wanted.len() < 2 {
         return wanted;

@@ -1,16 +1,16 @@
-//! Cuts what arrives on a connection into frames: four bytes of size, big endian, then that many bytes.
+//! Splits a connection's input into frames: a four-byte big-endian size, then that many bytes.
 //!
-//! Memory follows the bytes that really arrived, never the size that a frame announces: a client that announces 100 MiB
-//! and sends nothing costs nothing.
+//! Memory grows with the bytes actually received, never with the size that a frame announces. A client that announces
+//! 100 MiB and sends nothing uses no memory.
 
 use bytes::BytesMut;
 
-/// Buffered bytes of a frame under way from which on the rest is received straight into the session's own buffer.
+/// Once this many bytes of a partial frame are buffered, the rest is received directly into the session's buffer.
 const DIRECT_BYTES_MIN: usize = 16 * 1024;
-/// Growth of the own buffer at least, as long as the frame announces more than that.
+/// Minimum growth of the session's buffer, unless the frame needs fewer bytes.
 const GROWTH_BYTES_MIN: usize = 64 * 1024;
 
-/// Why a frame's size is refused.
+/// Why a frame's size is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The size is negative.
@@ -29,17 +29,17 @@ pub enum FrameError {
     },
 }
 
-/// The bytes of one connection that belong to no complete frame yet, or to frames nobody took yet.
+/// A connection's buffered input: complete frames that were not consumed yet, and a partial frame.
 #[derive(Debug)]
 pub struct FrameReader {
     buffered: BytesMut,
-    /// What is buffered may lie in a buffer that is much larger, and shared with other connections.
+    /// The buffered bytes may be part of a much larger allocation that is shared with other connections.
     is_roomy: bool,
     frame_max_bytes: usize,
 }
 
 impl FrameReader {
-    /// A reader that refuses frames of more than `frame_max_bytes`.
+    /// Creates a reader that rejects frames larger than `frame_max_bytes`.
     pub fn new(frame_max_bytes: usize) -> Self {
         Self {
             buffered: BytesMut::new(),
@@ -48,32 +48,32 @@ impl FrameReader {
         }
     }
 
-    /// Refuse frames of more than `frame_max_bytes` from now on.
+    /// Changes the frame size limit.
     pub fn limit(&mut self, frame_max_bytes: usize) {
         self.frame_max_bytes = frame_max_bytes;
     }
 
-    /// Bytes held.
+    /// Returns the number of buffered bytes.
     pub fn buffered_bytes(&self) -> usize {
         self.buffered.len()
     }
 
-    /// Take bytes that were received elsewhere. Costs no copy while nothing else is buffered, or where they lie behind that.
+    /// Appends received bytes. Does not copy if the buffer is empty or `chunk` directly follows it in memory.
     pub fn push(&mut self, chunk: BytesMut) {
         self.buffered.unsplit(chunk);
         self.is_roomy = true;
     }
 
-    /// Whether there is room for the rest of a frame under way right behind what is buffered, in a buffer that it was split
-    /// from: received there and pushed, it costs no copy.
+    /// Returns whether `buffer` directly follows the buffered bytes in memory and has capacity for the rest of the
+    /// partial frame. If so, receiving into it and calling `push` needs no copy.
     pub fn goes_on_in(&self, buffer: &BytesMut) -> bool {
         let missing = self.missing_bytes();
         let is_behind = std::ptr::eq(self.buffered.as_ptr_range().end, buffer.as_ptr());
         is_behind && missing > 0 && missing <= buffer.capacity()
     }
 
-    /// Where the rest of a large frame under way should be received, or None: receive into a buffer shared by all
-    /// sessions. At most `bytes_max` bytes long; `filled` says how many were used.
+    /// Returns the buffer to receive the rest of a large partial frame into, grown by up to `bytes_max` bytes. On
+    /// `None`, receive into the buffer that all sessions share.
     pub fn spare(&mut self, bytes_max: usize) -> Option<&mut BytesMut> {
         let size = usize::try_from(self.announced()?).ok()?;
         let missing = (4 + size).checked_sub(self.buffered.len())?;
@@ -86,7 +86,7 @@ impl FrameReader {
         Some(&mut self.buffered)
     }
 
-    /// Bytes that the frame under way still lacks; 0 when none is under way.
+    /// Returns the number of bytes that the partial frame still needs, or 0 if there is none.
     pub fn missing_bytes(&self) -> usize {
         let size = self.announced().and_then(|size| usize::try_from(size).ok());
         size.map_or(0, |size| (4 + size).saturating_sub(self.buffered.len()))
@@ -96,26 +96,26 @@ impl FrameReader {
         self.buffered.first_chunk::<4>().map(|size| i32::from_be_bytes(*size))
     }
 
-    /// Whether a whole frame is here.
+    /// Returns whether a complete frame is buffered.
     pub fn has_frame(&self) -> bool {
         self.announced()
             .and_then(|size| usize::try_from(size).ok())
             .is_some_and(|size| self.buffered.len() >= 4 + size)
     }
 
-    /// Whether the frame under way has a size that `next_frame` refuses.
+    /// Returns whether `next_frame` would reject the size of the next frame.
     pub fn is_refused(&self) -> bool {
         self.announced()
             .is_some_and(|size| usize::try_from(size).map_or(true, |size| size > self.frame_max_bytes))
     }
 
-    /// The two bytes at `position` of the next frame (after its size), if they are here.
+    /// Returns the two bytes at `position` of the next frame (after its size prefix), if they have arrived.
     pub fn peek_i16(&self, position: usize) -> Option<i16> {
         let bytes = self.buffered.get(4 + position..)?.first_chunk::<2>()?;
         Some(i16::from_be_bytes(*bytes))
     }
 
-    /// The next whole frame without its size, or None when more bytes are needed.
+    /// Returns the next complete frame without its size prefix, or `None` if more bytes are needed.
     pub fn next_frame(&mut self) -> Result<Option<BytesMut>, FrameError> {
         let Some(size) = self.announced() else {
             return Ok(None);
@@ -137,8 +137,8 @@ impl FrameReader {
         Ok(Some(frame))
     }
 
-    /// Let go of the buffer that a small rest, or nothing any more, lies in: a single byte would keep all of it. To be
-    /// called when nothing will be received behind that (`goes_on_in`).
+    /// Copies a small or empty remainder out of its receive buffer, because even one byte keeps the whole buffer alive.
+    /// Call it when no more bytes will be received directly after the remainder (see `goes_on_in`).
     pub fn release(&mut self) {
         if self.is_roomy && self.buffered.len() < DIRECT_BYTES_MIN {
             self.buffered = BytesMut::from(&self.buffered[..]);
@@ -146,7 +146,7 @@ impl FrameReader {
         }
     }
 
-    /// Drop everything held.
+    /// Discards all buffered bytes.
     pub fn clear(&mut self) {
         self.buffered = BytesMut::new();
     }
@@ -159,7 +159,7 @@ mod tests {
 
     use super::*;
 
-    /// Feed `bytes` as the binding does: in chunks of the given sizes, into the own buffer where there is one.
+    /// Feeds `bytes` as the binding does: in chunks of the given sizes, and into the reader's buffer if it offers one.
     fn feed(reader: &mut FrameReader, mut bytes: &[u8], cuts: &[usize]) -> Result<Vec<Vec<u8>>, FrameError> {
         let mut frames = Vec::new();
         let mut cuts = cuts.iter().copied().cycle();

@@ -1,7 +1,7 @@
-//! The request header in its versions 1 and 2, and which APIs exist.
+//! Request header versions 1 and 2, and the table of known APIs.
 //!
-//! Version 2 (KIP-482) is used by the flexible versions of an API; it differs by tagged fields after the client id, which
-//! itself stays in the old encoding. Version 0 went away with `ControlledShutdown` 0.
+//! The flexible versions of an API use version 2 (KIP-482). It adds tagged fields after the client id, which keeps the
+//! old encoding. Version 0 was removed with `ControlledShutdown` version 0.
 
 use std::borrow::Cow;
 
@@ -11,15 +11,15 @@ use ottla_record::wire::{Reader, WireError};
 pub const PRODUCE: i16 = 0;
 /// `ApiKeys.FETCH`.
 pub const FETCH: i16 = 1;
-/// `ApiKeys.JOIN_GROUP`, `SYNC_GROUP` and `SHARE_FETCH`: what Python answers when other clients have done something,
-/// perhaps in minutes.
+/// `ApiKeys.JOIN_GROUP`, `SYNC_GROUP` and `SHARE_FETCH`: requests whose response depends on other clients and may take
+/// minutes.
 pub const WAITING_FOR_OTHERS: [i16; 3] = [11, 14, 78];
 
 const NEVER: i16 = i16::MAX;
 
 const API_VERSIONS: i16 = 18;
 
-/// First flexible version of each API of Apache Kafka 4.4 by its key; None where no such API exists (any more).
+/// The first flexible version of each Apache Kafka 4.4 API, by key; `None` for unknown and removed APIs.
 /// Source: `flexibleVersions` of Kafka's request schemas.
 #[rustfmt::skip]
 const FLEXIBLE_FROM: [Option<i16>; 95] = [
@@ -35,7 +35,7 @@ const FLEXIBLE_FROM: [Option<i16>; 95] = [
     /* 90 */ Some(0), Some(0), Some(0), Some(0), Some(0),
 ];
 
-/// Why a header is refused. The connection is to be closed: no answer can be encoded.
+/// Why a header is rejected. The connection must be closed, because no response can be encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderError {
     /// No API has this key.
@@ -46,7 +46,7 @@ pub enum HeaderError {
         /// The version.
         api_version: i16,
     },
-    /// The bytes are no header.
+    /// The header is malformed.
     #[error("malformed request header: {0}")]
     Malformed(#[from] WireError),
 }
@@ -54,25 +54,25 @@ pub enum HeaderError {
 /// A request's header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestHeader<'a> {
-    /// Which API.
+    /// The API key.
     pub api_key: i16,
     /// Version of the body.
     pub api_version: i16,
     /// Returned in the response.
     pub correlation_id: i32,
-    /// What the client calls itself.
+    /// The client id.
     pub client_id: Option<Cow<'a, str>>,
 }
 
 impl<'a> RequestHeader<'a> {
-    /// Read the header; the body is what is left in `reader`.
+    /// Decodes the header and leaves `reader` at the start of the body.
     pub fn read(reader: &mut Reader<'a>) -> Result<Self, HeaderError> {
         let api_key = reader.i16()?;
         let api_version = reader.i16()?;
         let flexible_from = usize::try_from(api_key)
             .ok()
             .and_then(|key| FLEXIBLE_FROM.get(key).copied().flatten());
-        // ApiVersions is answered whatever its version, so that client and broker can agree on one (KIP-511).
+        // ApiVersions is accepted in any version, so that client and broker can negotiate one (KIP-511).
         let is_acceptable = api_version >= 0 || api_key == API_VERSIONS;
         let Some(flexible_from) = flexible_from.filter(|_| is_acceptable) else {
             return Err(HeaderError::UnknownApi { api_key, api_version });

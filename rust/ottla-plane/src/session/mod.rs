@@ -1,4 +1,4 @@
-//! One connection as a sans-I/O machine: frames in, reply slots in order, buffers and file ranges out.
+//! The sans-I/O state machine of one connection: frames in, ordered response slots, buffers and file ranges out.
 
 pub mod admission;
 pub mod cached_response;

@@ -1,4 +1,4 @@
-//! What a session has to send, in order: buffers and, between them, ranges of files.
+//! A session's output queue: buffers interleaved with file ranges.
 
 use std::collections::VecDeque;
 
@@ -9,12 +9,12 @@ use crate::partition::FileSlice;
 pub enum Chunk {
     /// Bytes in memory.
     Bytes(Vec<u8>),
-    /// A range of a segment file, which stays open until it was sent.
+    /// A range of a segment file, which stays open until the range is sent.
     File(FileSlice),
 }
 
 impl Chunk {
-    /// Length in bytes.
+    /// Returns the length in bytes.
     pub fn len(&self) -> usize {
         match self {
             Self::Bytes(bytes) => bytes.len(),
@@ -22,13 +22,13 @@ impl Chunk {
         }
     }
 
-    /// Whether there is nothing in it.
+    /// Returns whether the chunk is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// A queue of chunks, the first of which may be sent in part.
+/// A queue of chunks, the first of which may be partially sent.
 #[derive(Debug, Default)]
 pub struct Output {
     chunks: VecDeque<Chunk>,
@@ -37,7 +37,7 @@ pub struct Output {
 }
 
 impl Output {
-    /// Append a chunk.
+    /// Appends a chunk.
     pub fn push(&mut self, chunk: Chunk) {
         if !chunk.is_empty() {
             self.left_bytes += chunk.len();
@@ -45,17 +45,17 @@ impl Output {
         }
     }
 
-    /// Bytes not sent yet.
+    /// Returns the number of unsent bytes.
     pub fn left_bytes(&self) -> usize {
         self.left_bytes
     }
 
-    /// Whether everything was sent.
+    /// Returns whether everything was sent.
     pub fn is_empty(&self) -> bool {
         self.left_bytes == 0
     }
 
-    /// The unsent chunks in order, each with the number of its bytes that were sent (0 for all but the first).
+    /// Returns the pending chunks in order, each with the number of bytes already sent (0 for all but the first).
     pub fn pending(&self) -> impl Iterator<Item = (&Chunk, usize)> {
         self.chunks
             .iter()
@@ -63,7 +63,7 @@ impl Output {
             .map(|(i, chunk)| (chunk, if i == 0 { self.sent_of_first } else { 0 }))
     }
 
-    /// Note that the next `bytes` were sent; what they held is released.
+    /// Marks the next `bytes` as sent and releases the finished chunks.
     pub fn sent(&mut self, bytes: usize) {
         assert!(bytes <= self.left_bytes, "more was sent than there was");
         self.left_bytes -= bytes;

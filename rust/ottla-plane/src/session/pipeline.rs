@@ -1,10 +1,11 @@
-//! One connection: frames in, replies out in the order of the requests.
+//! One connection: frames in, responses out in request order.
 //!
-//! Each request takes a slot; a reply leaves when every slot before it is ready. Produce requests do not wait for one
-//! another: their appends keep the order of the connection, and only their acknowledgements are outstanding. Any other
-//! request starts when every earlier one is answered, and while Python owes an answer or a fetch waits for bytes, nothing
-//! behind it is decoded: SASL, commits and leaves have effects that later requests must see, and a fetch behind a
-//! produce sees its records. Apache Kafka gives the same order by serving one request of a connection at a time.
+//! Each request takes a slot, and its response is sent when all earlier slots are ready. Produce requests are
+//! pipelined: their appends keep the connection's order, and only their acknowledgements are outstanding. Any other
+//! request starts after all earlier ones have completed. While Python handles a request or a fetch is parked, no later
+//! request is decoded: SASL, offset commits and group leaves have effects that later requests must see, and a fetch
+//! after a produce must see its records. Apache Kafka gives the same order by serving one request per connection at a
+//! time.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -20,42 +21,42 @@ use super::output::{Chunk, Output};
 use super::quota::Charged;
 use super::waiting::{ParkedFetch, PendingProduce, PreparedProduce, VerifyingProduce};
 
-/// Produce requests of one connection that may be unacknowledged at a time.
+/// Maximum number of unacknowledged Produce requests per connection.
 const IN_FLIGHT_MAX: usize = 256;
-/// Bytes of such requests; one request is always let in.
+/// Maximum total size of those requests. A single request is always accepted.
 const IN_FLIGHT_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// What stands in the place of an API key where a frame is a SASL token without a header.
+/// Pseudo API key of a frame that is a SASL token without a header.
 pub const TOKEN: i16 = -1;
-/// Nothing new is decoded while the client has so many bytes of answers to take.
+/// No further request is decoded while this many response bytes are unsent.
 const OUTPUT_BYTES_MAX: usize = 256 * 1024;
 
-/// A request that Python answers.
+/// A request that Python handles.
 #[derive(Debug)]
 pub struct ControlRequest {
-    /// Names the request in `Session::reply`; unique within the connection.
+    /// Identifies the request in `Session::reply`; unique within the connection.
     pub request_id: u64,
-    /// Which API.
+    /// The API key.
     pub api_key: i16,
     /// Version of the body.
     pub api_version: i16,
-    /// What the response's header must carry.
+    /// Returned in the response header.
     pub correlation_id: i32,
-    /// What the client calls itself.
+    /// The client id.
     pub client_id: Option<String>,
-    /// Everything behind the header.
+    /// Everything after the header.
     pub body: BytesMut,
 }
 
-/// A request that is answered here.
+/// A request that the data plane handles.
 #[derive(Debug)]
 pub struct NativeRequest {
     /// `header::PRODUCE` or `header::FETCH`.
     pub api_key: i16,
     /// Version of the body.
     pub api_version: i16,
-    /// What the response's header must carry.
+    /// Returned in the response header.
     pub correlation_id: i32,
-    /// Whether the client calls itself Kafka's internal admin client.
+    /// Whether the client id is that of Kafka's internal admin client.
     pub from_admin_client: bool,
     /// Header and body.
     pub frame: BytesMut,
@@ -66,30 +67,30 @@ pub struct NativeRequest {
 /// The next thing to do for a connection.
 #[derive(Debug)]
 pub enum Step {
-    /// Hand this to Python.
+    /// Pass this request to Python.
     AwaitingPython(ControlRequest),
-    /// Serve this.
+    /// Serve this request in the data plane.
     Native(NativeRequest),
     /// A request of this API was served from the cached response.
     Answered {
-        /// Which API.
+        /// The API key.
         api_key: i16,
     },
 }
 
-/// The client id by which Kafka knows its own tools' writes to internal topics (`KafkaApis.isInternalClient`).
+/// The client id that Kafka allows to write to internal topics (`KafkaApis.isInternalClient`).
 const ADMIN_CLIENT_ID: &str = "__admin_client";
 
-/// A place in the order of replies.
+/// A request's entry in the response queue.
 #[derive(Debug)]
 pub enum Slot {
-    /// To be sent when its turn comes; empty for a request without a response.
+    /// Ready to send after all earlier responses; empty for a request without a response.
     Ready(Vec<Chunk>),
-    /// Python answers.
+    /// Waits for Python's response.
     AwaitingPython,
     /// Records are being checked by a worker.
     Validating(Box<PreparedProduce>),
-    /// The transaction coordinator is asked whether the records are part of its transaction.
+    /// Waits for the transaction coordinator to verify the transaction.
     Verifying(Box<VerifyingProduce>),
     /// Waits for acknowledgements.
     Produce(Box<PendingProduce>),
@@ -98,7 +99,7 @@ pub enum Slot {
 }
 
 impl Slot {
-    /// Whether nothing behind it may start.
+    /// Returns whether this slot keeps later requests from starting.
     fn blocks(&self) -> bool {
         matches!(
             self,
@@ -115,43 +116,43 @@ struct Placed {
 
 /// A connection's state.
 #[derive(Debug)]
-#[allow(clippy::struct_excessive_bools)] // each is about something else
+#[allow(clippy::struct_excessive_bools)] // independent flags
 pub struct Session {
     frames: FrameReader,
     output: Output,
     slots: VecDeque<Placed>,
-    /// Id of the first slot; the others count on from it.
+    /// Id of the first slot. The others are numbered consecutively.
     first_slot_id: u64,
     in_flight_bytes: usize,
-    /// A request that waits for room in a log directory's tail, or for permission.
+    /// A request that waits for free space in a log directory's tail, or for authorization.
     held: Option<NativeRequest>,
-    /// What Python is to be asked before the held request is served.
+    /// The query that Python must resolve before the held request is served.
     pub(crate) question: Option<ControlRequest>,
-    /// What the client last called itself.
+    /// The client id of the last Produce or Fetch request.
     pub(crate) client_id: String,
-    /// Whose quotas count.
+    /// The quotas that apply.
     pub(crate) charged: Charged,
-    /// No request is begun until then.
+    /// No request starts before this time.
     pub(crate) muted_until_ms: Option<i64>,
-    /// How far the peer is let in.
+    /// The peer's authentication and authorization state.
     pub(crate) admission: Admission,
-    /// Whose permissions count; None: everything is allowed. It outlasts the admission, because a held request is still
+    /// The principal to authorize; `None` allows everything. It outlasts the admission, because a held request is still
     /// served after the peer's SASL session has expired.
     pub(crate) principal: Option<PrincipalId>,
-    /// The answer that is given without asking anybody.
+    /// The response that is repeated without involving Python.
     cached_response: Option<Box<CachedResponse>>,
     /// The last request was Produce or Fetch.
     is_served_here: bool,
-    /// The request that Python owes waits for other clients.
+    /// The request pending in Python waits for other clients.
     waits_for_others: bool,
     close_reason: Option<String>,
     end_of_input: bool,
-    /// In the data plane's list of sessions that somebody must look at.
+    /// Whether the session is in the data plane's `touched` list.
     pub(crate) is_touched: bool,
 }
 
 impl Session {
-    /// A new connection. Frames above `frame_max_bytes` close it.
+    /// Creates the state of a new connection. A frame larger than `frame_max_bytes` closes it.
     pub fn new(frame_max_bytes: usize) -> Self {
         Self {
             frames: FrameReader::new(frame_max_bytes),
@@ -175,27 +176,27 @@ impl Session {
         }
     }
 
-    /// Whether its last request was one that is served without Python.
+    /// Returns whether the last request was served without Python.
     pub fn is_served_here(&self) -> bool {
         self.is_served_here
     }
 
-    /// The input side.
+    /// Returns the input buffer.
     pub fn frames(&mut self) -> &mut FrameReader {
         &mut self.frames
     }
 
-    /// The output side.
+    /// Returns the output queue.
     pub fn output(&mut self) -> &mut Output {
         &mut self.output
     }
 
-    /// Why the connection is to be closed, once it is.
+    /// Returns the reason if the connection is closing.
     pub fn close_reason(&self) -> Option<&str> {
         self.close_reason.as_deref()
     }
 
-    /// Take nothing more in; replies to what was taken in may still leave.
+    /// Stops accepting requests. Responses to accepted requests may still be sent.
     pub fn close(&mut self, reason: String) {
         self.close_reason.get_or_insert(reason);
         self.frames.clear();
@@ -203,7 +204,7 @@ impl Session {
         self.question = None;
     }
 
-    /// Python refuses the request that it owes: the connection ends once the replies before it have left.
+    /// Rejects the request pending in Python. The connection closes after the earlier responses are sent.
     pub fn refuse(&mut self, reason: String) {
         self.close(reason);
         let owed = self
@@ -215,26 +216,26 @@ impl Session {
         }
     }
 
-    /// The connection is broken: nothing more can be received or sent.
+    /// Marks the connection as broken: nothing more can be received or sent.
     pub fn abort(&mut self, reason: String) {
         self.close(reason);
         self.end_of_input = true;
         self.output = Output::default();
     }
 
-    /// The peer sent its last byte. Records that are already here are still appended (a producer with acks=0 sends and
-    /// leaves), and requests answered: it may have ended its own side only, and still listen. Only one that waits for
-    /// other clients is given up, as nearly everybody who ends his side is gone.
+    /// Records that the peer has closed its side. Buffered records are still appended, because a producer with acks=0
+    /// sends and disconnects. Requests still get responses, because the peer may only have half-closed. Only a request
+    /// that waits for other clients is abandoned, since the peer has almost always disconnected.
     pub fn end_of_input(&mut self) {
         self.end_of_input = true;
     }
 
-    /// Whether the peer sent its last byte.
+    /// Returns whether the peer has closed its side.
     pub fn input_ended(&self) -> bool {
         self.end_of_input
     }
 
-    /// Whether the connection may be closed now.
+    /// Returns whether the connection may be closed now.
     pub fn is_finished(&self) -> bool {
         if self.end_of_input {
             let is_listening = self.close_reason.is_none();
@@ -252,13 +253,13 @@ impl Session {
         self.close_reason.is_some() && self.slots.is_empty() && self.output.is_empty()
     }
 
-    /// Whether it waits for its client alone: to send a request or the rest of one, or to take the answers.
+    /// Returns whether the session waits only for the client, to send a request or to read responses.
     pub fn is_idle(&self) -> bool {
         self.slots.is_empty() && self.held.is_none()
     }
 
-    /// Whether bytes should be received now. While the next request must wait, a little is still taken in, so that a
-    /// client that leaves is noticed.
+    /// Returns whether to receive bytes now. While the next request is blocked, a small amount is still received, so
+    /// that a disconnect is detected.
     pub fn wants_input(&self, buffered_bytes_max: usize) -> bool {
         self.close_reason.is_none()
             && !self.end_of_input
@@ -266,7 +267,7 @@ impl Session {
             && !(self.frames.has_frame() && self.frames.buffered_bytes() >= buffered_bytes_max)
     }
 
-    /// Whether `next_step` would return something.
+    /// Returns whether `next_step` would return a step.
     pub fn can_step(&self) -> bool {
         self.close_reason.is_none() && self.may_start()
     }
@@ -286,7 +287,7 @@ impl Session {
             && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX
     }
 
-    /// The next request, if one is here and its turn has come. An owed request has its slot already.
+    /// Returns the next request if it is complete and may start. A request for Python already has its slot.
     pub fn next_step(&mut self, now_ms: i64) -> Option<Step> {
         if self.close_reason.is_some() || !(self.may_start() || self.frames.is_refused()) {
             return None;
@@ -362,39 +363,39 @@ impl Session {
         })))
     }
 
-    /// Give an answer again to all requests that are the same, until it is withdrawn or another one takes its place.
+    /// Caches a response for identical requests, until it is withdrawn or replaced.
     pub fn cache_response(&mut self, cached_response: CachedResponse) {
         self.cached_response = Some(Box::new(cached_response));
     }
 
-    /// Keep a request until there is room for its records, or permission.
+    /// Holds a request until there is free space for its records, or until it is authorized.
     pub fn hold(&mut self, request: NativeRequest) {
         self.held = Some(request);
     }
 
-    /// Take the request back that `hold` kept.
+    /// Takes the request that `hold` stored.
     pub fn take_held(&mut self) -> Option<NativeRequest> {
         self.held.take()
     }
 
-    /// Take what Python is to be asked.
+    /// Takes the pending query for Python.
     pub(crate) fn take_question(&mut self) -> Option<ControlRequest> {
         self.question.take()
     }
 
-    /// Whether a request waits for room or permission.
+    /// Returns whether a request waits for free space or authorization.
     pub fn is_held(&self) -> bool {
         self.held.is_some()
     }
 
-    /// Give a request the next place in the order of replies; returns the slot's id.
+    /// Appends a slot to the response queue and returns its id.
     pub fn place(&mut self, slot: Slot, size_bytes: usize) -> u64 {
         self.slots.push_back(Placed { slot, size_bytes });
         self.in_flight_bytes += size_bytes;
         self.first_slot_id + self.slots.len() as u64 - 1
     }
 
-    /// Put a request into the slot that it has already, or into the next place; returns the slot's id.
+    /// Replaces the slot `slot_id`, or appends a slot if it is `None`. Returns the slot's id.
     pub fn put(&mut self, slot_id: Option<u64>, slot: Slot, size_bytes: usize) -> u64 {
         let Some(slot_id) = slot_id else {
             return self.place(slot, size_bytes);
@@ -405,7 +406,7 @@ impl Session {
         slot_id
     }
 
-    /// A slot that was not sent yet.
+    /// Returns a slot that is still in the response queue.
     pub fn slot(&mut self, slot_id: u64) -> Option<&mut Slot> {
         let index = slot_id.checked_sub(self.first_slot_id)?;
         self.slots
@@ -413,7 +414,7 @@ impl Session {
             .map(|placed| &mut placed.slot)
     }
 
-    /// The fetch that waits for bytes, with its slot's id. There is at most one: nothing behind it is started.
+    /// Returns the parked fetch and its slot id. There is at most one, because it blocks later requests.
     pub fn parked(&mut self) -> Option<(u64, &mut ParkedFetch)> {
         let slot_id = (self.first_slot_id + self.slots.len() as u64).checked_sub(1)?;
         match &mut self.slots.back_mut()?.slot {
@@ -422,7 +423,7 @@ impl Session {
         }
     }
 
-    /// The slots that were not sent yet, with their ids.
+    /// Returns the slots in the response queue, with their ids.
     pub fn slots(&self) -> impl Iterator<Item = (u64, &Slot)> {
         self.slots
             .iter()
@@ -430,7 +431,7 @@ impl Session {
             .map(|(i, placed)| (self.first_slot_id + i as u64, &placed.slot))
     }
 
-    /// Make a slot ready, and move every reply whose turn has come to the output.
+    /// Marks a slot as ready, and moves the ready responses at the head of the queue to the output.
     pub fn complete(&mut self, slot_id: u64, reply: Vec<Chunk>) {
         if let Some(slot) = self.slot(slot_id) {
             *slot = Slot::Ready(reply);
@@ -449,13 +450,13 @@ impl Session {
         }
     }
 
-    /// Whether Python owes the answer to this request.
+    /// Returns whether this request is waiting for Python's response.
     pub fn owes(&mut self, request_id: u64) -> bool {
         matches!(self.slot(request_id), Some(Slot::AwaitingPython))
     }
 
-    /// Answer an owed request: header and body without the size, or None where the request has no response. Returns
-    /// false if it is not owed (any more).
+    /// Completes a request with Python's response: header and body without the size prefix, or `None` for no response.
+    /// Returns `false` if the request is not pending.
     pub fn reply(&mut self, request_id: u64, response: Option<&[u8]>) -> bool {
         if !self.owes(request_id) {
             return false;

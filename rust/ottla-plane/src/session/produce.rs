@@ -1,8 +1,8 @@
-//! Produce (key 0), versions 3 to 13: from bytes, and the response to bytes.
+//! Produce (key 0), versions 3 to 13: request decoding and response encoding.
 //!
-//! Version 3 brought batches v2 and the transactional id, 5 the log start offset, 7 zstd, 8 errors of single records
-//! (KIP-467), 9 the flexible encoding, 10 leader hints (KIP-951), 12 implicit addition to transactions (KIP-890), 13 topic
-//! ids (KIP-516). Source: `ProduceRequest.json`, `ProduceResponse.json`.
+//! Version 3 added v2 batches and the transactional id, 5 the log start offset, 7 zstd, 8 per-record errors (KIP-467),
+//! 9 the flexible encoding, 10 leader hints (KIP-951), 12 implicit addition to transactions (KIP-890), 13 topic ids
+//! (KIP-516). Source: `ProduceRequest.json`, `ProduceResponse.json`.
 
 use std::ops::Range;
 
@@ -11,29 +11,29 @@ use ottla_record::wire::{Reader, WireError, Writer};
 
 use super::waiting::Call;
 
-/// Versions that are served. 0 to 2 are advertised for old librdkafka's sake (KAFKA-18659), but do not exist.
+/// Supported versions. Versions 0 to 2 are advertised for old librdkafka clients (KAFKA-18659), but are rejected.
 pub const VERSIONS: std::ops::RangeInclusive<i16> = 3..=13;
 
 const FLEXIBLE_FROM: i16 = 9;
 const LEADER_HINTS_FROM: i16 = 10;
 const TOPIC_IDS_FROM: i16 = 13;
 
-/// Whether a version names topics by id.
+/// Returns whether a version identifies topics by id.
 pub fn uses_topic_ids(version: i16) -> bool {
     version >= TOPIC_IDS_FROM
 }
 
-/// Bytes of a partition's entry at least: index and length of the records.
+/// Minimum size of a partition entry in bytes: the index and the length of the records.
 const PARTITION_BYTES_MIN: usize = 5;
-/// Bytes of a topic's entry at least: an empty name and an empty array.
+/// Minimum size of a topic entry in bytes: an empty name and an empty array.
 const TOPIC_BYTES_MIN: usize = 2;
 
-/// One partition's records: where they lie in the frame.
+/// One partition of the request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProducePartition {
     /// Partition index.
     pub partition: i32,
-    /// Where the records lie in the bytes that were read; None for null.
+    /// The byte range of the records in the frame; `None` for null.
     pub records: Option<Range<usize>>,
 }
 
@@ -55,14 +55,14 @@ pub struct ProduceRequest<'a> {
     pub transactional_id: Option<&'a str>,
     /// 0: no response; 1: the leader wrote it; -1: all in-sync replicas have it.
     pub acks: i16,
-    /// How long to wait for that.
+    /// How long to wait for the acknowledgements.
     pub timeout_ms: i32,
     /// Topics in the order of the request.
     pub topics: Vec<ProduceTopic<'a>>,
 }
 
 impl<'a> ProduceRequest<'a> {
-    /// Read a request's body; `reader` stands behind the header, and ranges count from its first byte.
+    /// Decodes a request body. `reader` must be positioned after the header; ranges are relative to its first byte.
     pub fn read(reader: &mut Reader<'a>, version: i16) -> Result<Self, WireError> {
         let flexible = version >= FLEXIBLE_FROM;
         let transactional_id = reader.nullable_string(flexible, "transactional id")?;
@@ -108,7 +108,7 @@ fn read_topic<'a>(reader: &mut Reader<'a>, version: i16) -> Result<ProduceTopic<
     })
 }
 
-/// What became of one partition's records.
+/// One partition of the response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionResponse {
     /// Partition index.
@@ -119,18 +119,18 @@ pub struct PartitionResponse {
     pub base_offset: i64,
     /// The broker's time (Unix ms) under `LogAppendTime`, else -1.
     pub log_append_time_ms: i64,
-    /// First offset that the log holds; -1 if unknown.
+    /// The log start offset; -1 if unknown.
     pub log_start_offset: i64,
-    /// (index in the batch, what is wrong) of the records to blame.
+    /// (index in the batch, error message) of each invalid record.
     pub record_errors: Vec<(i32, Option<String>)>,
-    /// What is wrong, in words.
+    /// The error message.
     pub error_message: Option<String>,
-    /// (leader id, leader epoch) for a client that asked the wrong broker (KIP-951).
+    /// (leader id, leader epoch) for a client that sent the request to the wrong broker (KIP-951).
     pub current_leader: Option<(i32, i32)>,
 }
 
 impl PartitionResponse {
-    /// An error.
+    /// Creates an error response.
     pub fn error(partition: i32, error_code: i16, error_message: Option<String>) -> Self {
         Self {
             partition,
@@ -156,8 +156,8 @@ pub struct TopicResponse {
     pub partitions: Vec<PartitionResponse>,
 }
 
-/// Write a whole response frame: size, header, body. Endpoints of leaders (tagged) are left out: which of its listeners a
-/// client can reach, is in the metadata that it has.
+/// Encodes a complete response frame: size, header and body. The tagged leader endpoints are omitted, because the
+/// client's metadata already has the listener that it can reach.
 pub fn write_response(call: &Call, topics: &[TopicResponse]) -> Vec<u8> {
     let Call {
         version,
@@ -213,8 +213,8 @@ fn write_partition(out: &mut Writer, version: i16, partition: &PartitionResponse
         return;
     };
     out.uvarint(1);
-    out.uvarint(0); // CurrentLeader,
-    out.uvarint(4 + 4 + 1); // of this size
+    out.uvarint(0); // tag: CurrentLeader
+    out.uvarint(4 + 4 + 1); // field size
     out.i32(leader_id);
     out.i32(leader_epoch);
     out.uvarint(0);

@@ -1,4 +1,4 @@
-//! What a reply waits for.
+//! The state of requests whose responses are pending.
 
 use std::collections::HashMap;
 
@@ -18,25 +18,25 @@ pub type Checked = Result<ValidatedBatch, ProduceRejection>;
 /// The result of a read that had to wait for the disk. The error is a Kafka error code.
 pub type LookedUp = Result<ReadResult, i16>;
 
-/// What every answer needs of its request.
+/// The request data that every response needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Call {
     /// Version of request and response.
     pub version: i16,
     /// Returned in the response.
     pub correlation_id: i32,
-    /// When the request was taken up, on the stopwatch, in µs.
+    /// When handling of the request started, as `Now::stopwatch_us`.
     pub started_us: u64,
     /// Size of the request in bytes.
     pub size_bytes: usize,
-    /// How long the client is to wait before it asks again.
+    /// The throttle time to return to the client.
     pub throttle_ms: i32,
 }
 
 /// A partition of a Produce request whose records are to be checked and appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Target {
-    /// Where its response is: index of the topic.
+    /// Index of the topic in the response.
     pub topic: usize,
     /// Index of the partition within the topic.
     pub partition: usize,
@@ -49,20 +49,20 @@ pub struct Target {
 pub struct PreparedProduce {
     /// The request.
     pub call: Call,
-    /// 0, 1 or -1.
+    /// The request's `acks`: 0, 1 or -1.
     pub acks: i16,
     /// How long to wait for acknowledgements.
     pub timeout_ms: i32,
-    /// Of a request with transactional records.
+    /// Set if the request has transactional records.
     pub transactional_id: Option<String>,
     /// The response so far.
     pub topics: Vec<TopicResponse>,
-    /// The partitions that were not refused, in the order of the request.
+    /// The partitions that were not rejected, in request order.
     pub targets: Vec<Target>,
 }
 
 impl PreparedProduce {
-    /// Answer every partition with the same error, and append nothing.
+    /// Fails every partition with the same error, so that nothing is appended.
     pub fn refuse_all(&mut self, code: i16, message: &str) {
         self.targets.clear();
         for response in self.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
@@ -71,14 +71,14 @@ impl PreparedProduce {
     }
 }
 
-/// Records of a Produce request that were checked.
+/// The records of one partition of a Produce request, after validation.
 #[derive(Debug)]
 pub struct Candidate {
-    /// Where they go.
+    /// The partition to append to.
     pub target: Target,
-    /// What the check said; None: the partition went before.
+    /// The validation result; `None` if the partition was removed first.
     pub checked: Option<Checked>,
-    /// What is known of their transaction.
+    /// The verification state of their transaction.
     pub verified: Verified,
 }
 
@@ -87,78 +87,78 @@ pub struct Candidate {
 pub struct VerifyingProduce {
     /// The request; its targets are in `candidates`.
     pub prepared: PreparedProduce,
-    /// What is to be appended.
+    /// The batches to append.
     pub candidates: Vec<Candidate>,
 }
 
 /// An append that is not acknowledged yet.
 #[derive(Debug, Clone, Copy)]
 pub struct Unacknowledged {
-    /// Where its response is: index of the topic.
+    /// Index of the topic in the response.
     pub topic: usize,
     /// Index of the partition within the topic.
     pub partition: usize,
-    /// The partition it went to.
+    /// The partition that was appended to.
     pub partition_id: PartitionId,
-    /// What the append was given.
+    /// The result of the append.
     pub appended: Appended,
 }
 
-/// A Produce request whose records are in the logs' tails: the response, as it will be if all goes well.
+/// A Produce request whose records are in the logs' tails, with the response to send if all appends succeed.
 #[derive(Debug)]
 pub struct PendingProduce {
     /// The request.
     pub call: Call,
-    /// When to give up.
+    /// When the request times out.
     pub deadline_ms: i64,
     /// The response so far.
     pub topics: Vec<TopicResponse>,
-    /// What is still missing.
+    /// The appends that are still unacknowledged.
     pub unacknowledged: Vec<Unacknowledged>,
 }
 
-/// A fetch that has nothing else waits so long at least for what must be looked up on a disk, whatever it says: Kafka reads
-/// it however long that takes. Then the client asks again, and leaves its connection to others of its requests meanwhile.
+/// Minimum wait for disk lookups if a fetch has no other data, regardless of its `max_wait_ms`. Kafka waits for the
+/// disk without limit. Here the client fetches again after this time, so its other requests can use the connection.
 const LOOKUP_WAIT_MS_MIN: i64 = 5000;
-/// A fetch that has enough waits no longer for the rest. Without that, partitions that must be looked up each time would
-/// have to wait until there is nothing left to read of the others.
+/// Maximum wait for disk lookups if a fetch already has enough data. Without this wait, partitions that always need a
+/// lookup would starve until the others have nothing left to read.
 const LOOKUP_WAIT_MS_MAX: i64 = 50;
 
-/// The bounds of a Fetch request.
+/// The limits of a Fetch request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FetchLimits {
-    /// Answer as soon as so many bytes are there.
+    /// The response is sent as soon as this many bytes are available.
     pub min_bytes: u64,
-    /// Bound of all records in bytes.
+    /// Size limit for all records, in bytes.
     pub max_bytes: usize,
-    /// What may be seen.
+    /// The isolation level.
     pub isolation: Isolation,
-    /// A broker id asks as a follower; -1 from consumers.
+    /// The follower's broker id; -1 from consumers.
     pub replica_id: i32,
-    /// Whose permissions count; None: everything is allowed.
+    /// The principal to authorize; `None` allows everything.
     pub principal: Option<PrincipalId>,
     /// The follower's broker epoch; -1 if unknown.
     pub replica_epoch: i64,
-    /// It is a consumer that a follower may serve.
+    /// Whether the request version allows a consumer to fetch from a follower.
     pub is_for_any_replica: bool,
-    /// Its rack's place in `Replication::racks`, if that is not this broker's.
+    /// Index of the consumer's rack in `Replication::racks`, unless it is this broker's rack.
     pub rack: Option<usize>,
 }
 
 /// One partition that a parked fetch watches.
 #[derive(Debug, Clone, Copy)]
 pub struct Watched {
-    /// Which.
+    /// The watched partition.
     pub partition_id: PartitionId,
-    /// First offset wanted.
+    /// The fetch offset.
     pub offset: i64,
-    /// Bound of this partition's records in bytes.
+    /// Size limit for this partition's records, in bytes.
     pub max_bytes: u64,
-    /// Where it is in the fetch.
+    /// Index of the partition in the fetch.
     pub place: usize,
-    /// It is being looked up: until then it adds nothing.
+    /// A disk lookup is in flight, so the partition contributes no bytes yet.
     pub is_cold: bool,
-    /// What it adds to the fetch's bytes by now.
+    /// The bytes that the partition currently contributes to the fetch.
     pub available_bytes: u64,
 }
 
@@ -167,28 +167,29 @@ pub struct Watched {
 pub struct ParkedFetch {
     /// The request.
     pub call: Call,
-    /// When to answer with what there is.
+    /// When to respond with the available data.
     pub deadline_ms: i64,
-    /// When that would be if nothing had to be looked up.
+    /// The deadline that applies when no lookup is in flight.
     pub own_deadline_ms: i64,
-    /// What to read, and how to answer.
+    /// The partitions to read and the kind of response.
     pub fetch: Fetch,
-    /// Its bounds.
+    /// The request's limits.
     pub limits: FetchLimits,
     /// The partitions it waits for.
     pub watched: Vec<Watched>,
-    /// Sum of `available_bytes` of all.
+    /// Sum of `available_bytes` over `watched`.
     pub available_bytes: u64,
-    /// What was looked up for it, by the place in the fetch.
+    /// Completed disk lookups, by index in the fetch.
     pub found: HashMap<usize, LookedUp>,
-    /// Places and error codes of the topics that were forbidden or unknown when it began. They stay refused.
+    /// Indexes and error codes of the partitions whose topic was unauthorized or unknown at the start. They stay
+    /// rejected.
     pub refused: Vec<(usize, i16)>,
-    /// More is not waited for: an error, a diverging epoch, or records of an older segment were found.
+    /// The response must not wait: there is an error, a diverging epoch, or records from an older segment.
     pub is_urgent: bool,
 }
 
 impl ParkedFetch {
-    /// A fetch that watches nothing yet.
+    /// Creates a parked fetch that watches no partitions yet.
     pub fn new(call: Call, own_deadline_ms: i64, fetch: Fetch, limits: FetchLimits) -> Self {
         Self {
             call,
@@ -204,7 +205,7 @@ impl ParkedFetch {
         }
     }
 
-    /// What it lacks is being looked up; `available_bytes`: what it has.
+    /// Sets the deadline for a fetch that needs disk lookups. `available_bytes` is what it can return without them.
     pub fn begin_looking(&mut self, available_bytes: u64, now_ms: i64) {
         let is_enough = self.is_urgent || available_bytes >= self.limits.min_bytes.max(1);
         self.deadline_ms = match available_bytes {
@@ -214,7 +215,7 @@ impl ParkedFetch {
         };
     }
 
-    /// One of its partitions was looked up. `available_bytes`: about what there is of it by now.
+    /// Records a completed lookup. `available_bytes` is an estimate of the partition's currently available bytes.
     pub fn look_is_over(&mut self, place: usize, found: LookedUp, available_bytes: u64) {
         let found_bytes = found.as_ref().map_or(0, ReadResult::size_bytes) as u64;
         self.is_urgent |= match &found {
@@ -231,12 +232,12 @@ impl ParkedFetch {
         self.found.insert(place, found);
     }
 
-    /// Whether some of it is being looked up.
+    /// Returns whether any of its lookups is in flight.
     pub fn is_looking(&self) -> bool {
         self.watched.iter().any(|watched| watched.is_cold)
     }
 
-    /// When to answer it, as things are; None: now.
+    /// Returns the deadline for the current state, or `None` to respond now.
     pub fn next_deadline_ms(&self, now_ms: i64) -> Option<i64> {
         let rest_ms = now_ms + LOOKUP_WAIT_MS_MAX;
         match (self.is_looking(), self.has_enough()) {
@@ -248,7 +249,7 @@ impl ParkedFetch {
         }
     }
 
-    /// Whether it is to be answered.
+    /// Returns whether the fetch is urgent or has reached `min_bytes`.
     pub fn has_enough(&self) -> bool {
         self.is_urgent || self.available_bytes >= self.limits.min_bytes
     }

@@ -51,7 +51,7 @@ fn native(session: &mut Session) -> u64 {
     session.place(unacknowledged(), request.frame.len())
 }
 
-/// The replies in the output, four bytes each.
+/// Returns the first four bytes of each response in the output.
 fn output(session: &mut Session) -> Vec<i32> {
     let chunks = session.output().pending().map(|(chunk, _)| match chunk {
         Chunk::Bytes(bytes) => i32::from_be_bytes(bytes[..4].try_into().expect("four bytes")),
