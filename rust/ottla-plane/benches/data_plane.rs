@@ -1,4 +1,4 @@
-//! What a request costs from its bytes to its answer's, without sockets and on a simulated disk.
+//! Benchmarks requests from request bytes to response bytes, without sockets and on a simulated disk.
 #![allow(missing_docs, reason = "a program that measures time")]
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
@@ -55,7 +55,7 @@ fn requests(criterion: &mut Criterion) {
     }
 }
 
-/// How many records a batch has.
+/// Returns the number of records in a batch.
 fn offset_step(batch: &[u8]) -> i64 {
     ottla_record::batch::BatchView::parse(batch)
         .expect("a good batch")

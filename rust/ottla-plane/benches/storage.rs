@@ -1,4 +1,4 @@
-//! What storage costs on the real disk: appends small and large, reads, opening a partition.
+//! Benchmarks storage on the real disk: small and large appends, reads, and opening a partition.
 #![allow(clippy::disallowed_methods, missing_docs, reason = "a program that measures time")]
 
 use std::path::{Path, PathBuf};
@@ -17,10 +17,10 @@ use ottla_record::types::{Isolation, TopicId, TopicPartition};
 use ottla_record::validate::{Origin, TopicCompression, ValidateContext, ValidatedBatch, validate_produce};
 
 const WALL_MS: i64 = 1_700_000_000_000;
-/// Appends wait for the writer when it is so far behind, as those of clients do.
+/// Appends wait when this many bytes are unwritten, as client appends do.
 const TAIL_BYTES_MAX: u64 = 64 << 20;
 
-/// A log directory below the temporary one, removed in the end.
+/// A temporary log directory, removed on drop.
 struct Scratch {
     path: PathBuf,
     dir: Arc<LogDir>,
@@ -49,7 +49,7 @@ impl Scratch {
         partition
     }
 
-    /// Append a batch so many times; returns the time until all of it was written.
+    /// Appends a batch `count` times and returns the time until all are written.
     fn append(&self, partition: &Partition, batch: &ValidatedBatch, count: u64) -> Duration {
         let batches = vec![batch.clone(); count as usize];
         let started = Instant::now();

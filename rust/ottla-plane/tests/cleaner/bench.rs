@@ -40,7 +40,7 @@ impl Bench {
         put(&self.dir, &self.partition, plain(), &entries)
     }
 
-    /// Fill the active segment, so that what was put before is in closed ones.
+    /// Fills the active segment, so that all earlier records are in closed segments.
     pub fn fill(&self) {
         self.put(&[("filler", Some(&"x".repeat(400)))]);
     }

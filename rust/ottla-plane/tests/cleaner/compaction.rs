@@ -1,4 +1,4 @@
-//! Compaction, rule by rule.
+//! Tests of each compaction rule.
 
 use ottla_log::config::{CleanupPolicy, LogConfig};
 use ottla_plane::log_cleaner::LogCleaner;
@@ -20,7 +20,7 @@ fn only_the_newest_record_of_a_key_stays_at_its_offset() {
     bench.put(&[("a", Some("3"))]);
     let end_offset = bench.partition.offsets().log_end_offset;
     bench.clean(WALL_MS);
-    // what is in the active segment replaces nothing yet
+    // Records in the active segment do not supersede older ones yet.
     assert_eq!(bench.keys(), [key(2, "a"), key(3, "c"), key(4, "b"), key(6, "a")]);
     assert_eq!(bench.partition.offsets().log_end_offset, end_offset);
     assert_eq!(bench.partition.clean_offset(), Some(6));
@@ -219,7 +219,7 @@ fn aborted_records_go_whatever_their_key_and_replace_nothing() {
         .filter(|offset| *offset < 6)
         .collect();
     assert_eq!(committed, [0, 4]);
-    // both markers still have batches to mark, or had until just now
+    // Both markers are kept: their transactions still have batches, or had them until this round.
     for marker in [abort, commit] {
         assert!(BatchView::parse(&bench.batch_at(marker).unwrap()).unwrap().is_control());
     }
@@ -308,7 +308,7 @@ fn log_append_times_survive() {
         timestamp_type: TimestampType::LogAppendTime,
         ..plain()
     };
-    // as a batch comes out of validation: the time of the append is its max timestamp
+    // Build the batch as validation would: the append time is its max timestamp.
     let mut late = [entry("a", Some("1")), entry("b", Some("1"))];
     late[1].timestamp_ms = WALL_MS + 500;
     let bytes = ottla_record::builder::build_batch(

@@ -1,5 +1,5 @@
-//! A crash in the middle of every single change of the disk that cleaning makes, in both crash models: no key loses its
-//! value, no aborted record comes back, nothing of the swap is left behind.
+//! Injects a crash into every disk change that cleaning makes, in both crash models. No key may lose its value, no
+//! aborted record may reappear, and no swap files may remain.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,7 +17,7 @@ use ottla_record::control::MarkerType;
 use super::reader::{clean, committed_records, compacted, end, entry, final_state, plain, put};
 use super::support::{WALL_MS, dir_options, open, settle, try_open};
 
-/// Every append is synced, so that a power failure may take nothing.
+/// Syncs every append, so that a power failure must not lose any.
 fn config() -> LogConfig {
     LogConfig {
         flush_messages: 1,
@@ -30,7 +30,7 @@ fn open_dir(fs: &SimFs) -> Result<Arc<LogDir>> {
     LogDir::open(&dir_options(Arc::new(fs.clone()), Path::new("/data/log")))
 }
 
-/// Keys that are replaced, tombstones, a committed and an aborted transaction, over several segments.
+/// Writes overwritten keys, tombstones, and a committed and an aborted transaction across several segments.
 fn fill(dir: &LogDir, partition: &Partition, round: usize) {
     for number in 0..4 {
         let value = format!("{round} {number} {}", "v".repeat(60));
@@ -71,7 +71,7 @@ fn fill(dir: &LogDir, partition: &Partition, round: usize) {
     put(dir, partition, plain(), &[entry("filler", Some(&"x".repeat(420)))]);
 }
 
-/// The disk with two rounds of data, the first of them cleaned, and what its consumers see.
+/// Returns a disk with two rounds of data, the first already cleaned, and the state that consumers see.
 fn prepared() -> (SimFs, BTreeMap<Vec<u8>, Vec<u8>>) {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs).unwrap();
@@ -99,7 +99,7 @@ fn check(fs: &SimFs, expected: &BTreeMap<Vec<u8>, Vec<u8>>, what: &str) {
     assert!(temp_files.is_empty(), "{what}: {temp_files:?}");
     assert_eq!(&final_state(&committed_records(&partition)), expected, "{what}");
     while dir.step_background() {}
-    // and cleaning goes on where it was
+    // Cleaning must resume correctly.
     let mut cleaner = LogCleaner::open(&dir, 1 << 20);
     clean(&mut cleaner, &partition, WALL_MS + 1);
     assert_eq!(
@@ -112,7 +112,7 @@ fn check(fs: &SimFs, expected: &BTreeMap<Vec<u8>, Vec<u8>>, what: &str) {
 #[test]
 fn every_crash_leaves_a_log_with_the_same_values() {
     let (prepared, expected) = prepared();
-    // which changes of the disk one round of cleaning makes
+    // Count the disk changes that one round of cleaning makes.
     let dry = prepared.fork(2);
     dry.restart(Crash::ProcessDies);
     let before = dry.changes();
@@ -130,7 +130,7 @@ fn every_crash_leaves_a_log_with_the_same_values() {
             let fs = prepared.fork(at * 2 + u64::from(crash == Crash::PowerFails));
             fs.restart(Crash::ProcessDies);
             fs.crash_after(before + at);
-            // ends in an error where the machine went down
+            // This fails at the injected crash.
             let _ = one_round(&fs);
             fs.restart(crash);
             check(&fs, &expected, &format!("{crash:?} in change {at} of {changes}"));
@@ -188,7 +188,7 @@ fn a_failing_call_costs_a_round_and_no_record() {
             fs.heal();
             let what = format!("{operation:?} after {after}: {result:?}");
             assert_eq!(final_state(&committed_records(&partition)), expected, "{what}");
-            // a swap that was interrupted is carried on by whoever comes next
+            // The next round completes an interrupted swap.
             if result.is_err() {
                 clean(&mut cleaner, &partition, WALL_MS).unwrap_or_else(|| panic!("{what}: nothing to clean"));
             }

@@ -1,4 +1,4 @@
-//! Readers, corruption and unfinished business around compaction.
+//! Compaction with concurrent readers, corruption and interrupted work.
 
 use std::sync::Arc;
 
@@ -139,7 +139,7 @@ fn a_compacted_directory_of_another_broker_keeps_its_segments() {
         bench_dir.close().unwrap();
         records
     };
-    // as a partition's directory is copied from elsewhere: without checkpoints, marker and boot id
+    // Simulate a partition directory copied from elsewhere: no checkpoints, shutdown marker or boot id.
     for entry in std::fs::read_dir(&scratch.0).unwrap() {
         let entry = entry.unwrap();
         if entry.file_type().unwrap().is_file() {
@@ -189,7 +189,7 @@ fn a_topic_made_anew_is_all_dirty_after_a_restart() {
     let partition = open(&dir, "t", config());
     assert_eq!(partition.clean_offset(), None);
     let mut cleaner = LogCleaner::open(&dir, DEDUPE_BUFFER_BYTES);
-    // Taken for clean, the record would stay and its tombstone go.
+    // If the record counted as clean, it would stay while its tombstone is removed.
     for round in 1..4 {
         clean(&mut cleaner, &partition, WALL_MS + round).unwrap();
         fill(&dir, &partition, 4);

@@ -12,6 +12,6 @@ mod disturbances;
 mod model;
 mod reader;
 mod retention;
-#[allow(dead_code)] // not every verb of the storage tests is used here
+#[allow(dead_code)] // not all storage test helpers are used here
 #[path = "../storage/support.rs"]
 mod support;

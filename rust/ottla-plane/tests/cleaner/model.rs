@@ -1,4 +1,4 @@
-//! Random histories of a compacted log against a model that keeps everything.
+//! Checks random histories of a compacted log against a model that keeps every record.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -23,7 +23,7 @@ const DELETE_RETENTION_MS: i64 = 5_000;
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// By a producer (0: none): keys with values, `None` a tombstone.
+    /// Appends keyed records as `producer` (0 for none). A value of `None` is a tombstone.
     Put {
         producer: u8,
         codec: Codec,
@@ -43,7 +43,7 @@ enum Op {
     Wait {
         ms: i64,
     },
-    /// Stop in order, or die, and start again; without the snapshots of producers if asked.
+    /// Restarts after a clean shutdown or a crash, optionally without the producer snapshots.
     Restart {
         dies: bool,
         loses_snapshots: bool,
@@ -68,7 +68,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
 #[derive(Clone, Copy, Default)]
 struct Transaction {
     sequence: i32,
-    /// Asked for, with or without a batch yet.
+    /// The transaction has begun, though it may have no batch yet.
     is_open: bool,
     has_batches: bool,
 }
@@ -79,7 +79,7 @@ struct Machine {
     partition: Arc<Partition>,
     cleaner: LogCleaner,
     wall_ms: i64,
-    /// Everything ever appended, and whether it counts.
+    /// Every record ever appended; the next two fields hold the committed and the undecided ones.
     history: BTreeMap<i64, Entry>,
     committed: BTreeMap<i64, Entry>,
     undecided: HashMap<u8, BTreeMap<i64, Entry>>,
@@ -231,7 +231,7 @@ impl Machine {
         for (offset, entry) in &left {
             assert_eq!(self.history.get(offset), Some(entry), "a record changed");
         }
-        // aborted records may go with the segment that the round ended in
+        // Aborted records may also be removed from the segment in which the round ended.
         for offset in self.committed.range(clean_offset..).map(|(offset, _)| offset) {
             assert!(
                 left.contains_key(offset),
@@ -276,7 +276,7 @@ impl Machine {
             }
         }
         for (producer, transaction) in &self.transactions {
-            // whoever continues its sequence is not refused: the last batch of each producer is still known
+            // Each producer's last batch must still be known, so that it can continue its sequence.
             if transaction.sequence > 0 {
                 let before = self.partition.offsets().log_end_offset;
                 let entries = [Entry {
@@ -291,7 +291,7 @@ impl Machine {
                     transactional: transaction.is_open,
                     ..BatchOptions::default()
                 };
-                // a wrong sequence is refused, so it is known
+                // A wrong sequence is rejected, which proves that the producer is known.
                 let wrong = BatchOptions {
                     base_sequence: transaction.sequence + 5,
                     ..options
@@ -327,7 +327,7 @@ proptest! {
             }
         }
         machine.check();
-        // and once more from the files alone
+        // Check again with state rebuilt from the log files alone.
         machine.restart(true, true);
         machine.check();
     }

@@ -1,4 +1,4 @@
-//! What a consumer sees of a compacted log.
+//! Helpers that write a compacted log and read it as a consumer does.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use ottla_record::validate::Origin;
 
 use super::support::{WALL_MS, settle, validated};
 
-/// A record of a test: key, value (`None`: a tombstone), timestamp in Unix ms.
+/// A test record: key, value (`None` for a tombstone) and timestamp in Unix ms.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
     pub key: Vec<u8>,
@@ -47,7 +47,7 @@ pub fn compacted() -> LogConfig {
     }
 }
 
-/// Append a batch; returns its base offset.
+/// Appends a batch and returns its base offset.
 pub fn put(dir: &LogDir, partition: &Partition, options: BatchOptions, entries: &[Entry]) -> i64 {
     let records = entries.iter().map(|entry| NewRecord {
         timestamp_ms: entry.timestamp_ms,
@@ -59,7 +59,7 @@ pub fn put(dir: &LogDir, partition: &Partition, options: BatchOptions, entries: 
     append_bytes(dir, partition, &bytes, Origin::Client)
 }
 
-/// End a producer's transaction; returns the marker's offset.
+/// Ends a producer's transaction and returns the marker's offset.
 pub fn end(dir: &LogDir, partition: &Partition, producer: (i64, i16), marker_type: MarkerType, wall_ms: i64) -> i64 {
     let (producer_id, producer_epoch) = producer;
     let marker = TransactionMarker {
@@ -92,7 +92,7 @@ pub fn packed(codec: ottla_record::compression::Codec) -> BatchOptions {
     }
 }
 
-/// One round of cleaning in small steps; `None` if nothing was due.
+/// Runs one round of cleaning in small steps. Returns `None` if no cleaning was due.
 pub fn clean(cleaner: &mut LogCleaner, partition: &Arc<Partition>, wall_ms: i64) -> Option<CleanStats> {
     cleaner.pick(std::slice::from_ref(partition), wall_ms).unwrap()?;
     loop {
@@ -104,7 +104,7 @@ pub fn clean(cleaner: &mut LogCleaner, partition: &Arc<Partition>, wall_ms: i64)
     }
 }
 
-/// Every whole batch from an offset on.
+/// Returns all whole batches from an offset, and the aborted transactions.
 pub fn batches_from(partition: &Partition, from: i64, isolation: Isolation) -> (Vec<Vec<u8>>, Vec<(i64, i64)>) {
     let (mut batches, mut aborted) = (Vec::new(), Vec::new());
     let mut offset = from;
@@ -134,7 +134,7 @@ pub fn batches_from(partition: &Partition, from: i64, isolation: Isolation) -> (
     }
 }
 
-/// All records by offset, control records left out.
+/// Returns all records by offset, excluding control records.
 pub fn all_records(partition: &Partition) -> BTreeMap<i64, Entry> {
     let (batches, _) = batches_from(
         partition,
@@ -149,7 +149,7 @@ pub fn all_records(partition: &Partition) -> BTreeMap<i64, Entry> {
         .collect()
 }
 
-/// Records by offset as a consumer of committed data sees them.
+/// Returns the records that a `read_committed` consumer sees, by offset.
 pub fn committed_records(partition: &Partition) -> BTreeMap<i64, Entry> {
     let start = partition.offsets().log_start_offset;
     let (batches, mut aborted) = batches_from(partition, start, Isolation::ReadCommitted);
@@ -193,7 +193,7 @@ pub fn entries_of(batch: &BatchView<'_>) -> Vec<(i64, Entry)> {
         .collect()
 }
 
-/// The value of each key after all records; keys whose last record is a tombstone are absent.
+/// Returns the final value of each key. Keys whose last record is a tombstone are omitted.
 pub fn final_state(records: &BTreeMap<i64, Entry>) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut state = BTreeMap::new();
     for entry in records.values() {

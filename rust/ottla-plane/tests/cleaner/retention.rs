@@ -1,4 +1,4 @@
-//! Retention through a partition: what goes from the disk, and where the log begins then.
+//! Retention: which files are deleted, and the resulting log start offset.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ fn segments(scratch: &Scratch) -> Vec<String> {
     names
 }
 
-/// Let everything that was queued be done.
+/// Runs all queued writer and background jobs.
 fn rest(dir: &LogDir, partition: &Partition) {
     settle(dir, &[partition]);
     while dir.step_background() {}
@@ -57,7 +57,7 @@ fn old_segments_go_with_all_their_files() {
     assert_eq!(consume(&partition, 3, 1 << 20).len(), 3);
 }
 
-/// Files below the directory that are open and have no name any more: the room that they take is not free.
+/// Returns the deleted files in the directory that are still open, and so still use disk space.
 fn open_without_a_name(scratch: &Scratch) -> Vec<String> {
     let links = std::fs::read_dir("/proc/self/fd").unwrap();
     let targets = links.filter_map(|link| std::fs::read_link(link.unwrap().path()).ok());
@@ -141,7 +141,7 @@ fn an_emptied_log_goes_on_where_it_was_after_a_crash() {
     assert_eq!(partition.delete_old_segments(WALL_MS + 60_000).unwrap(), 3);
     rest(&dir, &partition);
     drop((partition, dir));
-    // No checkpoint says where the log begins.
+    // No checkpoint has the log start offset.
     let (dir, partition) = life();
     let offsets = partition.offsets();
     assert_eq!((offsets.log_start_offset, offsets.log_end_offset), (3, 3));
@@ -195,7 +195,7 @@ fn records_without_timestamps_age_with_their_file() {
 fn records_without_timestamps_stay_while_their_segment_is_written() {
     let scratch = Scratch::new("retention-undated");
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
-    // By the broker's clock the segment was begun years before the file was written.
+    // By the broker's clock, the segment was created years before the file was written.
     let partition = open(&dir, "t", config());
     let appended = append(&partition, &[b"x"], -1);
     commit(&dir, &partition, &appended);

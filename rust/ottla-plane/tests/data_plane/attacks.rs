@@ -1,4 +1,4 @@
-//! Requests that are cheap to send and dear to serve.
+//! Requests that are cheap to send but expensive to serve.
 
 use ottla_log::config::LogConfig;
 use ottla_plane::data_plane::rules::ProduceRules;

@@ -1,4 +1,4 @@
-//! Fetches of what is not in memory: whoever serves the connections never waits for a disk.
+//! Fetches of data that is not in memory. The thread that serves connections must never wait for a disk.
 
 use ottla_log::config::LogConfig;
 use ottla_log::sim_fs::{Effect, Operation};
@@ -9,12 +9,12 @@ use ottla_record::control::{MarkerType, TransactionMarker};
 
 use super::support::{Fetch, WALL_MS, World, one_record, produce, produce_in};
 
-/// Of a fetch that has nothing else.
+/// How long a fetch with no other data waits for a lookup.
 const LOOKUP_WAIT_MS: i64 = 5000;
-/// Of one that has.
+/// How long a fetch that has other data waits for a lookup.
 const REST_WAIT_MS: i64 = 50;
 
-/// Two directories with a topic of three batches in each, `a` and `b`, and nothing of them in memory.
+/// Creates topics `a` and `b` in separate log directories, each with three batches that are not in memory.
 pub fn chilled() -> (World, SessionId) {
     let mut world = World::with(2, ottla_plane::data_plane::Options::default());
     let config = LogConfig {
@@ -43,7 +43,7 @@ fn fetch(topics: &[(&str, i64)]) -> Vec<u8> {
     fetch.request(1)
 }
 
-/// The base offsets of what came of each topic.
+/// Returns the base offsets of the fetched batches, by topic.
 fn fetched(world: &mut World, client: SessionId) -> Option<Vec<(String, Vec<i64>)>> {
     let fetched = world.fetched(client)?;
     let partitions = fetched.partitions.into_iter();
@@ -78,7 +78,7 @@ fn what_is_not_in_memory_is_looked_up_by_the_readers_of_its_directory() {
         assert!(world.dirs[0].readers().step());
         world.poll();
         assert!(world.fs.visits() > before);
-        // What comes first is not held up by the other disk for long.
+        // The lookup that finishes first waits only briefly for the other disk.
         assert_eq!(fetched(&mut world, client), None);
         world.wait(REST_WAIT_MS);
         assert_eq!(fetched(&mut world, client), Some(of(&[("a", &[0, 1]), ("b", &[])])));
@@ -105,7 +105,7 @@ fn what_is_in_memory_hardly_waits_for_a_disk() {
         world.wait(1);
         assert_eq!(fetched(&mut world, client), Some(of(&[("a", &[]), ("b", &[0, 1])])));
     }
-    // One lookup for all of these, after which the records come, too.
+    // All these fetches share one lookup, after which the records are returned.
     assert!(world.dirs[0].readers().step());
     assert!(!world.dirs[0].readers().step());
     world.poll();
@@ -121,7 +121,7 @@ fn new_records_come_beside_a_disk_that_does_not_answer() {
     world.send(producer, &produce(1, "a", &one_record(b"v")));
     world.dirs[0].step_writer();
     world.poll();
-    // More of what must be looked up is no news of it.
+    // An append to the partition that is being looked up does not complete the fetch.
     assert_eq!(fetched(&mut world, consumer), None);
     world.send(producer, &produce(2, "b", &one_record(b"v")));
     world.dirs[1].step_writer();
@@ -243,7 +243,7 @@ fn aborted_transactions_in_files_hold_up_nothing_for_good() {
         partition.append_marker(&marker, 0, None, WALL_MS).expect("a marker");
         world.settle();
     }
-    // More than one segment, so that the rows of the first are in a file alone.
+    // Write several segments, so that the first one's transaction index is only on disk.
     for n in 0..4 {
         world.send(client, &produce(n, "a", &one_record(b"v")));
         world.settle();
@@ -254,7 +254,7 @@ fn aborted_transactions_in_files_hold_up_nothing_for_good() {
         committed: true,
         ..Fetch::default()
     };
-    // Each time the rows are read anew, beside another partition that always has something.
+    // Each fetch rereads the transaction index, while the other partition always has data.
     for n in 0..3 {
         world.send(client, &request.request(n));
         world.settle();
@@ -336,7 +336,7 @@ fn a_rest_that_needs_an_index_is_looked_up_with_it() {
         max_bytes: 3 * batch_bytes,
         ..Fetch::default()
     };
-    // How much is left for it is known once the first one is there.
+    // The bytes left for the second partition are known only after the first one is read.
     for (n, rest) in [&[][..], &[0], &[0]].into_iter().enumerate() {
         world.send(client, &request.request(n as i32));
         world.settle();

@@ -179,7 +179,7 @@ fn what_was_written_before_the_disk_was_full_is_synced_and_acknowledged() {
     world.settle();
     assert_eq!(world.produced(client), Some((1, 0, 0)));
     world.fs.set_capacity(Some(world.fs.used_bytes() + 100));
-    // The last one begins a segment: it is not written together with the one before it, and fails alone.
+    // The last batch rolls a segment, so it is written separately from the previous one and fails alone.
     world.send(client, &produce(2, "t", &one_record(b"kept")));
     world.send(client, &produce(3, "t", &one_record(&[0; 200])));
     world.settle();
@@ -214,7 +214,7 @@ fn a_producer_repeats_what_was_written_before_the_disk_stalled_and_failed() {
         };
         produce(base_sequence, "t", &build_batch(options, [record]).expect("small"))
     });
-    // The last one begins a segment, for which a snapshot of the producers is written.
+    // The last batch rolls a segment, which writes a producer snapshot.
     world.inject(".log", Operation::Create, Effect::Fails(EIO), 1);
     world.send(client, &requests.concat());
     world.wait(30_000);

@@ -1,4 +1,4 @@
-//! Whatever arrives, and in whatever pieces.
+//! Arbitrary input, split into arbitrary chunks.
 
 use ottla_plane::data_plane::Options;
 use proptest::collection::vec;
@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::support::{Fetch, World, one_record, owed_request, produce, produce_to};
 
-/// A request of a client, well-formed or not quite.
+/// A client request, valid or not.
 #[derive(Clone, Debug)]
 enum Asked {
     Produce {
@@ -75,7 +75,8 @@ fn asked() -> impl Strategy<Value = Asked> {
     ]
 }
 
-/// Send `bytes` in pieces to a fresh broker, answer what Python owes, and let all waits end. Returns what came back.
+/// Sends `bytes` in chunks to a new broker, responds in place of Python, and lets all deadlines expire. Returns the
+/// output.
 fn conversation(bytes: &[u8], cuts: &[usize]) -> Vec<u8> {
     let mut world = World::new();
     world.create("a", 0);
@@ -88,7 +89,7 @@ fn conversation(bytes: &[u8], cuts: &[usize]) -> Vec<u8> {
         let cut = cuts.next().unwrap_or(1).clamp(1, rest.len().max(1)).min(rest.len());
         world.send(client, &rest[..cut]);
         rest = &rest[cut..];
-        // Everything that time and the disk can do happens between two pieces.
+        // Run all disk work and deadlines between two chunks.
         loop {
             world.settle();
             let owed = world.owed.remove(&client).unwrap_or_default();

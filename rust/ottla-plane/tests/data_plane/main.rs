@@ -1,4 +1,4 @@
-//! The data plane from the outside: bytes of clients in, bytes for clients out, over a simulated disk.
+//! Black-box tests of the data plane on a simulated disk: request bytes in, response bytes out.
 #![allow(missing_docs)]
 
 mod attacks;

@@ -7,7 +7,7 @@ use ottla_plane::session::admission::Admission;
 use super::cold::chilled;
 use super::support::{Fetch, World, one_record, produce};
 
-/// A waiting fetch of a principal that may read `a` and not `b`.
+/// Parks a fetch of a principal that may read `a` but not `b`.
 fn waiting(world: &mut World, topics: &[(&str, i64)]) -> SessionId {
     let client = world.connect();
     world.plane.admit(client, Admission::Granted(1));

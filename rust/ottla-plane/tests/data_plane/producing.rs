@@ -1,4 +1,4 @@
-//! Produce: acknowledgements, refusals, order.
+//! Produce: acknowledgements, rejections and ordering.
 
 use ottla_log::config::LogConfig;
 use ottla_plane::data_plane::Options;
@@ -249,7 +249,7 @@ fn a_connection_that_closes_while_it_waits_for_room_is_forgotten() {
     );
 }
 
-/// A batch large enough for the worker, of bytes that do not compress.
+/// Returns an incompressible batch that is large enough to be validated by a worker.
 fn deep() -> Vec<u8> {
     let mut state = 1_u64;
     let noise: Vec<u8> = std::iter::repeat_with(|| {
@@ -312,7 +312,7 @@ fn records_sent_with_acks_0_before_the_client_left_are_kept() {
     assert_eq!(world.partition(id).offsets().high_watermark, 2);
 }
 
-/// As Apache Kafka 4.3.1 does.
+/// Matches Apache Kafka 4.3.1.
 #[test]
 fn a_client_that_ended_only_its_own_side_gets_its_answers() {
     let mut world = World::new();

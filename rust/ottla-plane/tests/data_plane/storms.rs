@@ -1,7 +1,7 @@
-//! Clients that pipeline, wait and leave while disks fill up, fail and are well again.
+//! Clients pipeline requests, wait and disconnect while disks fill up, fail and recover.
 //!
-//! In the end everything acknowledged is there, once where the producer is idempotent, and every request was answered
-//! in its order, or its connection closed.
+//! At the end, every acknowledged record must be in the log, exactly once for idempotent producers. Every request must
+//! have received its response in order, unless its connection was closed.
 
 use std::collections::VecDeque;
 
@@ -19,10 +19,10 @@ use proptest::prelude::*;
 use super::support::{Fetch, WALL_MS, World, fetch_result, produce_result, produce_to};
 
 const EIO: i32 = 5;
-/// So many batches of an idempotent producer are known again when they are repeated, as in Kafka.
+/// Number of an idempotent producer's recent batches that are deduplicated, as in Kafka.
 const IN_FLIGHT_MAX: i32 = 5;
 const TIMEOUT_MS: i32 = 30_000;
-/// The second one syncs each append, the third one is watched.
+/// The second topic syncs every append, and the third has its high watermark watched.
 const TOPICS: [&str; 3] = ["plain", "synced", "watched"];
 const OPERATIONS: &[Operation] = &[
     Operation::Write,
@@ -31,7 +31,7 @@ const OPERATIONS: &[Operation] = &[
     Operation::Truncate,
 ];
 const PATH_SUFFIXES: &[&str] = &[".log", "index", ""];
-/// The first half of them is idempotent.
+/// Number of clients. The first half are idempotent.
 const CLIENTS: usize = 6;
 
 #[derive(Clone, Debug)]
@@ -99,16 +99,16 @@ enum Asked {
 struct Client {
     session_id: SessionId,
     topic: usize,
-    /// Requests without an answer.
+    /// Requests that have no response yet.
     in_flight: VecDeque<(i32, Asked)>,
-    /// Its next record; an idempotent producer's next sequence.
+    /// The number of the next record, which is also an idempotent producer's next sequence.
     next_number: i32,
     /// Records of an idempotent producer that are not acknowledged.
     unacknowledged: VecDeque<i32>,
-    /// An idempotent producer sends nothing new until these are sent again.
+    /// An idempotent producer must resend its unacknowledged records before it sends new ones.
     repeats: bool,
     position: i64,
-    /// It sends nothing more, and listens.
+    /// The client has half-closed the connection and only reads.
     has_ended: bool,
 }
 
@@ -117,7 +117,7 @@ struct Storm {
     partitions: Vec<PartitionId>,
     clients: Vec<Client>,
     correlation_id: i32,
-    /// Sessions that were sent for outside of `poll`, and may have more to do.
+    /// Sessions whose output was sent outside `poll`, and that may have more work.
     again: Vec<SessionId>,
     offline: Vec<PartitionId>,
     /// Topic, offset and value.
@@ -169,7 +169,8 @@ impl Storm {
             offline: Vec::new(),
             acknowledged: Vec::new(),
         };
-        // Of an unknown producer any sequence is taken, as in Kafka: one that begins in a storm may lose its order.
+        // As in Kafka, an unknown producer may start at any sequence. Register each one before the faults, or its
+        // records could be reordered.
         for client in (0..CLIENTS).filter(|client| is_idempotent(*client)) {
             storm.produce(client, -1);
             storm.world.settle();
@@ -202,7 +203,7 @@ impl Storm {
     fn ask(&mut self, client: usize, asked: Option<Asked>, request: &[u8]) {
         let client = &mut self.clients[client];
         client.in_flight.extend(asked.map(|asked| (self.correlation_id, asked)));
-        // Of a connection that is to be closed nothing more is received.
+        // A closing connection receives no more input.
         if self.world.plane.close_reason(client.session_id).is_none() {
             self.world.send(client.session_id, request);
         }
@@ -270,7 +271,7 @@ impl Storm {
         self.ask(client, Some(Asked::Fetch), &request);
     }
 
-    /// As the writer's thread does it.
+    /// Processes completions as the writer thread does.
     fn pass_on(&mut self) {
         let ends = |storm: &Self| -> Vec<_> {
             let partitions = storm.partitions.iter().map(|id| storm.world.partition(*id));
@@ -332,7 +333,7 @@ impl Storm {
         leaving.repeats = is_idempotent(client);
     }
 
-    /// An idempotent producer sends again what was not acknowledged, once it has heard of all of it.
+    /// Resends an idempotent producer's unacknowledged records once no Produce request is in flight.
     fn repeat(&mut self, client: usize) {
         let producer = &mut self.clients[client];
         let is_waiting = producer.in_flight.iter().any(|(_, asked)| *asked != Asked::Fetch);
@@ -353,7 +354,7 @@ impl Storm {
             .retain(|id| world.partition(*id).reopen(true, WALL_MS).is_err());
     }
 
-    /// All disks are well: everybody gets what he waits for.
+    /// Clears all disk faults and checks that every pending request completes.
     fn end(&mut self) {
         for _ in 0..20 {
             self.heal();

@@ -1,4 +1,4 @@
-//! A broker on a simulated disk, and clients that speak bytes to it.
+//! A broker on a simulated disk, and helpers that encode its requests and decode its responses.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -68,7 +68,7 @@ impl World {
         }
     }
 
-    /// A topic of one partition in a log directory.
+    /// Creates a single-partition topic in a log directory.
     pub fn create(&mut self, topic: &str, dir: usize) -> PartitionId {
         self.create_with(topic, dir, LogConfig::default(), ProduceRules::default())
     }
@@ -106,7 +106,7 @@ impl World {
         self.plane.open_session()
     }
 
-    /// Bytes arrive, and are handled as far as that needs no disk.
+    /// Feeds bytes to a session and handles them as far as possible without disk I/O.
     pub fn send(&mut self, session_id: SessionId, bytes: &[u8]) {
         self.plane.on_received(session_id, BytesMut::from(bytes));
         self.advance(session_id);
@@ -119,7 +119,7 @@ impl World {
         self.owed.entry(session_id).or_default().extend(owed);
     }
 
-    /// Take in completions and deadlines; returns the sessions that there was news for.
+    /// Processes completions and deadlines, and returns the affected sessions.
     pub fn poll(&mut self) -> Vec<SessionId> {
         let now = self.now();
         let touched = self.plane.poll(now);
@@ -129,7 +129,7 @@ impl World {
         touched
     }
 
-    /// Let the disk's writer and the checking worker finish, and the data plane take that in, until nothing moves.
+    /// Runs the writers, readers and validation worker, and polls the data plane, until no work remains.
     pub fn settle(&mut self) {
         loop {
             let mut moved = false;
@@ -150,7 +150,7 @@ impl World {
         self.poll();
     }
 
-    /// All that a session has to send, sent.
+    /// Drains a session's output.
     pub fn take(&mut self, session_id: SessionId) -> Vec<u8> {
         let Some(session) = self.plane.session(session_id) else {
             return Vec::new();
@@ -174,7 +174,7 @@ impl World {
         bytes
     }
 
-    /// The responses that a session has to send: (correlation id, body behind it).
+    /// Drains a session's responses as (correlation id, body).
     pub fn responses(&mut self, session_id: SessionId) -> Vec<(i32, Vec<u8>)> {
         let bytes = self.take(session_id);
         let mut reader = Reader::new(&bytes);
@@ -188,7 +188,7 @@ impl World {
         responses
     }
 
-    /// The one response that a session has to send, as the answer to a produce of version 8 to one partition.
+    /// Decodes a session's only response as Produce version 8 for one partition.
     pub fn produced(&mut self, session_id: SessionId) -> Option<(i32, i16, i64)> {
         let mut responses = self.responses(session_id);
         assert!(responses.len() <= 1, "{responses:?}");
@@ -197,7 +197,7 @@ impl World {
         Some((correlation_id, error_code, base_offset))
     }
 
-    /// The one response that a session has to send, as the answer to a fetch of version 11.
+    /// Decodes a session's only response as Fetch version 11.
     pub fn fetched(&mut self, session_id: SessionId) -> Option<Fetched> {
         let mut responses = self.responses(session_id);
         assert!(responses.len() <= 1, "{responses:?}");
@@ -253,7 +253,7 @@ pub fn framed(api_key: i16, version: i16, correlation_id: i32, body: Writer) -> 
     out.i16(version);
     out.i32(correlation_id);
     out.nullable_string(false, Some("test"));
-    // Of the requests that are made here only the later ones have flexible headers.
+    // Of the requests built here, only Produce from version 9 has a flexible header.
     out.no_tagged_fields(api_key == 0 && version >= 9);
     out.raw(&body.into_bytes());
     let size = out.len() - 4;
@@ -261,7 +261,7 @@ pub fn framed(api_key: i16, version: i16, correlation_id: i32, body: Writer) -> 
     out.into_bytes()
 }
 
-/// A request that Python owes (`ApiVersions` 0).
+/// A request that Python handles (`ApiVersions` version 0).
 pub fn owed_request(correlation_id: i32) -> Vec<u8> {
     framed(18, 0, correlation_id, Writer::default())
 }
@@ -293,7 +293,7 @@ pub fn produce(correlation_id: i32, topic: &str, records: &[u8]) -> Vec<u8> {
     produce_to(correlation_id, -1, 30_000, &[(topic, &[(0, records)])])
 }
 
-/// A transactional produce request with acks=all to partition 0 of topics.
+/// A transactional produce request with acks=all to partition 0 of each topic.
 pub fn produce_in(version: i16, correlation_id: i32, id: Option<&str>, topics: &[(&str, &[u8])]) -> Vec<u8> {
     let flexible = version >= 9;
     let mut body = Writer::default();
@@ -314,7 +314,7 @@ pub fn produce_in(version: i16, correlation_id: i32, id: Option<&str>, topics: &
     framed(0, version, correlation_id, body)
 }
 
-/// The error code and base offset of every topic's partition of a produce response.
+/// Returns the error code and base offset of each topic's partition in a produce response.
 pub fn produce_results(version: i16, body: &[u8]) -> Vec<(i16, i64)> {
     let flexible = version >= 9;
     let mut reader = Reader::new(body);
@@ -338,7 +338,7 @@ pub fn produce_results(version: i16, body: &[u8]) -> Vec<(i16, i64)> {
     read().expect("a produce response")
 }
 
-/// The error code and base offset of the first partition of a produce response of version 8.
+/// Returns the error code and base offset of the first partition in a version 8 produce response.
 pub fn produce_result(body: &[u8]) -> (i16, i64) {
     let mut reader = Reader::new(body);
     assert!(reader.array_len(false, 1, "responses").expect("an array") > 0);
@@ -348,7 +348,7 @@ pub fn produce_result(body: &[u8]) -> (i16, i64) {
     (reader.i16().expect("an error code"), reader.i64().expect("an offset"))
 }
 
-/// What a fetch asks for. Defaults: partition 0 from offset 0, one byte at least, half a second at most, no session.
+/// Parameters of a fetch from partition 0 of each topic. Defaults: at least one byte, a 500 ms wait, no session.
 #[derive(Clone)]
 pub struct Fetch<'a> {
     pub topics: &'a [(&'a str, i64)],
@@ -357,7 +357,7 @@ pub struct Fetch<'a> {
     pub max_bytes: i32,
     pub partition_max_bytes: i32,
     pub session: (i32, i32),
-    /// Whether only committed records are wanted.
+    /// Whether the isolation level is `read_committed`.
     pub committed: bool,
 }
 
@@ -408,7 +408,7 @@ pub struct FetchedPartition {
     pub error_code: i16,
     pub high_watermark: i64,
     pub last_stable_offset: i64,
-    /// Producer and first offset; None: not asked for.
+    /// (producer id, first offset) of each aborted transaction; `None` if the field is null.
     pub aborted: Option<Vec<(i64, i64)>>,
     pub records_bytes: usize,
     /// Base offsets of the batches.

@@ -1,4 +1,4 @@
-//! Transactional Produce: who is asked when, and what the answer means; what readers of committed records see.
+//! Transactional Produce: verification with the coordinator, and what `read_committed` consumers see.
 
 use ottla_log::log_dir::PartitionId;
 use ottla_plane::data_plane::{Refused, SessionId, Unverified};
@@ -85,7 +85,7 @@ impl Bench {
         found
     }
 
-    /// The results of all responses that are there.
+    /// Returns the results of all available responses.
     fn results(&mut self, version: i16) -> Vec<Vec<(i16, i64)>> {
         self.world.settle();
         let responses = self.world.responses(self.client);
@@ -95,7 +95,7 @@ impl Bench {
             .collect()
     }
 
-    /// Produce what needs no question, or is agreed to.
+    /// Produces records and approves their verification if one is requested.
     fn produced(&mut self, version: i16, records: &[u8]) -> (i16, i64) {
         self.send(version, &[("t", records)]);
         if let Some(asked) = self.asked() {
@@ -144,11 +144,11 @@ fn the_coordinator_is_asked_once_a_transaction_and_partition() {
     assert_eq!(bench.end_offset(bench.t), 0, "nothing is appended before the answer");
     assert!(bench.answer(&asked, &[]));
     assert_eq!(bench.results(OLD), [[(0, 0), (0, 0)]]);
-    // Open now: nobody is asked again.
+    // The transaction is open now, so no further verification is needed.
     bench.send(OLD, &[("t", &batch(0, 1))]);
     assert_eq!(bench.asked(), None);
     assert_eq!(bench.results(OLD), [[(0, 1)]]);
-    // Over: the next transaction asks anew.
+    // After the transaction ends, the next one is verified again.
     assert_eq!(bench.end(0, MarkerType::Commit, 0), Ok(2));
     bench.send(OLD, &[("t", &batch(0, 2))]);
     assert!(bench.asked().is_some());
@@ -170,7 +170,8 @@ fn an_answer_about_a_transaction_that_ended_meanwhile_counts_no_more() {
     let mut bench = Bench::new();
     bench.send(OLD, &[("t", &batch(0, 0))]);
     let asked = bench.asked().expect("asked");
-    // The coordinator aborts after it agreed and before its answer is here; then another transaction may have begun.
+    // The coordinator aborts after it verified but before its response arrives. Another transaction may have begun
+    // since.
     bench.end(0, MarkerType::Abort, 0).expect("appended");
     bench.answer(&asked, &[]);
     assert_eq!(bench.results(OLD), [[(48, -1)]], "INVALID_TXN_STATE");
@@ -182,7 +183,7 @@ fn the_marker_of_one_transaction_takes_nothing_from_the_question_about_the_next(
     for (marker_epoch, transaction_version, expected) in [(1, 2, (0, 2)), (0, 0, (48, -1)), (2, 2, (48, -1))] {
         let mut bench = Bench::new();
         assert_eq!(bench.produced(ADDS, &batch(0, 0)), (0, 0));
-        // The next transaction comes before the marker of the one before it.
+        // The next transaction's batch arrives before the previous transaction's marker.
         bench.send(ADDS, &[("t", &batch(1, 0))]);
         let asked = bench.asked().expect("asked");
         assert_eq!(bench.end(marker_epoch, MarkerType::Commit, transaction_version), Ok(1));
@@ -250,7 +251,7 @@ fn markers_of_version_two_bear_a_higher_epoch() {
     assert_eq!(bench.end(4, MarkerType::Commit, 2), Ok(1));
     assert_eq!(bench.end(4, MarkerType::Commit, 2), Ok(2), "the very same again");
     assert_eq!(bench.end(3, MarkerType::Commit, 2), Err(47));
-    // A late retry of the first record's epoch is fenced without asking anybody.
+    // A late retry with the first record's epoch is fenced without querying the coordinator.
     bench.send(ADDS, &[("t", &batch(3, 1))]);
     assert_eq!(bench.asked(), None);
     assert_eq!(bench.results(ADDS), [[(47, -1)]]);

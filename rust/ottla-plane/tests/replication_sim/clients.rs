@@ -1,4 +1,4 @@
-//! What clients send, and what they make of the answers.
+//! Encodes client requests and decodes their responses.
 
 use ottla_log::error::Error;
 use ottla_record::batch::Batches;
@@ -9,7 +9,7 @@ use ottla_record::wire::{Reader, Writer};
 
 use crate::node::{Node, TOPIC, WALL_MS};
 
-/// (offset, value) of the records from `position` on that a consumer sees.
+/// Returns the (offset, value) of the records that a consumer sees from `position`.
 pub fn read_from(node: &Node, index: usize, position: i64, leader_epoch: i32) -> Result<Vec<(i64, u64)>, Error> {
     let read = node
         .partition(index)
@@ -70,10 +70,10 @@ pub fn produce_result(response: &[u8]) -> (i16, i64) {
     (reader.i16().expect("an error code"), reader.i64().expect("an offset"))
 }
 
-/// Put "none" in the place of every epoch of a last record in a fetch request of version 17.
+/// Sets every last fetched epoch in a version 17 fetch request to -1.
 pub fn forget_epochs(request: &mut [u8]) {
     let client_id_len = i16::from_be_bytes([request[12], request[13]]) as usize;
-    // Behind the header: wait, bytes, isolation, session.
+    // Skip the header, max wait, byte limits, isolation level and session.
     let mut reader = Reader::at(request, 14 + client_id_len + 1 + 4 + 4 + 4 + 1 + 4 + 4);
     let mut places = Vec::new();
     for _ in 0..reader.array_len(true, 1, "topics").expect("an array") {

@@ -1,4 +1,4 @@
-//! Brokers, the network between them, producers, readers, and the trouble.
+//! The simulated cluster: brokers, network, producers, consumers and fault injection.
 
 mod checks;
 
@@ -21,16 +21,16 @@ const PARTITIONS: usize = 2;
 const SOCKET_TIMEOUT_MS: i64 = 400;
 const FENCE_AFTER_MS: i64 = 150;
 
-/// A mistake that is made on purpose.
+/// A deliberately injected bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
-    /// Records count as acknowledged before the others have them.
+    /// Records are acknowledged before the followers have them.
     EarlyAcknowledgement,
-    /// Followers do not say of which epoch their last record is.
+    /// Followers omit their last fetched epoch.
     ForgottenEpoch,
-    /// The leader takes its own proposals for decided.
+    /// The leader applies its ISR proposals without the controller.
     IsrWithoutController,
-    /// A broker that lost its disk's last writes may lead as before.
+    /// A broker that lost its last disk writes stays eligible to lead.
     ForgottenLoss,
 }
 
@@ -52,7 +52,7 @@ struct Link {
     last_heard_ms: i64,
 }
 
-/// A producer's connection and what it waits for.
+/// A producer's connection and its request in flight.
 struct Producer {
     broker: i32,
     session_id: SessionId,
@@ -66,7 +66,7 @@ struct Machine {
     node: Option<Node>,
     down_since_ms: i64,
     has_lost: bool,
-    /// What it asks the controller for, until something comes of it.
+    /// The broker's pending ISR proposals, by partition.
     proposals: BTreeMap<usize, IsrChange>,
 }
 
@@ -76,13 +76,13 @@ pub struct Cluster {
     pub controller: Controller,
     machines: BTreeMap<i32, Machine>,
     links: BTreeMap<(i32, i32), Link>,
-    /// Messages in these directions do not arrive.
+    /// Network partitions: (from, to) pairs whose messages are dropped.
     cuts: Vec<(i32, i32)>,
     producers: Vec<Producer>,
     next_value: u64,
     /// By partition: value to offset.
     acked: Vec<BTreeMap<u64, i64>>,
-    /// By partition: what readers saw at each offset, and where they go on.
+    /// By partition: the value that consumers saw at each offset. `positions` holds their next offsets.
     seen: Vec<BTreeMap<i64, u64>>,
     positions: Vec<i64>,
     /// The high watermark of each leader epoch.
@@ -189,7 +189,7 @@ impl Cluster {
                 }
             }
             31..=33 => {
-                // Nobody hears of it, but it goes on: a leader that is deposed without knowing.
+                // The broker is fenced but keeps running, so a leader is deposed without knowing it.
                 self.controller.fence(id);
                 self.controller.unfence(id);
             }
@@ -197,7 +197,7 @@ impl Cluster {
         }
     }
 
-    /// Whether somebody else who has all that is committed has not lost anything.
+    /// Returns whether every partition has another replica that has all committed records and has lost no data.
     fn can_spare(&self, id: i32) -> bool {
         let has_lost = |other: &i32| *other == id || self.machines[other].has_lost;
         self.controller.partitions.iter().all(|partition| {
@@ -246,7 +246,7 @@ impl Cluster {
         }
     }
 
-    /// A broker hears of changes of the metadata, in order and late.
+    /// Delivers metadata changes to a broker, in order but delayed.
     fn learn(&mut self, id: i32) {
         let now_ms = self.now_ms;
         let epochs = &self.controller.broker_epochs;
@@ -263,7 +263,7 @@ impl Cluster {
         };
         node.plane.set_broker_epochs(epochs);
         if node.known_changes == 0 {
-            // A new one begins with what is the case, as from a snapshot.
+            // A newly started broker loads the current state, as from a snapshot.
             for (index, registration) in self.controller.partitions.iter().enumerate() {
                 node.assume_role(index, registration, now_ms);
             }
@@ -305,7 +305,7 @@ impl Cluster {
             return;
         };
         match self.controller.alter(id, index, &change) {
-            // The answer is lost now and then: metadata brings what came of it.
+            // The response is sometimes lost. The result then arrives through the metadata.
             Ok(()) if self.chance.percent(50) => {
                 let decided = self.controller.partitions[index].clone();
                 if decided.leader == id {
@@ -334,7 +334,7 @@ impl Cluster {
         }
     }
 
-    /// Drive the fetchers of a broker: requests, the way there, the way back, responses.
+    /// Drives a broker's fetchers: sends their requests and delivers the responses through the network.
     fn fetch(&mut self, id: i32) {
         let leaders: Vec<i32> = self
             .node(id)
@@ -440,7 +440,7 @@ impl Cluster {
         }
     }
 
-    /// Producers send one record at a time with acks=all to whom the controller names, and hear what became of it.
+    /// Sends one record at a time with acks=all to the leader that the controller names, and collects the results.
     fn produce(&mut self) {
         let now_ms = self.now_ms;
         for producer in std::mem::take(&mut self.producers) {
@@ -468,7 +468,7 @@ impl Cluster {
         }
         let index = self.chance.below(PARTITIONS as u64) as usize;
         let known = self.controller.partitions[index].leader;
-        // Some have old metadata.
+        // Some producers have stale metadata.
         let broker = if self.chance.percent(20) {
             BROKERS[self.chance.below(3) as usize]
         } else {
@@ -497,7 +497,7 @@ impl Cluster {
         });
     }
 
-    /// Readers go on at whoever the controller says is the leader: what they saw once is there for good.
+    /// Consumes from the leader that the controller names. A record that was read once must never change.
     fn read(&mut self) {
         let index = self.chance.below(PARTITIONS as u64) as usize;
         let (leader, leader_epoch) = {

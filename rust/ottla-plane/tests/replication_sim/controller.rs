@@ -1,4 +1,4 @@
-//! A controller that keeps Kafka's rules, without a quorum: who leads, who is in sync, who else has all that is committed.
+//! A controller without a quorum that follows Kafka's rules for leaders, the ISR and eligible leader replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ pub const MIN_IN_SYNC: usize = 2;
 pub struct Registration {
     pub replicas: Vec<i32>,
     pub isr: Vec<i32>,
-    /// Eligible leader replicas (KIP-966): out of sync, and still with all that is committed.
+    /// Eligible leader replicas (KIP-966): not in the ISR, but known to have all committed records.
     pub elr: Vec<i32>,
     pub leader: i32,
     pub leader_epoch: i32,
@@ -21,7 +21,7 @@ pub struct Registration {
 #[derive(Debug)]
 pub struct Controller {
     pub partitions: Vec<Registration>,
-    /// Every change in order: brokers learn of them one after the other.
+    /// All changes in order. Brokers apply them one at a time.
     pub changes: Vec<(usize, Registration)>,
     pub broker_epochs: BTreeMap<i32, i64>,
     pub fenced: BTreeSet<i32>,
@@ -29,12 +29,12 @@ pub struct Controller {
     pub elections: u64,
 }
 
-/// Why a change of an ISR is refused.
+/// Why an ISR change is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// The leader will learn of something newer.
+    /// The proposal is based on stale metadata.
     Outdated,
-    /// It should propose something else.
+    /// The proposed ISR contains an ineligible replica.
     Ineligible,
 }
 
@@ -72,7 +72,7 @@ impl Controller {
         !self.fenced.contains(&broker)
     }
 
-    /// Change a partition's ISR, keep its eligible leaders, and elect a leader if it has none.
+    /// Changes a partition's ISR, updates its eligible leader replicas, and elects a leader if it has none.
     fn change(&mut self, index: usize, isr: Vec<i32>, gone: Option<i32>) {
         let before = self.partitions[index].clone();
         let mut now = before.clone();
@@ -114,7 +114,7 @@ impl Controller {
         }
     }
 
-    /// A broker is heard of no more.
+    /// Fences a broker and removes it from all ISRs.
     pub fn fence(&mut self, broker: i32) {
         if self.fenced.insert(broker) {
             for index in 0..self.partitions.len() {
@@ -125,7 +125,7 @@ impl Controller {
         }
     }
 
-    /// A broker is back. `has_lost`: it may lack what it had, so it is no eligible leader any more.
+    /// Registers a restarted broker. With `has_lost`, it may have lost data and is no longer an eligible leader.
     pub fn register(&mut self, broker: i32, has_lost: bool) -> i64 {
         self.fence(broker);
         self.next_broker_epoch += 1;
@@ -140,7 +140,7 @@ impl Controller {
         self.next_broker_epoch
     }
 
-    /// It has caught up with the metadata: it may lead.
+    /// Unfences a broker that has caught up with the metadata, so that it may lead.
     pub fn unfence(&mut self, broker: i32) {
         self.fenced.remove(&broker);
         for index in 0..self.partitions.len() {
@@ -150,7 +150,7 @@ impl Controller {
         }
     }
 
-    /// Have another one in sync lead.
+    /// Transfers leadership to another in-sync replica.
     pub fn move_leader(&mut self, index: usize, to: i32) {
         let partition = &mut self.partitions[index];
         if partition.leader != to && partition.isr.contains(&to) && !self.fenced.contains(&to) {
@@ -162,7 +162,7 @@ impl Controller {
         }
     }
 
-    /// `AlterPartition`.
+    /// Handles an `AlterPartition` request.
     pub fn alter(&mut self, from: i32, index: usize, change: &IsrChange) -> Result<(), Refusal> {
         let partition = &self.partitions[index];
         let is_current = partition.leader == from

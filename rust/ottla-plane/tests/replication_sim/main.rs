@@ -1,8 +1,10 @@
-//! Replicated partitions under crashes, power failures and a bad network: nothing that was acknowledged with acks=all is lost,
-//! nothing that was read changes, logs agree once the trouble is over, and then everybody is in sync again.
+//! Simulates replicated partitions under crashes, power failures and network faults. No record acknowledged with
+//! acks=all may be lost, and no consumed record may change. After the faults stop, the logs must converge and all
+//! replicas must be in sync.
 //!
-//! A failing run names its seed: `OTTLA_SIM_SEED=<seed> cargo test -p ottla-plane --test replication_sim` runs it alone.
-//! `OTTLA_SIM_RUNS` is the number of seeds otherwise.
+//! A failing run prints its seed. To rerun it:
+//! `OTTLA_SIM_SEED=<seed> cargo test -p ottla-plane --test replication_sim`.
+//! Otherwise, `OTTLA_SIM_RUNS` sets the number of seeds.
 
 #[allow(dead_code, reason = "the quorum's simulation uses all of it")]
 #[path = "../../../ottla-quorum/tests/quorum_sim/chance.rs"]
@@ -26,8 +28,8 @@ fn number(name: &str) -> Option<u64> {
 fn seeds() -> Vec<u64> {
     match number("OTTLA_SIM_SEED") {
         Some(seed) => vec![seed],
-        // 2590 had a follower forget where an epoch began; 7599 had a lost sector end within a batch's length;
-        // 8362 had the sync of a rolled segment move the recovery point above a truncation.
+        // Regression seeds. 2590: a follower lost an epoch's start offset. 7599: a lost sector ended inside a batch's
+        // length field. 8362: syncing a rolled segment moved the recovery point above a truncation.
         None => (0..number("OTTLA_SIM_RUNS").unwrap_or(200))
             .chain([2590, 7599, 8362])
             .collect(),
@@ -72,7 +74,7 @@ fn a_seed_says_everything() {
     assert_eq!((first.trace, first.now_ms), (second.trace, second.now_ms));
 }
 
-/// What the simulation is worth: mistakes that are easily made, each found by one of a few seeds.
+/// Validates the simulation itself: each injected bug must be caught within a few seeds.
 #[test]
 fn known_bugs_are_caught() {
     let hook = std::panic::take_hook();

@@ -27,7 +27,7 @@ pub struct Node {
     pub dir: Arc<LogDir>,
     pub partitions: Vec<PartitionId>,
     pub fetchers: BTreeMap<i32, Fetcher>,
-    /// How many of the controller's changes it knows.
+    /// Number of controller changes that the broker has applied.
     pub known_changes: usize,
 }
 
@@ -99,7 +99,7 @@ impl Node {
         &self.plane.entry(self.partitions[index]).expect("served").partition
     }
 
-    /// Take the role that the metadata says.
+    /// Applies the role that the metadata assigns.
     pub fn assume_role(&mut self, index: usize, registration: &Registration, now_ms: i64) {
         let id = self.partitions[index];
         if registration.leader == self.id {
@@ -133,7 +133,7 @@ impl Node {
         }
     }
 
-    /// Handle what came in, and what there is to do without that.
+    /// Handles received requests, completions and deadlines.
     pub fn work(&mut self, now_ms: i64) {
         loop {
             let touched = self.plane.poll(now(now_ms));
@@ -152,7 +152,7 @@ impl Node {
         assert!(owed.is_empty());
     }
 
-    /// All that a session has to send, sent.
+    /// Drains a session's output.
     pub fn take(&mut self, session_id: SessionId) -> Vec<u8> {
         let mut bytes = Vec::new();
         let Some(session) = self.plane.session(session_id) else {
@@ -165,7 +165,7 @@ impl Node {
                 Chunk::File(slice) => {
                     let start = bytes.len();
                     bytes.resize(start + slice.len - sent, 0);
-                    // A segment that was cut meanwhile: the connection breaks.
+                    // If the segment was truncated in the meantime, the connection breaks.
                     let read = slice
                         .file
                         .read_exact_at(&mut bytes[start..], slice.position + sent as u64);

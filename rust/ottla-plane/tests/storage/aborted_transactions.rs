@@ -1,4 +1,4 @@
-//! What readers of committed records are told of aborted transactions, wherever the rows are that say it.
+//! The aborted transactions returned to `read_committed` consumers, from index rows in memory and in files.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ use ottla_record::validate::Origin;
 use super::support::{WALL_MS, append, validated};
 use super::transactions::{Fixture, told_by_markers};
 
-/// As many rows as make memory let go of those that are in the file, of which the newest stay.
+/// Writes enough index rows that the older ones are evicted from memory and exist only in the file.
 #[test]
 fn a_reader_is_told_of_what_overlaps_its_read_wherever_the_rows_are() {
     for segment_bytes in [1 << 20, 60_000] {
@@ -27,7 +27,7 @@ fn a_reader_is_told_of_what_overlaps_its_read_wherever_the_rows_are() {
         }
         log.partition.flush().unwrap();
         log.settle();
-        log.write(7, 0); // the end of what may be seen is not the high watermark
+        log.write(7, 0); // keeps the last stable offset below the high watermark
         log.settle();
         let overlapping = |from: i64, to: i64| -> Vec<_> {
             let wanted = expected
@@ -47,8 +47,8 @@ fn a_reader_is_told_of_what_overlaps_its_read_wherever_the_rows_are() {
     }
 }
 
-/// What consumers are told is what the markers say, at whatever write there was no room for a moment, and whatever comes
-/// behind that.
+/// The reported aborted transactions must match the markers after a transient disk-full error at any write, with or
+/// without a later crash.
 #[test]
 fn no_room_at_any_write_leaves_what_the_markers_tell() {
     for (number, suffix) in ["log", "txnindex", "timeindex", ".index", ""].into_iter().enumerate() {
@@ -86,12 +86,12 @@ fn no_room_at_any_write_leaves_what_the_markers_tell() {
     }
 }
 
-/// A transaction of each producer, most of them aborted, with other records between them. Returns how many of their
-/// appends were refused or lost.
+/// Runs one transaction per producer, most of them aborted, with other records in between. Returns how many had an
+/// append rejected or lost.
 fn run_transactions(log: &Fixture, producers: Range<i64>) -> usize {
     let mut lost = 0;
     for producer_id in producers {
-        log.settle(); // once more, where the disk was full: it has room by now
+        log.settle(); // settle again, so that a full disk is detected as free
         let end = log.partition.offsets().log_end_offset;
         let plain = |()| append_plain(&log.partition);
         let _ = log

@@ -58,7 +58,7 @@ fn what_is_written_is_read_again_also_after_a_clean_restart() {
         let found = partition
             .list_offset(timestamp, Some(Isolation::ReadUncommitted), -1)
             .unwrap();
-        // Timestamp n is that of offset 2n, and of 2n - 1 before it.
+        // Offsets 2n - 1 and 2n both have timestamp n.
         assert_eq!(
             (found.timestamp, found.offset),
             (timestamp, (2 * (timestamp - WALL_MS) - 1).max(0)),
@@ -144,7 +144,7 @@ fn a_place_for_a_partition_is_made_in_what_still_is_the_log_directory_and_taken_
     let (meta, elsewhere) = (scratch.0.join("meta.properties"), scratch.0.join("elsewhere"));
     for _ in 0..2 {
         assert!(dir.make_place(&wanted).unwrap());
-        // A disk that is full by now: the partition's own first file cannot be made.
+        // Simulate a disk that has filled up: the partition's first file cannot be created.
         std::fs::create_dir(place.join("partition.metadata")).unwrap();
         open_as_leader(&dir, "t", LogConfig::default(), 0).unwrap_err();
         assert!(dir.take_back(&wanted));

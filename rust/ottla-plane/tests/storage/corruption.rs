@@ -1,4 +1,4 @@
-//! Bytes that go bad while nobody looks: readers are told where, once in the log and each time in an answer.
+//! Silent corruption: its position is logged once, and every read of it fails.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use ottla_record::types::Isolation;
 use super::support::{WALL_MS, append, open, open_dir, records_of, settle};
 
 const RECORDS: i64 = 40;
-/// Of a batch of one record of one byte.
+/// Size of a batch with a single one-byte record.
 const BATCH_BYTES: usize = 69;
 const FIRST_SEGMENT: &str = "/log/t-0/00000000000000000000.log";
 
-/// A log of several segments whose first batches are no longer in memory, with a byte of the first segment gone bad.
+/// Creates a log of several segments whose first batches are not in memory, and flips a bit in the first segment.
 fn corrupt(position: usize, bit: u8) -> (Arc<LogDir>, Arc<Partition>) {
     let fs = SimFs::new(1);
     let config = LogConfig {
@@ -61,7 +61,7 @@ fn assert_corrupt_at<T: std::fmt::Debug>(found: Result<T>, batch: usize) {
 #[test]
 fn a_reader_at_a_batch_whose_length_went_bad_is_told_so() {
     for batch in [0, 1, 7] {
-        // The highest byte of the length, and its sign.
+        // Flip the lowest bit and the sign bit of the length's most significant byte.
         for bit in [0, 7] {
             let (dir, partition) = corrupt(batch * BATCH_BYTES + 8, bit);
             for _ in 0..3 {

@@ -1,4 +1,4 @@
-//! A crash in the middle of every single change of the disk that a workload makes, in both crash models.
+//! Injects a crash into every disk change that a workload makes, in both crash models.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use ottla_record::types::Isolation;
 
 use super::support::{Producer, WALL_MS, batch, consume, dir_options, settle, try_open};
 
-/// What the workload was promised.
+/// The durability guarantees given to the workload.
 #[derive(Default)]
 struct Promises {
     /// Offset and value of every record appended, acknowledged or not.
@@ -20,7 +20,7 @@ struct Promises {
     acknowledged_to: i64,
     synced_to: i64,
     log_start_offset: i64,
-    /// A deletion was begun: the log may start anywhere up to it.
+    /// The target of a deletion that has begun. The log may start anywhere up to it.
     log_start_limit: i64,
     is_deleted: bool,
     sequence: i32,
@@ -50,7 +50,7 @@ fn open_dir(fs: &SimFs) -> Result<Arc<LogDir>> {
     LogDir::open(&dir_options(Arc::new(fs.clone()), Path::new("/data/log")))
 }
 
-/// Append a few batches, write them, and note what was acknowledged. `false`: the machine is down.
+/// Appends and writes a few batches, and records what was acknowledged. Returns `false` if the host has crashed.
 fn produce(dir: &LogDir, partition: &Partition, promises: &mut Promises, count: usize) -> bool {
     let mut appended: Vec<Appended> = Vec::new();
     for _ in 0..count {
@@ -90,7 +90,7 @@ fn produce(dir: &LogDir, partition: &Partition, promises: &mut Promises, count: 
     partition.offline_reason().is_none()
 }
 
-/// Everything that a log does to its files. Stops at the first error.
+/// Exercises every file operation of a log. Stops at the first error.
 fn workload(fs: &SimFs, config: &LogConfig, promises: &mut Promises) -> Result<()> {
     let dir = open_dir(fs)?;
     let partition = try_open(&dir, "t", config.clone())?;
@@ -125,7 +125,7 @@ fn workload(fs: &SimFs, config: &LogConfig, promises: &mut Promises) -> Result<(
     Ok(())
 }
 
-/// Open after a crash, compare with what was promised, and go on.
+/// Reopens the log after a crash, checks the guarantees, and continues to write.
 fn check(fs: &SimFs, config: &LogConfig, crash: Crash, promises: &mut Promises, at: u64) {
     let dir = open_dir(fs).unwrap();
     let is_there = !dir.partitions().is_empty();
@@ -191,7 +191,7 @@ fn check(fs: &SimFs, config: &LogConfig, crash: Crash, promises: &mut Promises, 
         assert!(again.unwrap().duplicate, "{context}");
         promises.sequence = (last + 1) as i32;
     } else {
-        // Nothing is left of the producer.
+        // None of the producer's batches survived.
         promises.sequence = 0;
     }
     if offsets.log_end_offset == i64::from(promises.sequence) {
@@ -215,7 +215,7 @@ fn check(fs: &SimFs, config: &LogConfig, crash: Crash, promises: &mut Promises, 
     assert_eq!(again.recovery_report().scanned_bytes, 0);
 }
 
-/// `CRASH_SEEDS` in the environment asks for more than the few that every test run takes.
+/// Set the `CRASH_SEEDS` environment variable to run more than the default number of seeds.
 fn enumerate(crash: Crash, flush_messages: i64, seeds: u64) {
     let seeds = std::env::var("CRASH_SEEDS")
         .ok()

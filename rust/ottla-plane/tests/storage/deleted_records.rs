@@ -1,6 +1,5 @@
-//! Where a log starts after `DeleteRecords` and a crash. The new start is written down with the next checkpoint
-//! (once a minute, as in Kafka), so deleted records may be there again; but what the log says of itself fits
-//! together.
+//! The log start offset after `DeleteRecords` and a crash. It is persisted with the next checkpoint (once per minute,
+//! as in Kafka), so deleted records may reappear, but the log's reported state must be consistent.
 
 use std::sync::Arc;
 
@@ -16,16 +15,16 @@ use super::support::{WALL_MS, batch, consume, dir_options, open_as_leader, settl
 const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
 
-/// What is known of a log that crashed.
+/// The expected state of a log that crashed.
 #[derive(Default, Debug)]
 struct Known {
-    /// Value and leader epoch of each record, by offset: the last one that was sent.
+    /// Value and leader epoch of the record last sent for each offset.
     sent: Vec<(Vec<u8>, i32)>,
     synced_to: i64,
     acknowledged_to: i64,
-    /// As a checkpoint that was written says.
+    /// The log start offset in the last completed checkpoint.
     start: i64,
-    /// As the last deletion that was begun says.
+    /// The target of the last deletion that has begun.
     start_limit: i64,
 }
 
@@ -42,7 +41,7 @@ fn open_dir(fs: &SimFs) -> Result<Arc<LogDir>> {
     LogDir::open(&dir_options(Arc::new(fs.clone()), std::path::Path::new("/data/log")))
 }
 
-/// Append batches of two records, which become visible.
+/// Appends batches of two records and makes them visible.
 fn produce(dir: &LogDir, partition: &Partition, known: &mut Known, count: usize) -> Result<()> {
     for _ in 0..count {
         let offsets = partition.offsets();
@@ -77,8 +76,8 @@ fn write_checkpoints(dir: &LogDir, known: &mut Known) -> Result<()> {
     Ok(())
 }
 
-/// Deletions within what is synced and behind it, within a segment and of whole ones, with and without a checkpoint after
-/// them, in several leader epochs.
+/// Deletes records in several leader epochs: below and above the synced offset, within a segment and whole segments,
+/// with and without a subsequent checkpoint.
 fn workload(fs: &SimFs, known: &mut Known) -> Result<()> {
     let dir = open_dir(fs)?;
     let partition = open_as_leader(&dir, "t", config(), 1)?;
@@ -93,7 +92,7 @@ fn workload(fs: &SimFs, known: &mut Known) -> Result<()> {
     delete(&dir, &partition, known, 17)?;
     write_checkpoints(&dir, known)?;
     produce(&dir, &partition, known, 4)?;
-    // Nothing says that these are on the disk.
+    // These records have not been synced.
     delete(&dir, &partition, known, 37)?;
     write_checkpoints(&dir, known)?;
     produce(&dir, &partition, known, 3)?;
@@ -101,7 +100,7 @@ fn workload(fs: &SimFs, known: &mut Known) -> Result<()> {
     produce(&dir, &partition, known, 1)
 }
 
-/// Everything that a log tells of itself, against each other and what is known.
+/// Checks that the log's reported state is consistent and matches `known`.
 fn check(partition: &Partition, known: &Known, context: &dyn Fn() -> String) {
     let offsets = partition.offsets();
     let (start, end) = (offsets.log_start_offset, offsets.log_end_offset);
@@ -150,7 +149,7 @@ fn check(partition: &Partition, known: &Known, context: &dyn Fn() -> String) {
             "{of_time:?}; {}",
             context()
         );
-        // Who read this record must not be told that its leader's records end before it.
+        // The end offset of this record's epoch must be after the record.
         let ended = partition.end_offset_for_epoch(epoch, -1).unwrap();
         assert!(
             ended.end_offset > *offset,
@@ -171,7 +170,7 @@ fn enumerate(crash: Crash, seeds: u64) {
             let fs = SimFs::new(seed * 1_000_003 + at);
             fs.crash_after(at);
             let mut known = Known::default();
-            // All that can be wrong with it is the crash.
+            // The only possible error is the injected crash.
             let _ = workload(&fs, &mut known);
             fs.restart(crash);
             let context = || format!("{crash:?} in change {at}, seed {seed}");
@@ -187,7 +186,7 @@ fn enumerate(crash: Crash, seeds: u64) {
             has_come_back |= offsets.log_start_offset < known.start_limit;
             has_started_over |= offsets.log_start_offset == offsets.log_end_offset && offsets.log_end_offset > 0;
 
-            // The deletion is asked for once more, and the log goes on and crashes again.
+            // Repeat the deletion, continue to write, and crash again.
             known.acknowledged_to = offsets.log_end_offset;
             known.start = offsets.log_start_offset;
             let again = known.start_limit.min(offsets.high_watermark);

@@ -1,4 +1,4 @@
-//! What epochs and timestamps say, and what settings change.
+//! Leader epoch and timestamp lookups, and the effects of settings.
 
 use std::path::Path;
 
@@ -253,7 +253,7 @@ fn indexes_that_left_memory_are_found_in_their_files() {
     );
     let count = 40_000;
     for number in 0..count {
-        // The greatest timestamp lies in the middle.
+        // The largest timestamp is in the middle of the log.
         let timestamp = if number == count / 2 {
             WALL_MS + 10 * count
         } else {
@@ -287,7 +287,7 @@ fn indexes_that_left_memory_are_found_in_their_files() {
         .list_offset(MAX_TIMESTAMP, Some(Isolation::ReadUncommitted), -1)
         .unwrap();
     assert_eq!((found.offset, found.timestamp), (count / 2, WALL_MS + 10 * count));
-    // Only what has no index entry yet is looked at after a crash.
+    // After a crash, recovery scans only the records that have no index entry yet.
     fs.restart(Crash::ProcessDies);
     let dir = open_dir(&fs);
     let partition = open(
@@ -368,7 +368,7 @@ fn sequences_wrap_and_idle_producers_are_forgotten() {
     assert!(send(7, WALL_MS).is_err());
     partition.on_tick(1_200_000, WALL_MS + 1001);
     send(7, WALL_MS + 1001).unwrap();
-    // A batch that straddles the end of the sequence.
+    // A batch whose sequence numbers wrap around.
     let producer = |sequence| {
         Some(Producer {
             id: 2,
@@ -399,8 +399,8 @@ fn sequences_wrap_and_idle_producers_are_forgotten() {
 
 #[test]
 fn readers_do_not_touch_the_indexes_of_a_segment_that_is_still_being_written() {
-    // One more append is written in each round than in the one before: the high watermark, and what is in the files, end
-    // everywhere in segments that are closed already.
+    // Each round writes one more append than the last, so that the high watermark and the written offset fall at every
+    // position in already closed segments.
     for written in 0..30 {
         let fs = SimFs::new(written);
         let dir = open_dir(&fs);
@@ -434,7 +434,8 @@ fn readers_do_not_touch_the_indexes_of_a_segment_that_is_still_being_written() {
                 .ok();
         };
         check(0);
-        // Told, with others queued behind; then those are in the files, but not told.
+        // First apply the completions while later appends are queued. Then write those without applying their
+        // completions.
         for completion in &completions {
             partition.on_completion(completion);
         }

@@ -1,4 +1,4 @@
-//! A sync fails, and the system drops the pages that it could not write.
+//! A sync fails, and the kernel drops the pages that it could not write.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +15,8 @@ use super::support::{WALL_MS, commit, open, open_dir, settle, try_open};
 
 const RECORDS: i64 = 30;
 
-/// Logs of several segments. The first segment has just lost records in its sync, and the later ones were synced after it.
+/// Returns logs whose first segment has just lost records in a failed sync, and whose later segments were synced after
+/// it.
 fn logs_that_forgot() -> Vec<(SimFs, Arc<LogDir>, Arc<Partition>)> {
     let first = Path::new("/log/t-0/00000000000000000000.log");
     let forget = |fs: SimFs| {
@@ -148,7 +149,7 @@ fn a_start_knows_of_a_sync_that_failed_in_a_truncation() {
     assert!(open_dir(&fs).had_failed_logs());
 }
 
-/// The system may count pages as written that a failed sync has left in memory only.
+/// After a failed sync, the kernel may mark pages as clean that are only in memory.
 #[test]
 fn a_start_writes_again_what_a_failed_log_had_not_synced() {
     for (fs, _dir, _partition) in logs_that_forgot() {

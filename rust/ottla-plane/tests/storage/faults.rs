@@ -1,4 +1,4 @@
-//! A full, failing, stalled or lying disk.
+//! A disk that is full, fails, stalls or falsely reports successful syncs.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub fn fault(path_suffix: &str, operation: Operation, effect: Effect) -> Fault {
     }
 }
 
-/// `work` must end while another thread hangs in the sync of a checkpoint.
+/// Asserts that `work` finishes while another thread is stalled in the sync of a checkpoint.
 pub fn while_a_checkpoint_stalls(fs: &SimFs, dir: &LogDir, work: impl FnOnce() + Send) {
     let wait = |is_done: &dyn Fn() -> bool| {
         (0..5000).any(|_| {
@@ -59,7 +59,7 @@ fn value(offset: i64) -> Vec<u8> {
     format!("value {offset}").into_bytes()
 }
 
-/// One record whose value names its offset, from an idempotent producer whose sequence is the offset.
+/// Appends one record whose value contains its offset, from an idempotent producer whose sequence is the offset.
 pub fn send(partition: &Partition) -> Result<ottla_plane::partition::Appended, Error> {
     let offset = partition.offsets().log_end_offset;
     let producer = Producer {
@@ -82,7 +82,8 @@ pub fn check_prefix(partition: &Partition) {
 
 #[test]
 fn a_full_disk_refuses_appends_and_heals_without_a_restart() {
-    // Every amount of room: the disk fills up in log, index, snapshot and epoch files, in the middle of a batch, at a roll.
+    // Vary the free space, so that the disk fills up in log, index, snapshot and epoch files, within a batch, and at a
+    // roll.
     for room in (0..4000).step_by(13) {
         let fs = SimFs::new(room);
         let dir = open_dir(&fs);
@@ -116,10 +117,10 @@ fn a_full_disk_refuses_appends_and_heals_without_a_restart() {
         }
         assert!(lost > 0);
         check_prefix(&partition);
-        // Still full: still refused.
+        // Appends are rejected while the disk is still full.
         dir.step_writer();
         assert!(send(&partition).is_err());
-        // The producer's retry is taken as soon as there is room.
+        // The producer's retry is accepted as soon as there is free space.
         fs.set_capacity(None);
         dir.step_writer();
         assert!(!dir.is_full());
@@ -230,7 +231,7 @@ fn an_error_of_the_disk_takes_the_log_offline_until_it_is_recovered() {
             assert!(partition.offline_reason().is_some());
             assert!(matches!(send(&partition), Err(Error::LogOffline { .. })));
             assert!(partition.read(0, 100, Isolation::default(), true, -1, -1).is_err());
-            // Others in the directory go on.
+            // Other partitions in the directory keep working.
             commit(&dir, &other, &append(&other, &[b"a"], WALL_MS));
             let syncs = fs.changes();
             partition.reopen(true, WALL_MS).unwrap();
@@ -291,7 +292,7 @@ fn a_stalled_disk_delays_its_own_partitions_only() {
     });
     let stalled = append(&partitions[0], &[b"a"], WALL_MS);
     for number in 0..50 {
-        // Appending to the stalled partition costs its callers nothing either.
+        // Appending to the stalled partition does not block either.
         append(&partitions[0], &[b"more"], WALL_MS);
         let appended = append(&partitions[1], &[b"a"], WALL_MS + number);
         while partitions[1].append_state(&appended) != AppendState::Committed {
@@ -337,7 +338,7 @@ fn a_checkpoint_that_cannot_be_written_leaves_the_old_one() {
     assert_eq!(fs.read(&path).unwrap(), b"0\n1\nt 0 7\n");
 }
 
-/// A log of 30 records in segments, stopped by a crash of the process.
+/// Writes 30 records across several segments, then crashes the process.
 fn crashed(fs: &SimFs) {
     let dir = open_dir(fs);
     let partition = open(&dir, "t", small_segments());
@@ -401,13 +402,13 @@ fn corruption_followed_by_valid_batches_fences_the_partition() {
                 }) => {
                     assert!(file.starts_with("t-0/"), "{file}");
                     assert!(found <= position as u64);
-                    // Nothing was touched, so that it can be looked at.
+                    // The file is left untouched for inspection.
                     assert_eq!(fs.read(&path).unwrap().len(), content.len());
                     fenced += 1;
                 }
                 Err(error) => panic!("{error} for byte {position}"),
                 Ok(partition) => {
-                    // The very last batch looks like a torn write; a leader epoch is covered by no checksum.
+                    // Corruption in the last batch looks like a torn write, and no checksum covers the leader epoch.
                     let end = partition.offsets().log_end_offset;
                     assert!((29..=30).contains(&end), "{end} for byte {position} after {crash:?}");
                     check_prefix(&partition);
@@ -441,7 +442,7 @@ fn a_lost_sync_is_found_out_after_a_power_failure_at_the_latest() {
         dir.write_checkpoints().unwrap();
         fs.restart(Crash::PowerFails);
         let dir = open_dir(&fs);
-        // A disk that lies cannot be helped; but it is never served as if nothing had happened.
+        // Data lost to a falsely reported sync cannot be restored, but the loss must never be silent.
         match try_open(&dir, "t", config) {
             Err(Error::Corrupt { .. }) => {}
             Err(error) => panic!("{error}"),
@@ -479,7 +480,7 @@ fn whoever_rests_on_the_log_appends_nothing_before_he_has_heard_what_it_lost() {
         append().unwrap();
         append().unwrap();
         settle(&dir, &[&partition]);
-        settle(&dir, &[&partition]); // there is room again
+        settle(&dir, &[&partition]); // the disk has free space again
         if is_reloaded {
             assert!(matches!(append(), Err(Error::LogOffline { .. })));
             assert_eq!(partition.take_lost_tail(), None, "nobody knows yet");
@@ -505,7 +506,7 @@ fn without_file_descriptors_appends_are_refused_and_the_log_goes_on() {
         let partition = open(&dir, "t", small_segments());
         for number in 0..40 {
             if number % 8 == 5 {
-                // Both the call and its repetition fail.
+                // Both the call and its retry fail.
                 let out_of_files = Effect::Fails(if seed % 2 == 0 { libc::EMFILE } else { libc::ENFILE });
                 fs.inject(Fault {
                     times: 2,

@@ -1,4 +1,4 @@
-//! Offsets that are missing in a log: compaction leaves such gaps, and so does a disk that loses records.
+//! Offset gaps in a log, caused by compaction or by a disk that loses records.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,20 +26,20 @@ fn compacted() -> LogConfig {
     }
 }
 
-/// Several segments, none of them synced.
+/// Writes several segments without syncing them.
 fn fill(dir: &LogDir, partition: &Partition) {
     for _ in 0..RECORDS {
         commit(dir, partition, &send(partition).unwrap());
     }
 }
 
-/// The names of a partition's files are durable, whatever becomes of their content.
+/// Makes a partition's file names durable, but not their contents.
 fn sync_names(fs: &SimFs, name: &str) {
     fs.sync_dir(&Path::new("/log").join(name)).unwrap();
     fs.sync_dir(Path::new("/log")).unwrap();
 }
 
-/// A log that another program has compacted, with gaps in its segments and between them.
+/// Writes a log as if another program had compacted it, with gaps within and between segments.
 fn plant_foreign(fs: &SimFs) {
     fs.create_dir_all(Path::new("/log/foreign-0")).unwrap();
     for offsets in FOREIGN_OFFSETS.chunks(3) {
@@ -58,7 +58,7 @@ fn plant_foreign(fs: &SimFs) {
     sync_names(fs, "foreign-0");
 }
 
-/// A directory as Apache Kafka leaves it when it dies: its checkpoint is older than the gaps.
+/// A directory as Apache Kafka leaves it after a crash: its checkpoint is older than the gaps.
 fn foreign_directory(seed: u64) -> SimFs {
     let fs = SimFs::new(seed);
     plant_foreign(&fs);
@@ -119,7 +119,7 @@ fn a_log_rolls_only_once_a_checkpoint_knows_it() {
     for _ in 0..RECORDS {
         send(&partition).unwrap();
         settle(&dir, &[&partition]);
-        dir.step_writer(); // finds room again
+        dir.step_writer(); // detects that there is free space again
     }
     assert_eq!(partition.offsets().log_end_offset, RECORDS - 1, "one was taken back");
     sync_names(&fs, "t-0");

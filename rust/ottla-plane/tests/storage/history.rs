@@ -1,5 +1,5 @@
-//! What was appended to a partition, batch by batch, and what follows from it for everything that a broker keeps beside
-//! the records: indexes, producers, transactions, leader epochs.
+//! A model of a partition's batches, and of the state derived from them: indexes, producers, transactions and leader
+//! epochs.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,7 +21,7 @@ use ottla_record::validate::Origin;
 
 use super::support::{WALL_MS, validated};
 
-/// What a batch is.
+/// The type of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     Plain,
@@ -38,11 +38,11 @@ pub struct Entry {
     pub producer_id: i64,
     pub base_sequence: i32,
     pub kind: Kind,
-    /// Of the first record; says in which life of the log it was written.
+    /// The first record's value, which identifies the broker run that wrote it.
     pub value: String,
 }
 
-/// A producer: sequence of its last record, first offset of its open transaction (-1: none).
+/// By producer id: the last sequence, and the first offset of its open transaction (-1 if none).
 pub type Producers = BTreeMap<i64, (i32, i64)>;
 
 /// The batches of a log from its very beginning, deleted ones included.
@@ -56,13 +56,13 @@ impl History {
         self.entries.last().map_or(0, |entry| entry.last_offset + 1)
     }
 
-    /// The log ends at `end`: what came behind is lost. Panics if that is within a batch.
+    /// Truncates the history at `end`. Panics if that is inside a batch.
     pub fn cut(&mut self, end: i64) {
         self.entries.retain(|entry| entry.base_offset < end);
         assert_eq!(self.end(), end, "a batch is cut");
     }
 
-    /// Append a batch of two records, as the producer's next ones.
+    /// Appends a batch of two records with the producer's next sequence numbers.
     pub fn append(
         &mut self,
         partition: &Partition,
@@ -136,7 +136,7 @@ impl History {
         Ok(())
     }
 
-    /// The producers as a snapshot at that offset has them.
+    /// Returns the producer state that a snapshot at `offset` must contain.
     pub fn producers_at(&self, offset: i64) -> Producers {
         let mut producers = Producers::new();
         for entry in self.entries.iter().filter(|entry| entry.base_offset < offset) {
@@ -153,7 +153,7 @@ impl History {
         producers
     }
 
-    /// The aborted transactions, in order of their markers.
+    /// Returns the aborted transactions in the order of their markers.
     pub fn aborted(&self) -> Vec<AbortedTxnRow> {
         let (mut open, mut rows) = (BTreeMap::new(), Vec::new());
         for entry in &self.entries {
@@ -178,7 +178,7 @@ impl History {
         rows
     }
 
-    /// Each leader epoch and where it ended.
+    /// Returns the end offset of each leader epoch.
     fn epoch_ends(&self) -> BTreeMap<i32, i64> {
         self.entries
             .iter()
@@ -186,7 +186,7 @@ impl History {
             .collect()
     }
 
-    /// Compare with what an open partition says.
+    /// Checks an open partition against the history.
     pub fn check_served(&self, partition: &Partition, context: &dyn Fn() -> String) {
         let offsets = partition.offsets();
         let start = offsets.log_start_offset;
@@ -211,7 +211,7 @@ impl History {
             .filter(|first| *first >= 0);
         let last_stable_offset = open.min().unwrap_or(self.end()).max(start);
         assert_eq!(offsets.last_stable_offset, last_stable_offset, "{}", context());
-        // A read ends with its segment at the latest.
+        // A read never crosses a segment boundary.
         let mut from = start;
         while from < last_stable_offset {
             let read = partition
@@ -254,7 +254,7 @@ impl History {
         }
     }
 
-    /// Compare with the files of a partition that was closed in order.
+    /// Checks the files of a cleanly closed partition against the history.
     pub fn check_files(&self, fs: &SimFs, dir: &Path, index_interval_bytes: usize, context: &dyn Fn() -> String) {
         let files: BTreeMap<(i64, String), Vec<u8>> = fs
             .paths()
@@ -297,7 +297,7 @@ impl History {
         }
         assert_eq!(next_offset.unwrap_or(self.end()), self.end(), "{}", context());
         for (offset, bytes) in of("snapshot") {
-            // A torn one is passed over.
+            // Skip a torn snapshot.
             let Ok(found) = ProducerState::decode_snapshot(bytes, WALL_MS, i64::MAX) else {
                 continue;
             };
@@ -321,7 +321,7 @@ fn entries_of<E: IndexEntry>(bytes: &[u8], context: &dyn Fn() -> String) -> Vec<
     entries.iter().collect()
 }
 
-/// The records follow each other and the indexes are those that appending made. Returns the offset after the last record.
+/// Checks that the offsets are contiguous and the indexes match those built by appending. Returns the end offset.
 fn check_segment<'f>(
     base_offset: i64,
     bytes: &[u8],
@@ -375,7 +375,7 @@ fn check_segment<'f>(
     next_offset
 }
 
-/// The batches that a consumer is given, from the log start offset to the high watermark.
+/// Returns the batches that a consumer receives, from the log start offset to the high watermark.
 fn read_all(partition: &Partition) -> Vec<Entry> {
     let offsets = partition.offsets();
     let (mut offset, mut found) = (offsets.log_start_offset, Vec::new());
@@ -388,7 +388,7 @@ fn read_all(partition: &Partition) -> Vec<Entry> {
             let mut bytes = vec![0; slice.len];
             slice.file.read_exact_at(&mut bytes, slice.position).unwrap();
             for batch in Batches::new(&bytes) {
-                let Ok(batch) = batch else { break }; // the last one is cut where the limit fell
+                let Ok(batch) = batch else { break }; // the last batch may be truncated at the size limit
                 offset = batch.next_offset();
                 found.push(entry_of(&batch));
             }

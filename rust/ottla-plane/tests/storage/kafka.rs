@@ -1,4 +1,4 @@
-//! A directory that Apache Kafka wrote: the same records, the same index bytes, the same producers.
+//! A log directory written by Apache Kafka must yield the same records, index bytes and producer state.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -185,7 +185,7 @@ fn a_directory_that_kafka_did_not_close_is_recovered() {
     )
     .unwrap();
     let dir = scratch.0.join("golden-0");
-    // Kafka gives the indexes of the segment in use their full size at once.
+    // Kafka preallocates the active segment's indexes to their full size.
     for (suffix, size_bytes) in [("index", 10_485_760), ("timeindex", 10_485_756)] {
         let path = dir.join(format!("{:020}.{suffix}", 300));
         fs::OpenOptions::new()
@@ -206,7 +206,7 @@ fn a_directory_that_kafka_did_not_close_is_recovered() {
     partition.close().unwrap();
     log_dir.close().unwrap();
     assert_eq!(indexes(&dir), indexes(&golden().join("golden-0")));
-    // The last batch of each producer, found again from the snapshot of offset 120 on.
+    // Each producer's last batch is recovered by replaying from the snapshot at offset 120.
     let read = |dir: &Path| {
         let content = fs::read(dir.join(format!("{:020}.snapshot", 363))).unwrap();
         let state = ProducerState::decode_snapshot(&content, WALL_MS, i64::MAX).unwrap();

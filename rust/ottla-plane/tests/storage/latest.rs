@@ -1,4 +1,4 @@
-//! What a coordinator is shown of its log when it is loaded.
+//! The records that a coordinator reads from its log when it loads (`read_latest`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::support::{WALL_MS, open, open_dir, settle, validated};
 /// Key and value of each record.
 type Rows = Vec<(u8, u32)>;
 
-/// Append batches, the second of each pair says whether as part of a transaction, and make them visible.
+/// Appends batches, given as (rows, is transactional), and makes them visible.
 fn log_of(batches: &[(Rows, bool)]) -> Arc<Partition> {
     let dir = open_dir(&SimFs::new(1));
     let config = LogConfig {
@@ -47,7 +47,7 @@ fn log_of(batches: &[(Rows, bool)]) -> Arc<Partition> {
     partition
 }
 
-/// Offset, key, value and whether it is part of a transaction, of each record that is shown; and in how many answers.
+/// Returns the (offset, key, value, is transactional) of each record read, and the number of reads.
 fn shown(partition: &Partition, max_bytes: usize) -> (Vec<(i64, u8, u32, bool)>, usize) {
     let (mut found, mut answers, mut offset) = (Vec::new(), 0, 0);
     while offset < partition.offsets().high_watermark {
@@ -102,7 +102,7 @@ fn a_batch_stays_as_long_as_one_of_its_keys() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// As whoever reads all of it would know it in the end, with every record of a transaction.
+    /// The final state must equal that of a full read, and every transactional record must be included.
     #[test]
     fn nothing_that_counts_is_left_out(
         batches in prop::collection::vec((prop::collection::vec((0_u8..6, any::<u32>()), 1..4), prop::bool::weighted(0.2)), 1..60),

@@ -1,4 +1,4 @@
-//! Directories and partitions that come, go, belong to others, or are recovered twice.
+//! Directories and partitions that are created, deleted, owned by another broker, or recovered twice.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ fn a_deleted_partition_leaves_nothing_and_may_come_again() {
             .count()
     };
     assert!(left(&fs) > 0);
-    // Files that were not removed in time are removed by the next start.
+    // The next startup removes the files that were not removed in time.
     fs.restart(Crash::ProcessDies);
     let dir = open_dir(&fs);
     assert_eq!(dir.partitions(), []);
@@ -181,10 +181,10 @@ fn an_error_in_the_background_takes_the_log_offline_too() {
 }
 
 const FIRST_SEGMENT: &str = "/log/t-0/00000000000000000000.log";
-/// Of a batch of one record of one byte.
+/// Size of a batch with a single one-byte record.
 const BATCH_BYTES: usize = 69;
 
-/// A log of that many batches of a byte, closed in order; then the machine is switched off and on.
+/// Writes `batches` one-byte batches, shuts down cleanly, and power-cycles the host.
 fn stopped_before_a_boot(batches: i64) -> SimFs {
     let fs = SimFs::new(1);
     let dir = open_dir(&fs);
@@ -212,7 +212,7 @@ fn a_clean_stop_in_an_earlier_boot_counts_only_if_the_log_ends_where_it_was_sync
     assert_eq!(dir.last_shutdown(), LastShutdown::CleanEarlierBoot);
     let partition = open(&dir, "t", LogConfig::default());
     assert_eq!(partition.recovery_report().scanned_bytes, 0, "nothing is missing");
-    // Where the disk has lost the end, what it kept is not taken at its word either.
+    // If the disk has lost the end of the log, the rest is validated too.
     let fs = stopped_before_a_boot(3);
     cut_file(&fs, 2 * BATCH_BYTES);
     let dir = open_dir(&fs);
@@ -238,7 +238,7 @@ fn what_is_written_in_place_of_lost_records_does_not_count_as_synced() {
     let partition = open(&dir, "t", LogConfig::default());
     commit(&dir, &partition, &append(&partition, &[b"w"], WALL_MS));
     assert_eq!(partition.offsets().log_end_offset, 3);
-    // Of the new record, half reaches the disk.
+    // Only part of the new record reaches the disk.
     fs.sync_all(Path::new("/log")).unwrap();
     cut_file(&fs, 3 * BATCH_BYTES - 9);
     fs.restart(Crash::PowerFails);

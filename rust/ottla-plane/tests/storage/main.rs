@@ -1,4 +1,4 @@
-//! Storage, from the outside.
+//! Black-box tests of storage.
 #![allow(
     clippy::disallowed_methods,
     missing_docs,

@@ -1,4 +1,4 @@
-//! Random operations against a model: a list of records and two offsets.
+//! Checks random operations against a model that consists of a list of records and two offsets.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ struct Model {
     dir: Arc<LogDir>,
     partition: Arc<Partition>,
     config: LogConfig,
-    /// From offset 0 on, deleted ones included.
+    /// All records from offset 0, including deleted ones.
     records: Vec<Record>,
     /// Base offset of each batch.
     bases: Vec<usize>,
@@ -92,7 +92,7 @@ struct Model {
     pending: Vec<Appended>,
     producer_id: i64,
     next_sequence: i32,
-    /// Base offset, sequence and size of the idempotent producer's batches since it was last certain of them.
+    /// Base offset, sequence and record count of the idempotent producer's batches that the log must still know.
     sent: Vec<(i64, i32, u8)>,
 }
 
@@ -218,7 +218,7 @@ impl Model {
         let visible = &self.records[self.log_start_offset..];
         let first = visible.iter().map(|record| record.timestamp).min().unwrap_or(WALL_MS);
         let timestamp = first - 5 + i64::from(advance_ms) % 400;
-        // Among batches whose greatest timestamp is late enough, the first record that is.
+        // Expect the first record whose timestamp is late enough.
         let expected = self.records.iter().enumerate().skip(self.log_start_offset);
         let expected = expected.clone().find(|(_, record)| record.timestamp >= timestamp);
         let found = self
@@ -232,7 +232,7 @@ impl Model {
             .list_offset(MAX_TIMESTAMP, Some(Isolation::ReadUncommitted), -1)
             .unwrap();
         let max = visible.iter().map(|record| record.timestamp).max();
-        // Records below the log start offset may still be in its segment, and count for Kafka too.
+        // Records below the log start offset may still be in its segment, and Kafka counts them too.
         if let Some(max) = max.filter(|_| self.log_start_offset == 0) {
             let offset = self.records.iter().position(|record| record.timestamp == max).unwrap();
             assert_eq!((found.offset, found.timestamp), (offset as i64, max));
@@ -268,7 +268,7 @@ impl Model {
         let span = self.records.len() - self.log_start_offset + 1;
         let wanted = self.log_start_offset + usize::from(offset) % span;
         self.partition.truncate_to(wanted as i64, WALL_MS).unwrap();
-        // The whole batch goes.
+        // Truncation removes whole batches.
         let kept = self.bases.iter().take_while(|base| **base < wanted).count();
         let ends = self.bases.iter().copied().skip(1).chain([self.records.len()]);
         let end = self.bases.iter().zip(ends).take(kept).last().map_or(
@@ -281,11 +281,11 @@ impl Model {
         self.records.truncate(end);
         self.bases.retain(|base| *base < end);
         self.forget_producer();
-        // A consumer of the log start offset's batch sees what is below it too: keep to batch borders.
+        // Stay on batch boundaries: a consumer of the batch at the log start offset also sees its earlier records.
         assert_eq!(self.partition.offsets().log_end_offset, end as i64);
     }
 
-    /// Where a cut leaves the producer in its sequence is a subject of its own; here another one comes.
+    /// Switches to a new producer. Sequence state after a truncation is outside the scope of this model.
     fn forget_producer(&mut self) {
         self.producer_id += 1;
         self.next_sequence = 0;
@@ -293,7 +293,7 @@ impl Model {
     }
 
     fn reopen(&mut self) {
-        // A snapshot holds the last batch of each producer only, and deleted records take theirs along.
+        // A snapshot holds only each producer's last batch, and deleting records also drops their producer state.
         self.sent.drain(..self.sent.len().saturating_sub(1));
         let log_start_offset = self.log_start_offset as i64;
         self.sent
@@ -360,7 +360,7 @@ impl Model {
             }
             Operation::ProcessDies => {
                 self.write();
-                // A deletion that reached no checkpoint is made again by whoever asked for it.
+                // Checkpoint first: a deletion that is not checkpointed would have to be requested again.
                 self.dir.write_checkpoints().unwrap();
                 self.fs.restart(Crash::ProcessDies);
                 self.reopen();

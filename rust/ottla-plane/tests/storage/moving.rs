@@ -1,4 +1,4 @@
-//! A partition moves to another log directory, through crashes and failing disks.
+//! Moving a partition to another log directory, with crashes and disk failures.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ fn write(partition: &Partition, value: &[u8], count: usize) {
     }
 }
 
-/// A move whose copy is out of date: the log was cut, written again and shortened at its start.
+/// Returns a move whose copy is stale: the log has since been truncated, rewritten, and had its first records deleted.
 fn half_moved(fs: &SimFs) -> (Arc<Partition>, LogMove) {
     let [source, target] = dirs(fs);
     let partition = open(&source, "t", config());

@@ -1,5 +1,5 @@
-//! What others left: messages of formats v0 and v1, batches of formats to come, gaps, directories of unknown names. Every expected value is what Apache Kafka
-//! 4.3.1 answered about the same segment, unless a test says otherwise.
+//! Data left by other programs: v0 and v1 messages, future batch formats, gaps, and directories with unknown names.
+//! Unless a test says otherwise, the expected values are Apache Kafka 4.3.1's responses for the same segment.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ const T: i64 = 1_500_000_000_000;
 const LOG: &str = "/log/old-0/00000000000000000000.log";
 const LOG_APPEND_TIME: u8 = 8;
 
-/// One message (`timestamp` counts in v1).
+/// Encodes one message. `timestamp` is used only in v1.
 fn message(magic: u8, attributes: u8, offset: i64, timestamp: i64, key: Option<&[u8]>, value: &[u8]) -> Vec<u8> {
     let mut body = vec![magic, attributes];
     if magic == 1 {
@@ -47,7 +47,7 @@ fn message(magic: u8, attributes: u8, offset: i64, timestamp: i64, key: Option<&
     .concat()
 }
 
-/// Messages compressed together, the first of them at `offset`: (key, value, timestamp).
+/// Encodes (key, value, timestamp) records as a compressed message set that starts at `offset`.
 fn wrapped(magic: u8, codec: Codec, offset: i64, records: &[(&str, String, i64)], append_time: Option<i64>) -> Vec<u8> {
     let inner: Vec<u8> = (0..)
         .zip(records)
@@ -58,7 +58,7 @@ fn wrapped(magic: u8, codec: Codec, offset: i64, records: &[(&str, String, i64)]
         .collect();
     let mut payload = compress(Compression { codec, level: None }, &inner, Vec::new()).unwrap();
     if codec == Codec::Lz4 && magic == 0 {
-        // The checksum of the frame's header took in the frame's magic (KIP-57).
+        // In v0, the frame header checksum also covered the frame's magic number (KIP-57).
         payload[6] = (twox_hash::XxHash32::oneshot(0, &payload[..6]) >> 8) as u8;
     }
     let newest = records.iter().map(|record| record.2).max().unwrap();
@@ -72,7 +72,8 @@ fn wrapped(magic: u8, codec: Codec, offset: i64, records: &[(&str, String, i64)]
     )
 }
 
-/// 12 records of v0, then 14 of v1: three single ones and three by each codec, and two with the time of their append.
+/// 12 v0 records, then 14 v1 records. Each format has three uncompressed records and three per codec, and v1 has two
+/// more with `LogAppendTime`.
 fn segment() -> Vec<u8> {
     let (mut bytes, mut offset) = (Vec::new(), 0);
     for magic in [0, 1] {
@@ -151,7 +152,7 @@ fn check_lookups(partition: &Partition) {
         (0, T + 12_000, 12), // v0 has no timestamps
         (T + 12_000, T + 12_000, 12),
         (T + 13_500, T + 14_000, 14),
-        (T + 16_500, T + 17_000, 17), // within compressed messages
+        (T + 16_500, T + 17_000, 17), // inside a compressed message set
         (T + 24_500, T + 100_000, 24),
         (T + 100_000, T + 100_000, 24),
     ] {
@@ -198,7 +199,7 @@ fn every_record_is_kept_found_by_time_and_appended_behind() {
         assert_eq!(named.count(), 1, "{warnings:?}");
     }
     check_lookups(&partition);
-    // A read begins with the compressed messages that hold the offset.
+    // A read starts with the compressed message set that contains the offset.
     assert!(records(&read(&partition, 16, 1))[0].starts_with("15 "));
 
     let appended = append(&partition, &[b"new"], WALL_MS);
@@ -210,7 +211,7 @@ fn every_record_is_kept_found_by_time_and_appended_behind() {
     assert_eq!(all[..bytes.len()], bytes);
     assert_eq!(records(&all).last().unwrap(), &format!("26 {WALL_MS} - new"));
 
-    // After a clean stop, and after the process died.
+    // Reopen after a clean shutdown, then after a process crash.
     partition.close().unwrap();
     dir.close().unwrap();
     drop((partition, dir));
@@ -266,7 +267,7 @@ fn corruption_followed_by_legacy_messages_is_not_a_torn_write() {
     assert_eq!(fs.read(Path::new(LOG)).unwrap(), bytes);
 }
 
-/// Apache Kafka 4.3.1 cuts it off.
+/// Apache Kafka 4.3.1 truncates it instead.
 #[test]
 fn a_format_to_come_is_left_alone_and_named() {
     let later = [
@@ -351,7 +352,7 @@ fn a_tail_of_zeros_is_cut() {
     assert_eq!(read(&partition.unwrap(), 0, 1 << 20), bytes);
 }
 
-/// As Apache Kafka keeps them: it does not look whether offsets follow each other.
+/// Apache Kafka also keeps them: it does not check that offsets are contiguous.
 #[test]
 fn gaps_of_a_topic_that_was_compacted_once_are_no_loss() {
     let batch_at = |base_offset| {

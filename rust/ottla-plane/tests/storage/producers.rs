@@ -1,4 +1,4 @@
-//! What producer ids cost: only time bounds their number, and nothing is left of them when it is over.
+//! Memory use of producer ids: only expiration bounds their number, and it frees all their memory.
 
 use ottla_log::producer_state::{BatchInfo, ProducerState};
 
@@ -29,7 +29,7 @@ fn a_flood_of_producer_ids_ends_with_their_time_and_gives_its_memory_back() {
     }
     let each = state.size_bytes() / IDS as usize;
     assert!(each < 400, "{each} bytes for each of {} ids", state.len());
-    // One that was heard of since and one with an open transaction stay.
+    // A recently active producer and one with an open transaction do not expire.
     state.apply(&batch_of(7, WALL_MS + DAY_MS, false));
     state.apply(&batch_of(IDS, WALL_MS, true));
     state.expire(0, WALL_MS + DAY_MS - 1, DAY_MS);

@@ -1,5 +1,5 @@
-//! A crash in every single change of the disk that a recovery makes, after a crash in every single change that a workload
-//! made before, in both crash models: recovery is recovered from like anything else.
+//! Crashes during recovery, in both crash models. After a crash in each disk change of a workload, a second crash is
+//! injected into each disk change of the recovery.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,18 +16,18 @@ use super::history::History;
 use super::support::{WALL_MS, append, commit, consume, dir_options, open_as_leader, settle, try_open};
 
 const DIR: &str = "/data/log";
-/// The producer of what is not part of a transaction.
+/// The id of the non-transactional producer.
 const PLAIN: i64 = 5;
 const INDEX_INTERVAL_BYTES: u32 = 150;
 
-/// What the workload was promised.
+/// The durability guarantees given to the workload.
 #[derive(Clone, Default, Debug)]
 struct Promises {
     history: History,
     acknowledged_to: i64,
     synced_to: i64,
     log_start_offset: i64,
-    /// A deletion was begun: the log may start anywhere up to it.
+    /// The target of a deletion that has begun. The log may start anywhere up to it.
     log_start_limit: i64,
 }
 
@@ -40,7 +40,7 @@ enum Step {
 }
 use Step::{Abort, Commit, Plain, Write};
 
-/// A running broker, as far as one partition goes.
+/// One run of a broker with a single partition.
 struct Life {
     dir: Arc<LogDir>,
     partition: Arc<Partition>,
@@ -48,7 +48,7 @@ struct Life {
 }
 
 impl Life {
-    /// Start, which recovers; and let the background do what it finds to do.
+    /// Starts the broker, which recovers the log, and runs all background jobs.
     fn begin(fs: &SimFs, config: &LogConfig, name: &'static str, leader_epoch: i32) -> Result<Self> {
         let dir = LogDir::open(&dir_options(Arc::new(fs.clone()), Path::new(DIR)))?;
         let partition = open_as_leader(&dir, "t", config.clone(), leader_epoch)?;
@@ -63,7 +63,7 @@ impl Life {
         settle(&self.dir, &[&self.partition]);
     }
 
-    /// Append batches, which are written together.
+    /// Appends batches and writes them together.
     fn write(&self, promises: &mut Promises, steps: &[Step]) -> Result<()> {
         let (history, partition) = (&mut promises.history, &self.partition);
         for step in steps {
@@ -101,7 +101,8 @@ fn config(flush_messages: i64) -> LogConfig {
     }
 }
 
-/// Transactions that lie within a segment, across segments and across a clean stop; a deletion. Stops at the first error.
+/// Runs transactions within a segment, across segments and across a clean shutdown, plus a deletion. Stops at the first
+/// error.
 fn workload(fs: &SimFs, config: &LogConfig, promises: &mut Promises) -> Result<()> {
     let life = Life::begin(fs, config, "first", 1)?;
     life.write(promises, &[Plain])?;
@@ -131,7 +132,7 @@ fn workload(fs: &SimFs, config: &LogConfig, promises: &mut Promises) -> Result<(
     life.write(promises, &[Abort(2), Plain])
 }
 
-/// Start after crashes and compare with what was promised; the history ends where the log does from then on.
+/// Restarts after crashes, checks the guarantees, and truncates the history to the recovered log.
 fn check(
     fs: &SimFs,
     config: &LogConfig,
@@ -166,8 +167,8 @@ fn check(
     life
 }
 
-/// The log is written again and once more crashes or stops, which must leave nothing of what was cut before, also where
-/// nothing was flushed meanwhile.
+/// Writes again, then crashes or shuts down. Nothing that was truncated earlier may reappear, even without a flush in
+/// between.
 fn go_on(
     fs: &SimFs,
     config: &LogConfig,
@@ -201,7 +202,7 @@ fn go_on(
 
 const CRASHES: [Crash; 2] = [Crash::ProcessDies, Crash::PowerFails];
 
-/// `CRASH_SEEDS` in the environment asks for more than the few that every test run takes.
+/// Set the `CRASH_SEEDS` environment variable to run more than the default number of seeds.
 fn enumerate(first: Crash, flush_messages: i64) {
     let seeds = std::env::var("CRASH_SEEDS")
         .ok()
@@ -286,7 +287,7 @@ fn a_crash_in_the_recovery_from_a_power_failure_of_a_topic_that_syncs_each_appen
     enumerate(Crash::PowerFails, 1);
 }
 
-/// A torn batch may lack only its last bytes, and they may be zeros, by which a file grows in a power failure.
+/// A torn batch may lack only trailing zeros, and a power failure can extend a file with zeros.
 #[test]
 fn a_torn_write_that_was_cut_never_becomes_whole() {
     let open_all = |fs: &SimFs| {
@@ -302,7 +303,7 @@ fn a_torn_write_that_was_cut_never_becomes_whole() {
         let is_log = |path: &PathBuf| path.extension().is_some_and(|suffix| suffix == "log");
         let path = torn.paths().into_iter().find(is_log).unwrap();
         let file = torn.open(&path, OpenMode::ReadWrite).unwrap();
-        // The last byte says how many headers there are.
+        // The last byte is the header count.
         file.truncate(file.size_bytes().unwrap() - 1).unwrap();
         file.sync_data().unwrap();
         torn.sync_all(Path::new(DIR)).unwrap();

@@ -1,4 +1,4 @@
-//! Verbs of the storage tests.
+//! Helpers for the storage tests.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -45,7 +45,7 @@ pub fn topic_partition(topic: &str, partition: i32) -> TopicPartition {
     }
 }
 
-/// A scratch directory of the real file system, removed in the end.
+/// A scratch directory on the real file system, removed on drop.
 pub struct Scratch(pub PathBuf);
 
 impl Scratch {
@@ -87,7 +87,7 @@ pub fn open_as_leader(
     Ok(partition)
 }
 
-/// Who writes a batch, and where it stands in that producer's sequence.
+/// A batch's producer id, epoch and base sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Producer {
     pub id: i64,
@@ -95,7 +95,7 @@ pub struct Producer {
     pub sequence: i32,
 }
 
-/// A batch of records of these values, one ms apart.
+/// Builds a batch of records with these values, with timestamps 1 ms apart.
 pub fn batch(values: &[&[u8]], timestamp: i64, producer: Option<Producer>) -> ValidatedBatch {
     let options = BatchOptions {
         compression: Compression::default(),
@@ -137,7 +137,7 @@ pub fn append(partition: &Partition, values: &[&[u8]], timestamp: i64) -> Append
         .unwrap()
 }
 
-/// Let the writer do everything that is queued and tell the partitions.
+/// Runs all queued writes and applies their completions to the partitions.
 pub fn settle(dir: &LogDir, partitions: &[&Partition]) {
     while dir.step_writer() {}
     for completion in dir.drain_completions() {
@@ -150,13 +150,13 @@ pub fn settle(dir: &LogDir, partitions: &[&Partition]) {
     }
 }
 
-/// Write and expect success.
+/// Writes an append and asserts that it is committed.
 pub fn commit(dir: &LogDir, partition: &Partition, appended: &Appended) {
     settle(dir, &[partition]);
     assert_eq!(partition.append_state(appended), AppendState::Committed);
 }
 
-/// Offset and value of each record that a read returns.
+/// Returns the offset and value of each record in a read result.
 pub fn records_of(result: &ReadResult) -> Vec<(i64, Vec<u8>)> {
     let mut found = Vec::new();
     for slice in &result.slices {
@@ -175,7 +175,7 @@ pub fn records_of(result: &ReadResult) -> Vec<(i64, Vec<u8>)> {
     found
 }
 
-/// All records from an offset to the high watermark, as a consumer reads them.
+/// Reads all records from an offset to the high watermark, as a consumer does.
 pub fn consume(partition: &Partition, from: i64, max_bytes: usize) -> Vec<(i64, Vec<u8>)> {
     let mut found = Vec::new();
     let mut offset = from;

@@ -1,4 +1,4 @@
-//! The transaction index of a log that is opened: rows that are missing or bad come from the log.
+//! Opening a log rebuilds missing or corrupt transaction index rows from its records.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -42,7 +42,7 @@ fn rows_below_the_producer_snapshot_outlive_a_crash_while_one_is_added_behind_th
         history.append(&partition, 1, true, "a").unwrap();
         settle(&dir, &[&partition]);
         if is_last {
-            // The marker is written, its row is not, or in part.
+            // The marker is written, but its index row is missing or partial.
             fs.inject(Fault {
                 path_suffix: AbortedTxnRow::SUFFIX.to_owned(),
                 operation: Operation::Write,
@@ -56,7 +56,7 @@ fn rows_below_the_producer_snapshot_outlive_a_crash_while_one_is_added_behind_th
         if is_last {
             assert!(!partition.is_online());
         } else {
-            // A clean stop leaves a snapshot, from which later starts go on.
+            // A clean shutdown writes a snapshot, from which later startups resume.
             partition.close().unwrap();
             dir.close().unwrap();
         }
@@ -175,7 +175,7 @@ fn only_rows_that_can_have_been_are_sane() {
     assert!(!zeros.is_sane(0));
 }
 
-/// Of a closed segment the whole file is surely written: what ends in the middle of a row has lost more than that.
+/// A closed segment's index was written completely, so one that ends within a row may have lost more than that row.
 #[test]
 fn half_a_row_of_a_closed_segment_has_all_made_anew() {
     let fs = SimFs::new(1);

@@ -48,7 +48,7 @@ impl Fixture {
         settle(&self.dir, &[&self.partition]);
     }
 
-    /// One record in a transaction; returns its offset.
+    /// Writes one transactional record and returns its offset.
     pub fn write(&self, producer_id: i64, sequence: i32) -> i64 {
         let offset = self.try_write(producer_id, 0, sequence, true).unwrap();
         self.settle();
@@ -103,8 +103,8 @@ impl Fixture {
         self.partition.offsets().last_stable_offset
     }
 
-    /// Aborted transactions that a consumer of committed records is told of on its way from an offset to the end: with
-    /// every read of those that overlap it, and of no others.
+    /// Returns the aborted transactions that a `read_committed` consumer receives from an offset to the end. Each read
+    /// must report only those that overlap it.
     pub fn aborted(&self, offset: i64) -> Vec<(i64, i64)> {
         let (mut at, mut found) = (offset, Vec::new());
         while at < self.last_stable_offset() {
@@ -117,7 +117,7 @@ impl Fixture {
         found
     }
 
-    /// Where a read of committed records ends, and the aborted transactions that it tells of.
+    /// Returns the end offset of a `read_committed` read and the aborted transactions that it reports.
     pub fn read_committed(&self, offset: i64, max_bytes: usize) -> (i64, Vec<(i64, i64)>) {
         let result = self
             .partition
@@ -150,7 +150,7 @@ impl Fixture {
     }
 }
 
-/// The offset behind the last record of slices.
+/// Returns the offset after the last record in `slices`.
 fn end_of(slices: &[FileSlice]) -> Option<i64> {
     let mut end = None;
     for slice in slices {
@@ -250,7 +250,7 @@ fn producers_and_coordinators_of_the_past_are_fenced() {
 #[test]
 fn transactions_survive_every_kind_of_restart() {
     for crash in [None, Some(Crash::ProcessDies), Some(Crash::PowerFails)] {
-        // Small segments: transactions, their markers and the readers are in different ones.
+        // Use small segments, so that transactions, their markers and reads fall in different ones.
         let mut log = Fixture::new(400);
         log.write(9, 0);
         let mut expected = Vec::new();
@@ -276,7 +276,7 @@ fn transactions_survive_every_kind_of_restart() {
         log.restart(crash);
         assert_eq!(log.last_stable_offset(), end + 1);
         assert_eq!(log.aborted(0), expected, "after {crash:?} once more");
-        // The open transaction overlaps everything; of the others, what ended later does.
+        // The long-running transaction overlaps every read. The others overlap it if they ended at or after its offset.
         for offset in 0..end {
             let overlapping: Vec<_> = expected
                 .iter()
@@ -289,7 +289,7 @@ fn transactions_survive_every_kind_of_restart() {
     }
 }
 
-/// Aborted transactions and the last stable offset, as the log's own markers tell them.
+/// Derives the aborted transactions and the last stable offset from the log's markers.
 pub fn told_by_markers(partition: &Partition) -> (Vec<(i64, i64)>, i64) {
     let (mut open, mut aborted) = (std::collections::BTreeMap::new(), Vec::new());
     let (mut offset, end) = (0, partition.offsets().high_watermark);

@@ -1,4 +1,4 @@
-//! What must be so once the trouble is over.
+//! The invariants that must hold after the faults have stopped.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::clients::read_from;
 use crate::node::Node;
 
 impl Cluster {
-    /// Everybody is up, in sync, and has the same log.
+    /// Returns whether all brokers are up, in sync, and have the same log end offsets.
     pub fn is_calm(&self) -> bool {
         let nodes: Vec<&Node> = self
             .machines
@@ -26,8 +26,8 @@ impl Cluster {
             })
     }
 
-    /// Each replica of a partition has lost power in turn, before another one was in sync with it: nobody is known to have all.
-    /// As in Kafka only an unclean election, which somebody has to ask for, goes on from there.
+    /// Returns whether every replica of a partition lost power before another had caught up with it, so that none is
+    /// known to be complete. As in Kafka, only an explicitly requested unclean election can recover from this.
     pub fn has_lost_all_replicas(&self) -> bool {
         let partitions = &self.controller.partitions;
         partitions.iter().any(|p| p.isr.is_empty() && p.elr.is_empty())
@@ -43,7 +43,7 @@ impl Cluster {
             for id in BROKERS {
                 let leader_epoch = self.controller.partitions[index].leader_epoch + 1;
                 let node = self.node(id).expect("up");
-                // So that it may be read.
+                // Make the replica a leader, so that its log can be read.
                 node.partition(index).set_leadership(leader_epoch).expect("open");
                 let mut log = BTreeMap::new();
                 let mut position = 0;
