@@ -40,7 +40,7 @@ def test_names_of_java_clients_and_of_librdkafka_mean_the_same() -> None:
         ({"security_protocol": "SASL_SSL", "sasl_mechanism": "PLAIN"}, "needs sasl_username"),
         ({"security_protocol": "SASL_SSL", "sasl_mechanism": "OAUTHBEARER"}, "needs sasl_token"),
         ({"security_protocol": "SSL", "ssl_ca_pem": "no certificate"}, "ssl_ca_pem has no certificate"),
-        ({"security_protocol": "SSL", "ssl_key_pem": "x"}, "a key for TLS, and no certificate"),
+        ({"security_protocol": "SSL", "ssl_key_pem": "x"}, "a TLS key is set without a certificate"),
         ({"security_protocol": "SSL", "ssl_certificate_pem": "x"}, "cannot be read: are they PEM"),
         ({"security_protocol": "SSL", "ssl_ca_location": "/nowhere"}, "ssl_ca_location does not exist"),
         ({"sasl_mechanisms": "PLAIN"}, "no argument 'sasl_mechanisms': did you mean 'sasl_mechanism'"),
