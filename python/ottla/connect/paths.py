@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, unquote_plus, urlsplit
 
-from ottla.client._security_settings import SECURITY
+from ottla.client.lowlevel import ADMIN
 from ottla.connect.access import path_problem
 from ottla.connect.api import ConnectError
 
@@ -103,7 +103,7 @@ def client_paths(name: str, text: str) -> Iterator[str]:
     values: Mapping[str, object] = {setting: text}
     if setting == "sasl.jaas.config":
         try:
-            values = SECURITY[setting].parse(text)
+            values = ADMIN[setting].parse(text)
         except ValueError:
             return  # the client rejects it too
     for keyword, value in values.items():

@@ -29,6 +29,10 @@ class Verdict(Protocol):
 class Access(Protocol):
     """The current ACLs. `security.runtime.AccessControl` implements it."""
 
+    @property
+    def authorizer(self) -> object:
+        """None if ACLs are disabled."""
+
     def allows(self, principal: str, host: str, operation: Operation, topic: str) -> bool:
         """Whether a client may perform an operation on a topic."""
 
