@@ -158,6 +158,11 @@ class ErrorCode(IntEnum):
         """Whether a client may retry the same request (Kafka's `RetriableException`)."""
         return self in _RETRIABLE
 
+    @classmethod
+    def _missing_(cls, value: object) -> ErrorCode | None:
+        """A code from a later release reads as `UNKNOWN_SERVER_ERROR`, as in Kafka's `Errors.forCode`."""
+        return cls.UNKNOWN_SERVER_ERROR if isinstance(value, int) else None
+
 
 _RETRIABLE = frozenset(
     {

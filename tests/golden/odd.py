@@ -6,7 +6,6 @@ unknown, and every list becomes empty or holds its entry twice.
 
 from __future__ import annotations
 
-import dataclasses
 import itertools
 import json
 import uuid
@@ -14,6 +13,8 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
+
+from msgspec import Struct, structs
 
 from ottla._protocol.codec import encode_request
 from ottla._protocol.versions import ApiKey
@@ -53,7 +54,7 @@ def bends(
 
 
 def _bent_fields(value: Any) -> Iterator[Bending]:
-    for field in dataclasses.fields(value):
+    for field in structs.fields(value):
         if field.name == "include_member_events":
             continue  # Ottla's own tagged field: Kafka has no answer to compare
         for what, odd in _odd(getattr(value, field.name), is_nullable="None" in str(field.type)):
@@ -61,16 +62,16 @@ def _bent_fields(value: Any) -> Iterator[Bending]:
 
 
 def _with_field(value: Any, name: str, odd: Callable[[], Any]) -> Any:
-    return dataclasses.replace(value, **{name: odd()})
+    return structs.replace(value, **{name: odd()})
 
 
 def _odd(value: Any, *, is_nullable: bool = False) -> Iterator[Bending]:
     for what, odd in _odd_values(value, is_nullable=is_nullable):
         yield what, partial(_same, odd)
     if isinstance(value, tuple) and value:
-        inner = _bent_fields(value[0]) if dataclasses.is_dataclass(value[0]) else _odd(value[0])
+        inner = _bent_fields(value[0]) if isinstance(value[0], Struct) else _odd(value[0])
         yield from ((f"/ {what}", partial(_with_first, value, odd)) for what, odd in inner)
-    elif dataclasses.is_dataclass(value):
+    elif isinstance(value, Struct):
         yield from ((f"/ {what}", odd) for what, odd in _bent_fields(value))
 
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import dataclasses
 import re
 import uuid
 from typing import Any
+
+from msgspec import Struct, structs
 
 from ottla._protocol.versions import API_VERSIONS, ApiKey
 from ottla.errors import ErrorCode
@@ -63,20 +64,15 @@ def plain(value: Any, *, run: str, name: str = "") -> Any:
         return summary_of_batches(value) if name == "records" else value.replace(run.encode(), b"RUN").hex()
     if isinstance(value, tuple | list):
         items = [plain(item, run=run, name=name) for item in value]
-        return sorted(items, key=repr) if value and dataclasses.is_dataclass(value[0]) else items
+        return sorted(items, key=repr) if value and isinstance(value[0], Struct) else items
     if isinstance(value, dict):
         return {str(key): plain(item, run=run, name=str(key)) for key, item in value.items()}
-    assert dataclasses.is_dataclass(value), value
+    assert isinstance(value, Struct), value
     return {
         f.name: plain(getattr(value, f.name), run=run, name=f.name)
-        for f in dataclasses.fields(value)
-        if f.name not in _OMITTED and not _has_default(value, f)
+        for f in structs.fields(value)
+        if f.name not in _OMITTED and getattr(value, f.name) != f.default
     }
-
-
-def _has_default(value: Any, f: dataclasses.Field[Any]) -> bool:
-    default = f.default if f.default_factory is dataclasses.MISSING else f.default_factory()
-    return bool(getattr(value, f.name) == default)
 
 
 def _plain_number(value: int, name: str) -> int | str:

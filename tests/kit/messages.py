@@ -8,7 +8,8 @@ import uuid
 from random import Random
 from typing import Any
 
-from ottla._protocol.schema import FieldShape, Side, StructShape, message_shape, unified_field_name
+from ottla._protocol.generate import unified_field_name
+from ottla._protocol.schema import FieldShape, Side, StructShape, message_shape
 from ottla._protocol.versions import API_VERSIONS, PRODUCE_VERSION_MIN, ApiKey
 from ottla.errors import ErrorCode
 

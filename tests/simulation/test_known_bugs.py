@@ -7,10 +7,10 @@ was acknowledged.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from ottla._protocol.messages.alter_partition import AlterPartitionRequest
 from ottla.broker.controller.core.isr_control import IsrControl

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final, TypeVar, cast
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
 
 E = TypeVar("E", bound=IntEnum)
 
@@ -157,8 +157,7 @@ def describe_acl(acl: Acl) -> str:
     return f"{permission} {acl.principal}{host} {acl.operation.name} on {resource}"
 
 
-@frozen
-class AclFilter:
+class AclFilter(Struct, frozen=True, kw_only=True):
     """Selects ACLs (Kafka: `AclBindingFilter`). A field that is `None` or `ANY` matches every value.
 
     With `pattern_type=MATCH`, the filter selects every ACL that applies to the resource `resource_name`: literal,

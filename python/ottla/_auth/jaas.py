@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
 
 SASL_MECHANISMS: Final = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "GSSAPI")
 
@@ -29,8 +29,7 @@ class InvalidLogin(ValueError):
     """An invalid JAAS configuration. The message does not quote the text, which contains passwords."""
 
 
-@frozen
-class LoginModule:
+class LoginModule(Struct, frozen=True, kw_only=True):
     """A login module's name and options."""
 
     name: str

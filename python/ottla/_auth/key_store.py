@@ -23,8 +23,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
     pkcs12,
 )
-
-from ottla._common.frozen import frozen
+from msgspec import Struct
 
 _JKS_MAGIC: Final = 0xFEEDFEED
 _PKCS12_START: Final = 0x30
@@ -36,8 +35,7 @@ class InvalidKeyStore(ValueError):
     """An invalid key store or a wrong password. The message contains no secrets."""
 
 
-@frozen
-class KeyStore:
+class KeyStore(Struct, frozen=True, kw_only=True):
     """A private key (PKCS#8), its certificate chain (leaf first) and trusted certificates, all in DER."""
 
     key: bytes = b""

@@ -14,7 +14,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
 
 USER: Final = "User"
 ANONYMOUS: Final = "User:ANONYMOUS"
@@ -47,8 +47,7 @@ def _in_case(name: str, case: str | None) -> str:
 # Certificates
 
 
-@frozen
-class CertificateRule:
+class CertificateRule(Struct, frozen=True, kw_only=True):
     """`RULE:pattern/replacement/[LU]`, or DEFAULT, which keeps the name unchanged."""
 
     pattern: re.Pattern[str] | None = None
@@ -94,8 +93,7 @@ def name_of_certificate(distinguished_name: str, rules: Sequence[CertificateRule
 # Kerberos
 
 
-@frozen
-class KerberosRule:
+class KerberosRule(Struct, frozen=True, kw_only=True):
     """`RULE:[n:format](match)s/pattern/replacement/g/LU`, or DEFAULT: the first component, in the broker's realm."""
 
     components: int = 0

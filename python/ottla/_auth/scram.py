@@ -15,7 +15,7 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
 
 SCRAM_SHA_256: Final = "SCRAM-SHA-256"
 SCRAM_SHA_512: Final = "SCRAM-SHA-512"
@@ -44,8 +44,7 @@ class AuthenticationFailed(Exception):
     """A peer failed to authenticate. The message is for the log and is not sent to the peer."""
 
 
-@frozen
-class ScramCredential:
+class ScramCredential(Struct, frozen=True, kw_only=True):
     """The stored form of a password, from which the password cannot be recovered."""
 
     salt: bytes

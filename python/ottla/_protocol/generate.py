@@ -28,7 +28,7 @@ from typing import Any, TypeAlias, Union, get_args, get_origin
 from kio.schema.errors import ErrorCode as KioErrorCode
 
 from ottla._protocol.later_schemas import extended_class, later_class
-from ottla._protocol.schema import Side, message_name, unified_field_name
+from ottla._protocol.schema import Side, message_name
 from ottla._protocol.versions import API_VERSIONS, PRODUCE_VERSION_MIN, ApiKey
 
 LINE_LENGTH_MAX = 120
@@ -63,6 +63,11 @@ def kio_class(api: ApiKey, version: int, side: Side) -> type:
         return later
     module = import_module(f"kio.schema.{api.name.lower()}.v{version}.{side}")
     return extended_class(api, version, side, getattr(module, message_name(api) + side.title()))
+
+
+def unified_field_name(f: dataclasses.Field[Any]) -> str:
+    """Return our name for a kio field: durations and timestamps end in `_ms`."""
+    return f.name + "_ms" if f.metadata.get("kafka_type", "").startswith(("timedelta_", "datetime_")) else f.name
 
 
 def _wire_type(f: dataclasses.Field[Any], rename: dict[str, str]) -> str:
@@ -157,15 +162,6 @@ def _default_literal(value: Any, zero: str) -> str:
     raise TypeError(f"no literal for {value!r}")
 
 
-def _line(f: FieldSpec) -> str:
-    """Return one field as the formatter would leave it."""
-    line = f"    {f.name}: {f.annotation} = {f.default}\n"
-    if len(line) <= LINE_LENGTH_MAX + 1:
-        return line
-    call, argument = f.default.removesuffix(")").split("(", 1)
-    return f"    {f.name}: {f.annotation} = {call}(\n        {argument}\n    )\n"
-
-
 class Collector:
     """Collects the union of one message's classes over its versions."""
 
@@ -182,9 +178,7 @@ class Collector:
                 assert isinstance(item, type)
                 self.add(item, rename, version)
                 annotation = rename.get(item.__name__, item.__name__)
-                zero = f"dataclasses.field(default_factory={annotation})"
-                if not is_array and not item_optional:
-                    self.needs.add("dataclasses")
+                zero = f"{annotation}()"
             else:
                 kafka_type = f.metadata["kafka_type"]
                 annotation, zero = _scalar(item, kafka_type)
@@ -247,18 +241,15 @@ def render(api: ApiKey) -> str:
     out = HEADER.format(title=title, low=low, high=high)
     if len(out.partition("\n")[0]) > LINE_LENGTH_MAX:
         out = out.replace("the union of ", "", 1)
-    if "dataclasses" in collector.needs:
-        out += "import dataclasses\n"
     if "uuid" in collector.needs:
-        out += "import uuid\n"
-    out += "\n" if collector.needs & {"dataclasses", "uuid"} else ""
-    out += "from ottla._common.frozen import frozen\n"
+        out += "import uuid\n\n"
+    out += "from msgspec import Struct\n"
     if "error_code" in collector.needs:
-        out += "from ottla.errors import ErrorCode\n"
+        out += "\nfrom ottla.errors import ErrorCode\n"
     for spec in collector.classes.values():
-        out += f"\n\n@frozen\nclass {spec.name}:\n"
+        out += f"\n\nclass {spec.name}(Struct, frozen=True, kw_only=True):\n"
         for f in spec.fields.values():
-            out += _line(f)
+            out += f"    {f.name}: {f.annotation} = {f.default}\n"
         if not spec.fields:
             out += "    pass\n"
     out += "\n\n"

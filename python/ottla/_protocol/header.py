@@ -12,7 +12,8 @@ import struct
 from collections.abc import Callable
 from typing import Any, Final
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla._protocol.codec import decode_response, encode_request, is_flexible, response_encoder
 from ottla._protocol.errors import MalformedMessage
 from ottla._protocol.versions import ApiKey
@@ -21,16 +22,14 @@ _HEAD: Final = struct.Struct(">hhih")
 _CORRELATION_ID: Final = struct.Struct(">i")
 
 
-@frozen
-class ResponseFrame:
+class ResponseFrame(Struct, frozen=True, kw_only=True):
     """A response as received: its correlation id and decoded body."""
 
     correlation_id: int
     message: Any
 
 
-@frozen
-class RequestFrame:
+class RequestFrame(Struct, frozen=True, kw_only=True):
     """A received request, with its body still encoded."""
 
     api: ApiKey

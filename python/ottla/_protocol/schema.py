@@ -1,36 +1,34 @@
-"""The shape of a message on the wire: which fields, of which type, in which order.
+"""Wire layouts: the fields of a message or record, with their types and order.
 
-Two sources. Messages: each generated module of `ottla._protocol.messages` carries a `SCHEMA` text beside its
-dataclasses, made from kio's schemas when the modules are generated. kio itself is not imported at run time: its own
-reader takes the memory that an array's length announces before it looks at the bytes, so that twenty bytes from a
-client abort the process, and importing it costs more than all else that a broker imports. Records of internal topics:
-dataclasses that declare `__flexible__` and give each field a `kafka_type` (and a `tag`) in its metadata, as kio does.
+Protocol messages: each generated module in `ottla._protocol.messages` has a `SCHEMA` text next to its classes, both
+generated from kio's schemas. kio is not imported at run time, because its reader allocates whatever an array length
+announces, and because it takes longer to import than the whole broker. In a `SCHEMA` text, a line with a class name is
+followed by one line per field in wire order: `name type versions [tagN]`. A type in brackets is an array, a trailing
+question mark allows null, and a capitalized type is a nested class. A field whose type changes has several lines.
 
-A `SCHEMA` text: a line `ClassName`, then a line for each field in wire order, `name type versions [tagN]`. A type in
-brackets is an array, a question mark behind it means that null is allowed, a capital starts a nested class. A field
-whose type differs between versions has several lines.
+Records of internal topics and of the metadata log declare their layout in their annotations: see `record_shape`.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import functools
+import uuid
 from importlib import import_module
 from types import ModuleType, NoneType, UnionType
-from typing import Any, Literal, Union, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias, Union, get_args, get_origin
 
-from ottla._common.frozen import frozen
+from msgspec import NODEFAULT, Struct, structs
+
 from ottla._protocol.versions import ApiKey
 
 Side = Literal["request", "response"]
 
 
-@frozen
-class FieldShape:
+class FieldShape(Struct, frozen=True, kw_only=True):
     """One field on the wire.
 
     Attributes:
-        name: Attribute of the message dataclass.
+        name: Attribute of the message class.
         kind: Name of the type; "struct" for a nested class.
         struct: The nested class, if it is one.
         is_array: Whether the field is an array of `kind`.
@@ -46,18 +44,18 @@ class FieldShape:
     tag: int | None
 
 
-@frozen
-class StructShape:
-    """A class on the wire: the dataclass that stands for it, its fields in order, and whether KIP-482 applies."""
+class StructShape(Struct, frozen=True, kw_only=True):
+    """The layout of a message class: its fields in wire order, and whether KIP-482 applies."""
 
-    target: type
+    target: type[Struct]
     fields: tuple[FieldShape, ...]
     is_flexible: bool
 
     @property
     def defaults(self) -> dict[str, Any]:
-        """What the fields hold where nothing else is said, of all that have a default."""
-        return _defaults_of(self.target)
+        """The default of each field that has one."""
+        pairs = zip(reversed(self.target.__struct_fields__), reversed(self.target.__struct_defaults__), strict=False)
+        return {name: default for name, default in pairs if default is not NODEFAULT}
 
 
 def message_name(api: ApiKey) -> str:
@@ -120,47 +118,52 @@ def _shape_of(
     return StructShape(target=getattr(module, name), fields=tuple(fields), is_flexible=is_flexible)
 
 
-def unified_field_name(f: dataclasses.Field[Any]) -> str:
-    """The name of a kio field in our dataclasses: units last."""
-    kafka_type = f.metadata.get("kafka_type", "")
-    return f.name + "_ms" if kafka_type.startswith(("timedelta_", "datetime_")) else f.name
+class Wire(NamedTuple):
+    """Annotation of a record's field that is tagged, or that some versions lack. Those decode to its default."""
+
+    tag: int | None = None
+    """The number of a tagged field (KIP-482), which is omitted while it has its default."""
+    since: int = 0
+    until: int = 2**15
 
 
-def _strip(annotation: Any) -> tuple[Any, bool]:
-    """Return (the type without None, whether None was there)."""
-    if get_origin(annotation) in (UnionType, Union):
-        return next(a for a in get_args(annotation) if a is not NoneType), True
-    return annotation, False
+Int8: TypeAlias = Annotated[int, "int8"]
+Int16: TypeAlias = Annotated[int, "int16"]
+Int32: TypeAlias = Annotated[int, "int32"]
+Int64: TypeAlias = Annotated[int, "int64"]
+UInt16: TypeAlias = Annotated[int, "uint16"]
+_KINDS: Final = {str: "string", bytes: "bytes", bool: "bool", float: "float64", uuid.UUID: "uuid"}
 
 
-def entity_shape(cls: type) -> StructShape:
-    """The shape that a dataclass declares for itself; it is also what stands for it."""
+def record_shape(cls: type[Struct], version: int, is_flexible: bool) -> StructShape:
+    """Return the layout of one version of a record. Fields are serialized in declaration order.
+
+    A field is a `str`, `bytes`, `bool`, `float`, `UUID`, sized integer such as `Int32`, nested record, or a tuple of
+    one of these. `| None` allows null.
+    """
     fields = []
-    for f in dataclasses.fields(cls):
-        item, nullable = _strip(f.type)
-        is_array = get_origin(item) is tuple
-        if is_array:
-            item, _ = _strip(get_args(item)[0])
-        struct = entity_shape(item) if dataclasses.is_dataclass(item) and isinstance(item, type) else None
-        fields.append(
-            FieldShape(
-                name=unified_field_name(f),
-                kind="struct" if struct is not None else f.metadata["kafka_type"],
-                struct=struct,
-                is_array=is_array,
-                nullable=nullable,
-                tag=f.metadata.get("tag"),
+    for field in structs.fields(cls):
+        item, nullable, notes = _unwrap(field.type)
+        wire = next((note for note in notes if isinstance(note, Wire)), Wire())
+        if is_array := get_origin(item) is tuple:
+            item, _, notes = _unwrap(get_args(item)[0])
+        if wire.since <= version <= wire.until:
+            struct = record_shape(item, version, is_flexible) if issubclass(item, Struct) else None
+            kind = "struct" if struct else notes[0] if item is int else _KINDS[item]
+            fields.append(
+                FieldShape(
+                    name=field.name, kind=kind, struct=struct, is_array=is_array, nullable=nullable, tag=wire.tag
+                )
             )
-        )
-    return StructShape(target=cls, fields=tuple(fields), is_flexible=bool(cls.__flexible__))  # type: ignore[attr-defined]
+    return StructShape(target=cls, fields=tuple(fields), is_flexible=is_flexible)
 
 
-@functools.cache
-def _defaults_of(target: type) -> dict[str, Any]:
-    found = {}
-    for f in dataclasses.fields(target):
-        if f.default_factory is not dataclasses.MISSING:
-            found[f.name] = f.default_factory()  # a message, which nobody changes
-        elif f.default is not dataclasses.MISSING:
-            found[f.name] = f.default
-    return found
+def _unwrap(annotation: Any) -> tuple[Any, bool, tuple[Any, ...]]:
+    """Return the bare type, whether it allows None, and its `Annotated` metadata, innermost first."""
+    if get_origin(annotation) is Annotated:
+        item, nullable, notes = _unwrap(annotation.__origin__)
+        return item, nullable, notes + annotation.__metadata__
+    if get_origin(annotation) in (UnionType, Union):
+        item, _, notes = _unwrap(next(each for each in get_args(annotation) if each is not NoneType))
+        return item, True, notes
+    return annotation, False, ()

@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
+from msgspec import Struct
 
-from ottla._common.frozen import frozen
 from ottla._common.topics import METADATA_PARTITION
 from ottla._native import DataPlane
 from ottla.broker.batching import RequestBatch
@@ -92,8 +92,7 @@ def the_error(error: BaseException) -> BaseException:
     return error
 
 
-@frozen
-class Ready:
+class Ready(Struct, frozen=True, kw_only=True):
     """A broker that serves."""
 
     node_id: int

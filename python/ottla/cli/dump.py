@@ -6,9 +6,11 @@ import sys
 from collections.abc import Callable, Iterator
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated, Any, cast
+from typing import Annotated, Any
+from uuid import UUID
 
 import typer
+from msgspec import to_builtins
 
 from ottla.cli.consume import text_of
 from ottla.cli.output import print_json
@@ -187,4 +189,4 @@ def _metadata_record(key: bytes | None, value: bytes | None) -> Row:
         record = decode_record(value or b"")
     except MalformedRecord as error:
         return text_of("value", value) | {"malformed": str(error)}
-    return {"type": type(record).__name__, **asdict(cast(Any, record))}
+    return {"type": type(record).__name__, **to_builtins(record, builtin_types=(bytes, UUID))}

@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla._common.topics import METADATA_PARTITION
 from ottla._native import Quorum, QuorumDamagedError, QuorumLog
 from ottla.broker.clock import wall_ms
@@ -21,8 +22,7 @@ REFUSALS: Final = (InvalidDataDirectory, QuorumDamagedError)
 """The errors whose messages are meant for the operator."""
 
 
-@frozen
-class ControllerState:
+class ControllerState(Struct, frozen=True, kw_only=True):
     """The state of a controller's directory before the recovery."""
 
     node_id: int

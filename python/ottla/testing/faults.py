@@ -6,7 +6,6 @@ Clients connect to the front, and brokers and clients know no other address. Wha
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import difflib
 import math
 import socket
@@ -18,6 +17,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 import trio
+from msgspec import Struct, structs
 
 from ottla._protocol.codec import decode_request
 from ottla._protocol.errors import MalformedMessage
@@ -274,8 +274,8 @@ def _refusal(request: RequestFrame, code: ErrorCode) -> bytes:
 
 def _mirrored(shape: StructShape, asked: Any, code: ErrorCode) -> Any:
     """A response, or a row of one, that names what was asked for and has the error in each of its innermost rows."""
-    is_row = dataclasses.is_dataclass(asked)
-    given = {f.name: getattr(asked, f.name) for f in dataclasses.fields(asked)} if is_row else {}
+    is_row = isinstance(asked, Struct)
+    given = structs.asdict(asked) if is_row else {}
     values: dict[str, Any] = {} if is_row else {shape.fields[0].name: asked}  # a bare name or index
     for field in shape.fields:
         if field.kind == "error_code":
@@ -303,14 +303,13 @@ def _with_error(request: RequestFrame, answer: bytes, fault: Fault) -> bytes:
 def _marked(message: Any, code: ErrorCode, *, is_top: bool = False) -> Any:
     """The same with the error in its innermost rows; in itself, where there are none."""
     changes: dict[str, Any] = {}
-    for field in dataclasses.fields(message):
-        value = getattr(message, field.name)
-        if isinstance(value, tuple) and value and dataclasses.is_dataclass(value[0]):
+    for name, value in structs.asdict(message).items():
+        if isinstance(value, tuple) and value and isinstance(value[0], Struct):
             rows = tuple(_marked(row, code) for row in value)
             if rows != value:
-                changes[field.name] = rows
+                changes[name] = rows
     if hasattr(message, "error_code") and not changes:
         changes["error_code"] = code
         if hasattr(message, "records"):
             changes["records"] = b""
-    return dataclasses.replace(message, **changes) if changes else message
+    return structs.replace(message, **changes) if changes else message

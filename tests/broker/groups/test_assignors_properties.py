@@ -5,10 +5,11 @@ from __future__ import annotations
 import itertools
 import uuid
 from collections import Counter
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from ottla.broker.groups.core.assignors import ASSIGNORS, assign_range, assign_uniform
 from ottla.broker.groups.core.assignors.model import MemberSpec, Target

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
 import trio.testing
+from msgspec.structs import replace
 
 from ottla._common.topics import CONSUMER_OFFSETS
 from ottla._protocol.messages.create_topics import CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import dataclasses
 import json
 import uuid
 from functools import partial
@@ -13,6 +12,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import Struct, structs
 
 from ottla.broker.coordinator.core.record_schema import MalformedRecord, RecordCodec, RecordKind
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
@@ -128,11 +128,11 @@ def test_records_of_consumer_and_share_groups_are_kafkas_byte_for_byte(
 def comparable(entity: Any) -> list[Any]:
     """The values of an entity in the order of its fields, nested ones likewise; those that are left out at the end."""
     found = []
-    for f in dataclasses.fields(entity):
+    for f in structs.fields(entity):
         value = getattr(entity, f.name)
         if isinstance(value, tuple):
-            value = [comparable(item) if dataclasses.is_dataclass(item) else item for item in value]
-        elif dataclasses.is_dataclass(value):
+            value = [comparable(item) if isinstance(item, Struct) else item for item in value]
+        elif isinstance(value, Struct):
             value = comparable(value)
         elif isinstance(value, uuid.UUID):
             value = base64.urlsafe_b64encode(value.bytes).decode().rstrip("=")

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import uuid
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from ottla.broker.groups.core.topic_metadata import Topics
 from ottla.broker.metadata.core.image import MetadataImage, PartitionRegistration, TopicImage

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import uuid
-from dataclasses import replace
 
 import pytest
+from msgspec.structs import replace
 
 from ottla.broker.metadata.core.delta import InconsistentMetadata, MetadataDelta
 from ottla.broker.metadata.core.held_records import ClientQuotaRecord

@@ -6,13 +6,13 @@ import math
 import threading
 import uuid
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
 import trio.testing
+from msgspec.structs import replace
 
 from ottla.broker.config import BrokerConfig
 from ottla.broker.metadata.core.records import (

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Mapping
-from dataclasses import field
 
 import pytest
+from msgspec import Struct
 
-from ottla._common.frozen import frozen
 from ottla._protocol.errors import MalformedMessage
 from ottla._protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest, CreateTopicsResponse
 from ottla.broker.controller.core.controller import REQUESTS
@@ -16,17 +14,15 @@ from ottla.broker.rpc.values import decode_value, encode_value
 from ottla.errors import ErrorCode
 
 
-@frozen
-class Part:
+class Part(Struct, frozen=True, kw_only=True):
     name: str
     ids: tuple[uuid.UUID | None, ...] = ()
 
 
-@frozen
-class Whole:
+class Whole(Struct, frozen=True, kw_only=True):
     code: ErrorCode = ErrorCode.NONE
     parts: tuple[Part, ...] | None = None
-    by_place: Mapping[tuple[uuid.UUID, int], bytes] = field(default_factory=dict)
+    data: bytes = b""
     share: float = 0.0
 
 
@@ -35,8 +31,8 @@ def test_a_value_comes_back_as_it_was() -> None:
     value = Whole(
         code=ErrorCode.NOT_CONTROLLER,
         parts=(Part(name="é", ids=(topic_id, None)), Part(name="")),
-        by_place={(topic_id, 3): b"\0\xff"},
-        share=0.5,
+        data=b"\0\xff",
+        share=float("inf"),
     )
     assert decode_value(Whole, encode_value(value)) == value
     assert decode_value(Whole, encode_value(Whole())) == Whole()
@@ -44,13 +40,15 @@ def test_a_value_comes_back_as_it_was() -> None:
 
 def test_nodes_of_two_releases_understand_each_other() -> None:
     assert decode_value(Whole, b'{"share":1.5,"added_later":[1]}') == Whole(share=1.5)
+    assert decode_value(Whole, b'{"code":30000}').code is ErrorCode.UNKNOWN_SERVER_ERROR
+    assert decode_value(Part, b'{"name":"","ids":["%032x"]}' % 7).ids == (uuid.UUID(int=7),)
 
 
 @pytest.mark.parametrize(
     "data", [b"", b"[]", b'{"code":"x"}', b'{"parts":[{}]}', b'{"parts":[{"name":1}]}', b"[" * 9000]
 )
 def test_what_is_no_such_value_is_refused(data: bytes) -> None:
-    with pytest.raises(MalformedMessage, match="no Whole"):
+    with pytest.raises(MalformedMessage, match="invalid Whole"):
         decode_value(Whole, data)
 
 

@@ -6,12 +6,13 @@ restart, also from a log that was pruned as far as it may be, changes nothing.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any
 
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
+from msgspec.structs import replace
 
 from ottla.broker.share.core.coordinator.config import ShareCoordinatorConfig
 from ottla.broker.share.core.coordinator.state import SharePartition

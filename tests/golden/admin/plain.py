@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import dataclasses
 import json
 import uuid
 from typing import Any, Final
+
+from msgspec import Struct, structs
 
 from ottla._protocol.messages.create_topics import CreatableTopicConfigs
 from ottla._protocol.messages.describe_configs import DescribeConfigsResourceResult
@@ -28,8 +29,8 @@ def plain(value: Any) -> Any:
 
     Of a new topic's configuration only what is not a default is kept; DescribeConfigs shows the rest.
     """
-    if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        fields = {f.name: getattr(value, f.name) for f in dataclasses.fields(value) if f.name not in _SENTENCES}
+    if isinstance(value, Struct):
+        fields = {f.name: getattr(value, f.name) for f in structs.fields(value) if f.name not in _SENTENCES}
         return {
             name: [plain(entry) for entry in item] if name == "synonyms" else plain(item)
             for name, item in fields.items()

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import dataclasses
 import re
 import typing
 import uuid
 from collections.abc import Mapping
 from typing import Any, Final
+
+from msgspec import StructMeta
 
 from ottla._protocol.codec import message_module, message_name
 from ottla._protocol.versions import ApiKey
@@ -53,9 +54,9 @@ def _fill(cls: type, values: Mapping[str, Any]) -> Any:
         item = typing.get_args(hint)[0] if typing.get_origin(hint) is tuple else None
         if name in values:
             found[name] = values[name]
-        elif dataclasses.is_dataclass(hint):
+        elif isinstance(hint, StructMeta):
             found[name] = _fill(hint, values)
-        elif item is int or dataclasses.is_dataclass(item):
+        elif item is int or isinstance(item, StructMeta):
             found[name] = (0 if item is int else _fill(item, values),)
     return cls(**found)
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import dataclasses
 import re
 import time
 import uuid
 from collections.abc import Callable, Mapping
 from typing import Any
+
+from msgspec import Struct, structs
 
 from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla._protocol.versions import ApiKey
@@ -33,9 +34,9 @@ def substitute(value: Any, names: Mapping[str, Any]) -> Any:
         raise KeyError(value)
     if isinstance(value, tuple):
         return tuple(substitute(v, names) for v in value)
-    if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        changed = {f.name: substitute(getattr(value, f.name), names) for f in dataclasses.fields(value)}
-        return dataclasses.replace(value, **changed)
+    if isinstance(value, Struct):
+        changed = {f.name: substitute(getattr(value, f.name), names) for f in structs.fields(value)}
+        return structs.replace(value, **changed)
     return value
 
 
@@ -54,8 +55,8 @@ def plain(value: Any, names: Mapping[str, Any]) -> Any:
         return value.hex()
     if isinstance(value, tuple | list):
         return [plain(v, names) for v in value]
-    if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        found = {f.name: plain(getattr(value, f.name), names) for f in dataclasses.fields(value)}
+    if isinstance(value, Struct):
+        found = {f.name: plain(getattr(value, f.name), names) for f in structs.fields(value)}
         if found.get("error_message") not in (None, "", "NONE"):
             found["error_message"] = "<text>"
         # Ottla's own tagged fields are not on the wire while they have their defaults.

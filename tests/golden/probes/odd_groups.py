@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import dataclasses
 from typing import Any
+
+from msgspec import structs
 
 from ottla._protocol.messages.delete_groups import DeleteGroupsRequest
 from ottla._protocol.messages.describe_groups import DescribeGroupsRequest
@@ -38,7 +39,7 @@ def coordinators(_lab: Lab, name: str) -> Any:
 
 @odd(ApiKey.JOIN_GROUP, leave_out=UNANSWERED)
 def first_join(_lab: Lab, name: str) -> Any:
-    return dataclasses.replace(join_request(name), reason="because")
+    return structs.replace(join_request(name), reason="because")
 
 
 @odd(ApiKey.JOIN_GROUP, stem="-static", least=5, leave_out=UNANSWERED)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any, Self
+
+from msgspec.structs import replace
 
 from ottla._protocol.messages.consumer_group_describe import DescribedGroup
 from ottla._protocol.messages.consumer_group_heartbeat import (

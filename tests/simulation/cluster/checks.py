@@ -9,8 +9,9 @@ from __future__ import annotations
 import functools
 from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import fields
 from typing import Any, Final
+
+from msgspec.structs import fields
 
 from ottla._native import DataPlane, Partition, decode_batches
 from ottla.broker.controller.cluster_node import ClusterNode

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class AddOffsetsToTxnRequest:
+class AddOffsetsToTxnRequest(Struct, frozen=True, kw_only=True):
     transactional_id: str = ""
     producer_id: int = 0
     producer_epoch: int = 0
     group_id: str = ""
 
 
-@frozen
-class AddOffsetsToTxnResponse:
+class AddOffsetsToTxnResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
 

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class AddPartitionsToTxnTopic:
+class AddPartitionsToTxnTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[int, ...] = ()
 
 
-@frozen
-class AddPartitionsToTxnTransaction:
+class AddPartitionsToTxnTransaction(Struct, frozen=True, kw_only=True):
     transactional_id: str = ""
     producer_id: int = 0
     producer_epoch: int = 0
@@ -21,8 +20,7 @@ class AddPartitionsToTxnTransaction:
     topics: tuple[AddPartitionsToTxnTopic, ...] = ()
 
 
-@frozen
-class AddPartitionsToTxnRequest:
+class AddPartitionsToTxnRequest(Struct, frozen=True, kw_only=True):
     v3_and_below_transactional_id: str = ""
     v3_and_below_producer_id: int = 0
     v3_and_below_producer_epoch: int = 0
@@ -30,26 +28,22 @@ class AddPartitionsToTxnRequest:
     transactions: tuple[AddPartitionsToTxnTransaction, ...] = ()
 
 
-@frozen
-class AddPartitionsToTxnPartitionResult:
+class AddPartitionsToTxnPartitionResult(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     partition_error_code: ErrorCode = ErrorCode.NONE
 
 
-@frozen
-class AddPartitionsToTxnTopicResult:
+class AddPartitionsToTxnTopicResult(Struct, frozen=True, kw_only=True):
     name: str = ""
     results_by_partition: tuple[AddPartitionsToTxnPartitionResult, ...] = ()
 
 
-@frozen
-class AddPartitionsToTxnResult:
+class AddPartitionsToTxnResult(Struct, frozen=True, kw_only=True):
     transactional_id: str = ""
     topic_results: tuple[AddPartitionsToTxnTopicResult, ...] = ()
 
 
-@frozen
-class AddPartitionsToTxnResponse:
+class AddPartitionsToTxnResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     results_by_topic_v3_and_below: tuple[AddPartitionsToTxnTopicResult, ...] = ()
     error_code: ErrorCode = ErrorCode.NONE

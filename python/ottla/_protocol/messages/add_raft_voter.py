@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class Listener:
+class Listener(Struct, frozen=True, kw_only=True):
     name: str = ""
     host: str = ""
     port: int = 0
 
 
-@frozen
-class AddRaftVoterRequest:
+class AddRaftVoterRequest(Struct, frozen=True, kw_only=True):
     cluster_id: str | None = None
     timeout_ms: int = 0
     voter_id: int = 0
@@ -25,8 +24,7 @@ class AddRaftVoterRequest:
     ack_when_committed: bool = True
 
 
-@frozen
-class AddRaftVoterResponse:
+class AddRaftVoterResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

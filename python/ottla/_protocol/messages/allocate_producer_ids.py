@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class AllocateProducerIdsRequest:
+class AllocateProducerIdsRequest(Struct, frozen=True, kw_only=True):
     broker_id: int = 0
     broker_epoch: int = -1
 
 
-@frozen
-class AllocateProducerIdsResponse:
+class AllocateProducerIdsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     producer_id_start: int = 0

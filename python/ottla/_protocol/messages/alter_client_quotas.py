@@ -2,50 +2,44 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class AlterClientQuotasRequestEntityData:
+class AlterClientQuotasRequestEntityData(Struct, frozen=True, kw_only=True):
     entity_type: str = ""
     entity_name: str | None = None
 
 
-@frozen
-class OpData:
+class OpData(Struct, frozen=True, kw_only=True):
     key: str = ""
     value: float = 0.0
     remove: bool = False
 
 
-@frozen
-class AlterClientQuotasRequestEntryData:
+class AlterClientQuotasRequestEntryData(Struct, frozen=True, kw_only=True):
     entity: tuple[AlterClientQuotasRequestEntityData, ...] = ()
     ops: tuple[OpData, ...] = ()
 
 
-@frozen
-class AlterClientQuotasRequest:
+class AlterClientQuotasRequest(Struct, frozen=True, kw_only=True):
     entries: tuple[AlterClientQuotasRequestEntryData, ...] = ()
     validate_only: bool = False
 
 
-@frozen
-class AlterClientQuotasResponseEntityData:
+class AlterClientQuotasResponseEntityData(Struct, frozen=True, kw_only=True):
     entity_type: str = ""
     entity_name: str | None = None
 
 
-@frozen
-class AlterClientQuotasResponseEntryData:
+class AlterClientQuotasResponseEntryData(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     entity: tuple[AlterClientQuotasResponseEntityData, ...] = ()
 
 
-@frozen
-class AlterClientQuotasResponse:
+class AlterClientQuotasResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     entries: tuple[AlterClientQuotasResponseEntryData, ...] = ()
 

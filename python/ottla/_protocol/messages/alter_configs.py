@@ -2,39 +2,35 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class AlterableConfig:
+class AlterableConfig(Struct, frozen=True, kw_only=True):
     name: str = ""
     value: str | None = None
 
 
-@frozen
-class AlterConfigsResource:
+class AlterConfigsResource(Struct, frozen=True, kw_only=True):
     resource_type: int = 0
     resource_name: str = ""
     configs: tuple[AlterableConfig, ...] = ()
 
 
-@frozen
-class AlterConfigsRequest:
+class AlterConfigsRequest(Struct, frozen=True, kw_only=True):
     resources: tuple[AlterConfigsResource, ...] = ()
     validate_only: bool = False
 
 
-@frozen
-class AlterConfigsResourceResponse:
+class AlterConfigsResourceResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     resource_type: int = 0
     resource_name: str = ""
 
 
-@frozen
-class AlterConfigsResponse:
+class AlterConfigsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     responses: tuple[AlterConfigsResourceResponse, ...] = ()
 

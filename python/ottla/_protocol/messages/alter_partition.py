@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class BrokerState:
+class BrokerState(Struct, frozen=True, kw_only=True):
     broker_id: int = 0
     broker_epoch: int = -1
 
 
-@frozen
-class AlterPartitionRequestPartitionData:
+class AlterPartitionRequestPartitionData(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     leader_epoch: int = 0
     new_isr: tuple[int, ...] = ()
@@ -24,21 +23,18 @@ class AlterPartitionRequestPartitionData:
     new_isr_with_epochs: tuple[BrokerState, ...] = ()
 
 
-@frozen
-class AlterPartitionRequestTopicData:
+class AlterPartitionRequestTopicData(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[AlterPartitionRequestPartitionData, ...] = ()
 
 
-@frozen
-class AlterPartitionRequest:
+class AlterPartitionRequest(Struct, frozen=True, kw_only=True):
     broker_id: int = 0
     broker_epoch: int = -1
     topics: tuple[AlterPartitionRequestTopicData, ...] = ()
 
 
-@frozen
-class AlterPartitionResponsePartitionData:
+class AlterPartitionResponsePartitionData(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     leader_id: int = 0
@@ -48,14 +44,12 @@ class AlterPartitionResponsePartitionData:
     partition_epoch: int = 0
 
 
-@frozen
-class AlterPartitionResponseTopicData:
+class AlterPartitionResponseTopicData(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[AlterPartitionResponsePartitionData, ...] = ()
 
 
-@frozen
-class AlterPartitionResponse:
+class AlterPartitionResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     topics: tuple[AlterPartitionResponseTopicData, ...] = ()

@@ -2,44 +2,39 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class ReassignablePartition:
+class ReassignablePartition(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     replicas: tuple[int, ...] | None = None
 
 
-@frozen
-class ReassignableTopic:
+class ReassignableTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[ReassignablePartition, ...] = ()
 
 
-@frozen
-class AlterPartitionReassignmentsRequest:
+class AlterPartitionReassignmentsRequest(Struct, frozen=True, kw_only=True):
     timeout_ms: int = 60000
     topics: tuple[ReassignableTopic, ...] = ()
     allow_replication_factor_change: bool = True
 
 
-@frozen
-class ReassignablePartitionResponse:
+class ReassignablePartitionResponse(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
-@frozen
-class ReassignableTopicResponse:
+class ReassignableTopicResponse(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[ReassignablePartitionResponse, ...] = ()
 
 
-@frozen
-class AlterPartitionReassignmentsResponse:
+class AlterPartitionReassignmentsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

@@ -2,41 +2,36 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class AlterReplicaLogDirTopic:
+class AlterReplicaLogDirTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[int, ...] = ()
 
 
-@frozen
-class AlterReplicaLogDir:
+class AlterReplicaLogDir(Struct, frozen=True, kw_only=True):
     path: str = ""
     topics: tuple[AlterReplicaLogDirTopic, ...] = ()
 
 
-@frozen
-class AlterReplicaLogDirsRequest:
+class AlterReplicaLogDirsRequest(Struct, frozen=True, kw_only=True):
     dirs: tuple[AlterReplicaLogDir, ...] = ()
 
 
-@frozen
-class AlterReplicaLogDirPartitionResult:
+class AlterReplicaLogDirPartitionResult(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
 
 
-@frozen
-class AlterReplicaLogDirTopicResult:
+class AlterReplicaLogDirTopicResult(Struct, frozen=True, kw_only=True):
     topic_name: str = ""
     partitions: tuple[AlterReplicaLogDirPartitionResult, ...] = ()
 
 
-@frozen
-class AlterReplicaLogDirsResponse:
+class AlterReplicaLogDirsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     results: tuple[AlterReplicaLogDirTopicResult, ...] = ()
 

@@ -4,44 +4,39 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class AlterShareGroupOffsetsRequestPartition:
+class AlterShareGroupOffsetsRequestPartition(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     start_offset: int = 0
 
 
-@frozen
-class AlterShareGroupOffsetsRequestTopic:
+class AlterShareGroupOffsetsRequestTopic(Struct, frozen=True, kw_only=True):
     topic_name: str = ""
     partitions: tuple[AlterShareGroupOffsetsRequestPartition, ...] = ()
 
 
-@frozen
-class AlterShareGroupOffsetsRequest:
+class AlterShareGroupOffsetsRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     topics: tuple[AlterShareGroupOffsetsRequestTopic, ...] = ()
 
 
-@frozen
-class AlterShareGroupOffsetsResponsePartition:
+class AlterShareGroupOffsetsResponsePartition(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
-@frozen
-class AlterShareGroupOffsetsResponseTopic:
+class AlterShareGroupOffsetsResponseTopic(Struct, frozen=True, kw_only=True):
     topic_name: str = ""
     topic_id: uuid.UUID | None = None
     partitions: tuple[AlterShareGroupOffsetsResponsePartition, ...] = ()
 
 
-@frozen
-class AlterShareGroupOffsetsResponse:
+class AlterShareGroupOffsetsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class ScramCredentialDeletion:
+class ScramCredentialDeletion(Struct, frozen=True, kw_only=True):
     name: str = ""
     mechanism: int = 0
 
 
-@frozen
-class ScramCredentialUpsertion:
+class ScramCredentialUpsertion(Struct, frozen=True, kw_only=True):
     name: str = ""
     mechanism: int = 0
     iterations: int = 0
@@ -21,21 +20,18 @@ class ScramCredentialUpsertion:
     salted_password: bytes = b""
 
 
-@frozen
-class AlterUserScramCredentialsRequest:
+class AlterUserScramCredentialsRequest(Struct, frozen=True, kw_only=True):
     deletions: tuple[ScramCredentialDeletion, ...] = ()
     upsertions: tuple[ScramCredentialUpsertion, ...] = ()
 
 
-@frozen
-class AlterUserScramCredentialsResult:
+class AlterUserScramCredentialsResult(Struct, frozen=True, kw_only=True):
     user: str = ""
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
-@frozen
-class AlterUserScramCredentialsResponse:
+class AlterUserScramCredentialsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     results: tuple[AlterUserScramCredentialsResult, ...] = ()
 

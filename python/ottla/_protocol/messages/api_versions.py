@@ -2,41 +2,37 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class ApiVersionsRequest:
+class ApiVersionsRequest(Struct, frozen=True, kw_only=True):
     client_software_name: str = ""
     client_software_version: str = ""
     cluster_id: str | None = None
     node_id: int = -1
 
 
-@frozen
-class ApiVersion:
+class ApiVersion(Struct, frozen=True, kw_only=True):
     api_key: int = 0
     min_version: int = 0
     max_version: int = 0
 
 
-@frozen
-class SupportedFeatureKey:
+class SupportedFeatureKey(Struct, frozen=True, kw_only=True):
     name: str = ""
     min_version: int = 0
     max_version: int = 0
 
 
-@frozen
-class FinalizedFeatureKey:
+class FinalizedFeatureKey(Struct, frozen=True, kw_only=True):
     name: str = ""
     max_version_level: int = 0
     min_version_level: int = 0
 
 
-@frozen
-class ApiVersionsResponse:
+class ApiVersionsResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     api_keys: tuple[ApiVersion, ...] = ()
     throttle_time_ms: int = 0

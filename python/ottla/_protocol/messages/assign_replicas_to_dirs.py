@@ -4,54 +4,47 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class AssignReplicasToDirsRequestPartitionData:
+class AssignReplicasToDirsRequestPartitionData(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
 
 
-@frozen
-class AssignReplicasToDirsRequestTopicData:
+class AssignReplicasToDirsRequestTopicData(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[AssignReplicasToDirsRequestPartitionData, ...] = ()
 
 
-@frozen
-class AssignReplicasToDirsRequestDirectoryData:
+class AssignReplicasToDirsRequestDirectoryData(Struct, frozen=True, kw_only=True):
     id_: uuid.UUID | None = None
     topics: tuple[AssignReplicasToDirsRequestTopicData, ...] = ()
 
 
-@frozen
-class AssignReplicasToDirsRequest:
+class AssignReplicasToDirsRequest(Struct, frozen=True, kw_only=True):
     broker_id: int = 0
     broker_epoch: int = -1
     directories: tuple[AssignReplicasToDirsRequestDirectoryData, ...] = ()
 
 
-@frozen
-class AssignReplicasToDirsResponsePartitionData:
+class AssignReplicasToDirsResponsePartitionData(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
 
 
-@frozen
-class AssignReplicasToDirsResponseTopicData:
+class AssignReplicasToDirsResponseTopicData(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[AssignReplicasToDirsResponsePartitionData, ...] = ()
 
 
-@frozen
-class AssignReplicasToDirsResponseDirectoryData:
+class AssignReplicasToDirsResponseDirectoryData(Struct, frozen=True, kw_only=True):
     id_: uuid.UUID | None = None
     topics: tuple[AssignReplicasToDirsResponseTopicData, ...] = ()
 
 
-@frozen
-class AssignReplicasToDirsResponse:
+class AssignReplicasToDirsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     directories: tuple[AssignReplicasToDirsResponseDirectoryData, ...] = ()

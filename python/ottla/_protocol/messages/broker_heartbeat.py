@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class BrokerHeartbeatRequest:
+class BrokerHeartbeatRequest(Struct, frozen=True, kw_only=True):
     broker_id: int = 0
     broker_epoch: int = -1
     current_metadata_offset: int = 0
@@ -19,8 +19,7 @@ class BrokerHeartbeatRequest:
     cordoned_log_dirs: tuple[uuid.UUID | None, ...] | None = None
 
 
-@frozen
-class BrokerHeartbeatResponse:
+class BrokerHeartbeatResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     is_caught_up: bool = False

@@ -4,27 +4,25 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class Listener:
+class Listener(Struct, frozen=True, kw_only=True):
     name: str = ""
     host: str = ""
     port: int = 0
     security_protocol: int = 0
 
 
-@frozen
-class Feature:
+class Feature(Struct, frozen=True, kw_only=True):
     name: str = ""
     min_supported_version: int = 0
     max_supported_version: int = 0
 
 
-@frozen
-class BrokerRegistrationRequest:
+class BrokerRegistrationRequest(Struct, frozen=True, kw_only=True):
     broker_id: int = 0
     cluster_id: str = ""
     incarnation_id: uuid.UUID | None = None
@@ -36,8 +34,7 @@ class BrokerRegistrationRequest:
     previous_broker_epoch: int = -1
 
 
-@frozen
-class BrokerRegistrationResponse:
+class BrokerRegistrationResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     broker_epoch: int = -1

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class ConsumerGroupHeartbeatRequestTopicPartitions:
+class ConsumerGroupHeartbeatRequestTopicPartitions(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[int, ...] = ()
 
 
-@frozen
-class ConsumerGroupHeartbeatRequest:
+class ConsumerGroupHeartbeatRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     member_id: str = ""
     member_epoch: int = 0
@@ -28,19 +27,16 @@ class ConsumerGroupHeartbeatRequest:
     subscribed_topic_regex: str | None = None
 
 
-@frozen
-class ConsumerGroupHeartbeatResponseTopicPartitions:
+class ConsumerGroupHeartbeatResponseTopicPartitions(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[int, ...] = ()
 
 
-@frozen
-class Assignment:
+class Assignment(Struct, frozen=True, kw_only=True):
     topic_partitions: tuple[ConsumerGroupHeartbeatResponseTopicPartitions, ...] = ()
 
 
-@frozen
-class ConsumerGroupHeartbeatResponse:
+class ConsumerGroupHeartbeatResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

@@ -4,27 +4,25 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class Listener:
+class Listener(Struct, frozen=True, kw_only=True):
     name: str = ""
     host: str = ""
     port: int = 0
     security_protocol: int = 0
 
 
-@frozen
-class Feature:
+class Feature(Struct, frozen=True, kw_only=True):
     name: str = ""
     min_supported_version: int = 0
     max_supported_version: int = 0
 
 
-@frozen
-class ControllerRegistrationRequest:
+class ControllerRegistrationRequest(Struct, frozen=True, kw_only=True):
     controller_id: int = 0
     incarnation_id: uuid.UUID | None = None
     zk_migration_ready: bool = False
@@ -32,8 +30,7 @@ class ControllerRegistrationRequest:
     features: tuple[Feature, ...] = ()
 
 
-@frozen
-class ControllerRegistrationResponse:
+class ControllerRegistrationResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class AclCreation:
+class AclCreation(Struct, frozen=True, kw_only=True):
     resource_type: int = 0
     resource_name: str = ""
     resource_pattern_type: int = 3
@@ -17,19 +17,16 @@ class AclCreation:
     permission_type: int = 0
 
 
-@frozen
-class CreateAclsRequest:
+class CreateAclsRequest(Struct, frozen=True, kw_only=True):
     creations: tuple[AclCreation, ...] = ()
 
 
-@frozen
-class AclCreationResult:
+class AclCreationResult(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
-@frozen
-class CreateAclsResponse:
+class CreateAclsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     results: tuple[AclCreationResult, ...] = ()
 

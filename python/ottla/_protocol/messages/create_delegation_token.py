@@ -2,26 +2,24 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class CreatableRenewers:
+class CreatableRenewers(Struct, frozen=True, kw_only=True):
     principal_type: str = ""
     principal_name: str = ""
 
 
-@frozen
-class CreateDelegationTokenRequest:
+class CreateDelegationTokenRequest(Struct, frozen=True, kw_only=True):
     renewers: tuple[CreatableRenewers, ...] = ()
     max_lifetime_ms: int = 0
     owner_principal_type: str | None = None
     owner_principal_name: str | None = None
 
 
-@frozen
-class CreateDelegationTokenResponse:
+class CreateDelegationTokenResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     principal_type: str = ""
     principal_name: str = ""

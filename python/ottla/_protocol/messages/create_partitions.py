@@ -2,38 +2,34 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class CreatePartitionsAssignment:
+class CreatePartitionsAssignment(Struct, frozen=True, kw_only=True):
     broker_ids: tuple[int, ...] = ()
 
 
-@frozen
-class CreatePartitionsTopic:
+class CreatePartitionsTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     count: int = 0
     assignments: tuple[CreatePartitionsAssignment, ...] | None = ()
 
 
-@frozen
-class CreatePartitionsRequest:
+class CreatePartitionsRequest(Struct, frozen=True, kw_only=True):
     topics: tuple[CreatePartitionsTopic, ...] = ()
     timeout_ms: int = 0
     validate_only: bool = False
 
 
-@frozen
-class CreatePartitionsTopicResult:
+class CreatePartitionsTopicResult(Struct, frozen=True, kw_only=True):
     name: str = ""
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
-@frozen
-class CreatePartitionsResponse:
+class CreatePartitionsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     results: tuple[CreatePartitionsTopicResult, ...] = ()
 

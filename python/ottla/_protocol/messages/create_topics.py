@@ -4,24 +4,22 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class CreatableReplicaAssignment:
+class CreatableReplicaAssignment(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     broker_ids: tuple[int, ...] = ()
 
 
-@frozen
-class CreatableTopicConfig:
+class CreatableTopicConfig(Struct, frozen=True, kw_only=True):
     name: str = ""
     value: str | None = None
 
 
-@frozen
-class CreatableTopic:
+class CreatableTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     num_partitions: int = 0
     replication_factor: int = 0
@@ -29,15 +27,13 @@ class CreatableTopic:
     configs: tuple[CreatableTopicConfig, ...] = ()
 
 
-@frozen
-class CreateTopicsRequest:
+class CreateTopicsRequest(Struct, frozen=True, kw_only=True):
     topics: tuple[CreatableTopic, ...] = ()
     timeout_ms: int = 60000
     validate_only: bool = False
 
 
-@frozen
-class CreatableTopicConfigs:
+class CreatableTopicConfigs(Struct, frozen=True, kw_only=True):
     name: str = ""
     value: str | None = None
     read_only: bool = False
@@ -45,8 +41,7 @@ class CreatableTopicConfigs:
     is_sensitive: bool = False
 
 
-@frozen
-class CreatableTopicResult:
+class CreatableTopicResult(Struct, frozen=True, kw_only=True):
     name: str = ""
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
@@ -57,8 +52,7 @@ class CreatableTopicResult:
     topic_id: uuid.UUID | None = None
 
 
-@frozen
-class CreateTopicsResponse:
+class CreateTopicsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     topics: tuple[CreatableTopicResult, ...] = ()
 

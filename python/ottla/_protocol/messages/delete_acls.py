@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class DeleteAclsFilter:
+class DeleteAclsFilter(Struct, frozen=True, kw_only=True):
     resource_type_filter: int = 0
     resource_name_filter: str | None = None
     pattern_type_filter: int = 3
@@ -17,13 +17,11 @@ class DeleteAclsFilter:
     permission_type: int = 0
 
 
-@frozen
-class DeleteAclsRequest:
+class DeleteAclsRequest(Struct, frozen=True, kw_only=True):
     filters: tuple[DeleteAclsFilter, ...] = ()
 
 
-@frozen
-class DeleteAclsMatchingAcl:
+class DeleteAclsMatchingAcl(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     resource_type: int = 0
@@ -35,15 +33,13 @@ class DeleteAclsMatchingAcl:
     permission_type: int = 0
 
 
-@frozen
-class DeleteAclsFilterResult:
+class DeleteAclsFilterResult(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     matching_acls: tuple[DeleteAclsMatchingAcl, ...] = ()
 
 
-@frozen
-class DeleteAclsResponse:
+class DeleteAclsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     filter_results: tuple[DeleteAclsFilterResult, ...] = ()
 

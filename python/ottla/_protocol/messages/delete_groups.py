@@ -2,24 +2,22 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class DeleteGroupsRequest:
+class DeleteGroupsRequest(Struct, frozen=True, kw_only=True):
     groups_names: tuple[str, ...] = ()
 
 
-@frozen
-class DeletableGroupResult:
+class DeletableGroupResult(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
-@frozen
-class DeleteGroupsResponse:
+class DeleteGroupsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     results: tuple[DeletableGroupResult, ...] = ()
 

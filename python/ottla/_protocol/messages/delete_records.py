@@ -2,43 +2,38 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class DeleteRecordsPartition:
+class DeleteRecordsPartition(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     offset: int = 0
 
 
-@frozen
-class DeleteRecordsTopic:
+class DeleteRecordsTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[DeleteRecordsPartition, ...] = ()
 
 
-@frozen
-class DeleteRecordsRequest:
+class DeleteRecordsRequest(Struct, frozen=True, kw_only=True):
     topics: tuple[DeleteRecordsTopic, ...] = ()
     timeout_ms: int = 0
 
 
-@frozen
-class DeleteRecordsPartitionResult:
+class DeleteRecordsPartitionResult(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     low_watermark: int = 0
     error_code: ErrorCode = ErrorCode.NONE
 
 
-@frozen
-class DeleteRecordsTopicResult:
+class DeleteRecordsTopicResult(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[DeleteRecordsPartitionResult, ...] = ()
 
 
-@frozen
-class DeleteRecordsResponse:
+class DeleteRecordsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     topics: tuple[DeleteRecordsTopicResult, ...] = ()
 

@@ -4,31 +4,28 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class DeleteShareGroupOffsetsRequestTopic:
+class DeleteShareGroupOffsetsRequestTopic(Struct, frozen=True, kw_only=True):
     topic_name: str = ""
 
 
-@frozen
-class DeleteShareGroupOffsetsRequest:
+class DeleteShareGroupOffsetsRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     topics: tuple[DeleteShareGroupOffsetsRequestTopic, ...] = ()
 
 
-@frozen
-class DeleteShareGroupOffsetsResponseTopic:
+class DeleteShareGroupOffsetsResponseTopic(Struct, frozen=True, kw_only=True):
     topic_name: str = ""
     topic_id: uuid.UUID | None = None
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
-@frozen
-class DeleteShareGroupOffsetsResponse:
+class DeleteShareGroupOffsetsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

@@ -4,42 +4,37 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class PartitionData:
+class PartitionData(Struct, frozen=True, kw_only=True):
     partition: int = 0
 
 
-@frozen
-class DeleteStateData:
+class DeleteStateData(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[PartitionData, ...] = ()
 
 
-@frozen
-class DeleteShareGroupStateRequest:
+class DeleteShareGroupStateRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     topics: tuple[DeleteStateData, ...] = ()
 
 
-@frozen
-class PartitionResult:
+class PartitionResult(Struct, frozen=True, kw_only=True):
     partition: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
-@frozen
-class DeleteStateResult:
+class DeleteStateResult(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[PartitionResult, ...] = ()
 
 
-@frozen
-class DeleteShareGroupStateResponse:
+class DeleteShareGroupStateResponse(Struct, frozen=True, kw_only=True):
     results: tuple[DeleteStateResult, ...] = ()
 
 

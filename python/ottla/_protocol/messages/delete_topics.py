@@ -4,33 +4,30 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class DeleteTopicState:
+class DeleteTopicState(Struct, frozen=True, kw_only=True):
     name: str | None = None
     topic_id: uuid.UUID | None = None
 
 
-@frozen
-class DeleteTopicsRequest:
+class DeleteTopicsRequest(Struct, frozen=True, kw_only=True):
     topic_names: tuple[str, ...] = ()
     timeout_ms: int = 0
     topics: tuple[DeleteTopicState, ...] = ()
 
 
-@frozen
-class DeletableTopicResult:
+class DeletableTopicResult(Struct, frozen=True, kw_only=True):
     name: str | None = None
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     topic_id: uuid.UUID | None = None
 
 
-@frozen
-class DeleteTopicsResponse:
+class DeleteTopicsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     responses: tuple[DeletableTopicResult, ...] = ()
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class DescribeAclsRequest:
+class DescribeAclsRequest(Struct, frozen=True, kw_only=True):
     resource_type_filter: int = 0
     resource_name_filter: str | None = None
     pattern_type_filter: int = 3
@@ -17,24 +17,21 @@ class DescribeAclsRequest:
     permission_type: int = 0
 
 
-@frozen
-class AclDescription:
+class AclDescription(Struct, frozen=True, kw_only=True):
     principal: str = ""
     host: str = ""
     operation: int = 0
     permission_type: int = 0
 
 
-@frozen
-class DescribeAclsResource:
+class DescribeAclsResource(Struct, frozen=True, kw_only=True):
     resource_type: int = 0
     resource_name: str = ""
     pattern_type: int = 3
     acls: tuple[AclDescription, ...] = ()
 
 
-@frozen
-class DescribeAclsResponse:
+class DescribeAclsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

@@ -2,43 +2,38 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class ComponentData:
+class ComponentData(Struct, frozen=True, kw_only=True):
     entity_type: str = ""
     match_type: int = 0
     match: str | None = None
 
 
-@frozen
-class DescribeClientQuotasRequest:
+class DescribeClientQuotasRequest(Struct, frozen=True, kw_only=True):
     components: tuple[ComponentData, ...] = ()
     strict: bool = False
 
 
-@frozen
-class EntityData:
+class EntityData(Struct, frozen=True, kw_only=True):
     entity_type: str = ""
     entity_name: str | None = None
 
 
-@frozen
-class ValueData:
+class ValueData(Struct, frozen=True, kw_only=True):
     key: str = ""
     value: float = 0.0
 
 
-@frozen
-class EntryData:
+class EntryData(Struct, frozen=True, kw_only=True):
     entity: tuple[EntityData, ...] = ()
     values: tuple[ValueData, ...] = ()
 
 
-@frozen
-class DescribeClientQuotasResponse:
+class DescribeClientQuotasResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class DescribeClusterRequest:
+class DescribeClusterRequest(Struct, frozen=True, kw_only=True):
     include_cluster_authorized_operations: bool = False
     endpoint_type: int = 1
     include_fenced_brokers: bool = False
 
 
-@frozen
-class DescribeClusterBroker:
+class DescribeClusterBroker(Struct, frozen=True, kw_only=True):
     broker_id: int = 0
     host: str = ""
     port: int = 0
@@ -22,8 +21,7 @@ class DescribeClusterBroker:
     is_fenced: bool = False
 
 
-@frozen
-class DescribeClusterResponse:
+class DescribeClusterResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

@@ -2,33 +2,30 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class DescribeConfigsResource:
+class DescribeConfigsResource(Struct, frozen=True, kw_only=True):
     resource_type: int = 0
     resource_name: str = ""
     configuration_keys: tuple[str, ...] | None = ()
 
 
-@frozen
-class DescribeConfigsRequest:
+class DescribeConfigsRequest(Struct, frozen=True, kw_only=True):
     resources: tuple[DescribeConfigsResource, ...] = ()
     include_synonyms: bool = False
     include_documentation: bool = False
 
 
-@frozen
-class DescribeConfigsSynonym:
+class DescribeConfigsSynonym(Struct, frozen=True, kw_only=True):
     name: str = ""
     value: str | None = None
     source: int = 0
 
 
-@frozen
-class DescribeConfigsResourceResult:
+class DescribeConfigsResourceResult(Struct, frozen=True, kw_only=True):
     name: str = ""
     value: str | None = None
     read_only: bool = False
@@ -39,8 +36,7 @@ class DescribeConfigsResourceResult:
     documentation: str | None = None
 
 
-@frozen
-class DescribeConfigsResult:
+class DescribeConfigsResult(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     resource_type: int = 0
@@ -48,8 +44,7 @@ class DescribeConfigsResult:
     configs: tuple[DescribeConfigsResourceResult, ...] = ()
 
 
-@frozen
-class DescribeConfigsResponse:
+class DescribeConfigsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     results: tuple[DescribeConfigsResult, ...] = ()
 

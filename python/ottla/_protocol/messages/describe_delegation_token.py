@@ -2,29 +2,26 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class DescribeDelegationTokenOwner:
+class DescribeDelegationTokenOwner(Struct, frozen=True, kw_only=True):
     principal_type: str = ""
     principal_name: str = ""
 
 
-@frozen
-class DescribeDelegationTokenRequest:
+class DescribeDelegationTokenRequest(Struct, frozen=True, kw_only=True):
     owners: tuple[DescribeDelegationTokenOwner, ...] | None = ()
 
 
-@frozen
-class DescribedDelegationTokenRenewer:
+class DescribedDelegationTokenRenewer(Struct, frozen=True, kw_only=True):
     principal_type: str = ""
     principal_name: str = ""
 
 
-@frozen
-class DescribedDelegationToken:
+class DescribedDelegationToken(Struct, frozen=True, kw_only=True):
     principal_type: str = ""
     principal_name: str = ""
     issue_timestamp: int = 0
@@ -37,8 +34,7 @@ class DescribedDelegationToken:
     token_requester_principal_name: str = ""
 
 
-@frozen
-class DescribeDelegationTokenResponse:
+class DescribeDelegationTokenResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     tokens: tuple[DescribedDelegationToken, ...] = ()
     throttle_time_ms: int = 0

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class DescribeGroupsRequest:
+class DescribeGroupsRequest(Struct, frozen=True, kw_only=True):
     groups: tuple[str, ...] = ()
     include_authorized_operations: bool = False
     include_member_events: bool = False
 
 
-@frozen
-class DescribedGroupMember:
+class DescribedGroupMember(Struct, frozen=True, kw_only=True):
     member_id: str = ""
     client_id: str = ""
     client_host: str = ""
@@ -23,8 +22,7 @@ class DescribedGroupMember:
     group_instance_id: str | None = None
 
 
-@frozen
-class MemberEvent:
+class MemberEvent(Struct, frozen=True, kw_only=True):
     time_ms: int = 0
     change: str = ""
     member_id: str = ""
@@ -34,8 +32,7 @@ class MemberEvent:
     reason: str = ""
 
 
-@frozen
-class DescribedGroup:
+class DescribedGroup(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     group_id: str = ""
     group_state: str = ""
@@ -48,8 +45,7 @@ class DescribedGroup:
     member_events: tuple[MemberEvent, ...] = ()
 
 
-@frozen
-class DescribeGroupsResponse:
+class DescribeGroupsResponse(Struct, frozen=True, kw_only=True):
     groups: tuple[DescribedGroup, ...] = ()
     throttle_time_ms: int = 0
 

@@ -2,37 +2,33 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class DescribableLogDirTopic:
+class DescribableLogDirTopic(Struct, frozen=True, kw_only=True):
     topic: str = ""
     partitions: tuple[int, ...] = ()
 
 
-@frozen
-class DescribeLogDirsRequest:
+class DescribeLogDirsRequest(Struct, frozen=True, kw_only=True):
     topics: tuple[DescribableLogDirTopic, ...] | None = ()
 
 
-@frozen
-class DescribeLogDirsPartition:
+class DescribeLogDirsPartition(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     partition_size: int = 0
     offset_lag: int = 0
     is_future_key: bool = False
 
 
-@frozen
-class DescribeLogDirsTopic:
+class DescribeLogDirsTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[DescribeLogDirsPartition, ...] = ()
 
 
-@frozen
-class DescribeLogDirsResult:
+class DescribeLogDirsResult(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     log_dir: str = ""
     topics: tuple[DescribeLogDirsTopic, ...] = ()
@@ -41,8 +37,7 @@ class DescribeLogDirsResult:
     is_cordoned: bool = False
 
 
-@frozen
-class DescribeLogDirsResponse:
+class DescribeLogDirsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     results: tuple[DescribeLogDirsResult, ...] = ()
     error_code: ErrorCode = ErrorCode.NONE

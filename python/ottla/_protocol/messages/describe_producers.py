@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class TopicRequest:
+class TopicRequest(Struct, frozen=True, kw_only=True):
     name: str = ""
     partition_indexes: tuple[int, ...] = ()
 
 
-@frozen
-class DescribeProducersRequest:
+class DescribeProducersRequest(Struct, frozen=True, kw_only=True):
     topics: tuple[TopicRequest, ...] = ()
 
 
-@frozen
-class ProducerState:
+class ProducerState(Struct, frozen=True, kw_only=True):
     producer_id: int = 0
     producer_epoch: int = 0
     last_sequence: int = -1
@@ -27,22 +25,19 @@ class ProducerState:
     current_txn_start_offset: int = -1
 
 
-@frozen
-class PartitionResponse:
+class PartitionResponse(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     active_producers: tuple[ProducerState, ...] = ()
 
 
-@frozen
-class TopicResponse:
+class TopicResponse(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[PartitionResponse, ...] = ()
 
 
-@frozen
-class DescribeProducersResponse:
+class DescribeProducersResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     topics: tuple[TopicResponse, ...] = ()
 

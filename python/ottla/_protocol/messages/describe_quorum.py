@@ -4,28 +4,25 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class DescribeQuorumRequestPartitionData:
+class DescribeQuorumRequestPartitionData(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
 
 
-@frozen
-class DescribeQuorumRequestTopicData:
+class DescribeQuorumRequestTopicData(Struct, frozen=True, kw_only=True):
     topic_name: str = ""
     partitions: tuple[DescribeQuorumRequestPartitionData, ...] = ()
 
 
-@frozen
-class DescribeQuorumRequest:
+class DescribeQuorumRequest(Struct, frozen=True, kw_only=True):
     topics: tuple[DescribeQuorumRequestTopicData, ...] = ()
 
 
-@frozen
-class ReplicaState:
+class ReplicaState(Struct, frozen=True, kw_only=True):
     replica_id: int = 0
     log_end_offset: int = 0
     last_fetch_timestamp: int = -1
@@ -33,8 +30,7 @@ class ReplicaState:
     replica_directory_id: uuid.UUID | None = None
 
 
-@frozen
-class DescribeQuorumResponsePartitionData:
+class DescribeQuorumResponsePartitionData(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     leader_id: int = 0
@@ -45,27 +41,23 @@ class DescribeQuorumResponsePartitionData:
     error_message: str | None = None
 
 
-@frozen
-class DescribeQuorumResponseTopicData:
+class DescribeQuorumResponseTopicData(Struct, frozen=True, kw_only=True):
     topic_name: str = ""
     partitions: tuple[DescribeQuorumResponsePartitionData, ...] = ()
 
 
-@frozen
-class Listener:
+class Listener(Struct, frozen=True, kw_only=True):
     name: str = ""
     host: str = ""
     port: int = 0
 
 
-@frozen
-class Node:
+class Node(Struct, frozen=True, kw_only=True):
     node_id: int = 0
     listeners: tuple[Listener, ...] = ()
 
 
-@frozen
-class DescribeQuorumResponse:
+class DescribeQuorumResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     topics: tuple[DescribeQuorumResponseTopicData, ...] = ()
     error_message: str | None = None

@@ -4,29 +4,26 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class DescribeShareGroupOffsetsRequestTopic:
+class DescribeShareGroupOffsetsRequestTopic(Struct, frozen=True, kw_only=True):
     topic_name: str = ""
     partitions: tuple[int, ...] = ()
 
 
-@frozen
-class DescribeShareGroupOffsetsRequestGroup:
+class DescribeShareGroupOffsetsRequestGroup(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     topics: tuple[DescribeShareGroupOffsetsRequestTopic, ...] | None = ()
 
 
-@frozen
-class DescribeShareGroupOffsetsRequest:
+class DescribeShareGroupOffsetsRequest(Struct, frozen=True, kw_only=True):
     groups: tuple[DescribeShareGroupOffsetsRequestGroup, ...] = ()
 
 
-@frozen
-class DescribeShareGroupOffsetsResponsePartition:
+class DescribeShareGroupOffsetsResponsePartition(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     start_offset: int = 0
     leader_epoch: int = 0
@@ -35,23 +32,20 @@ class DescribeShareGroupOffsetsResponsePartition:
     lag: int = -1
 
 
-@frozen
-class DescribeShareGroupOffsetsResponseTopic:
+class DescribeShareGroupOffsetsResponseTopic(Struct, frozen=True, kw_only=True):
     topic_name: str = ""
     topic_id: uuid.UUID | None = None
     partitions: tuple[DescribeShareGroupOffsetsResponsePartition, ...] = ()
 
 
-@frozen
-class DescribeShareGroupOffsetsResponseGroup:
+class DescribeShareGroupOffsetsResponseGroup(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     topics: tuple[DescribeShareGroupOffsetsResponseTopic, ...] = ()
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
-@frozen
-class DescribeShareGroupOffsetsResponse:
+class DescribeShareGroupOffsetsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     groups: tuple[DescribeShareGroupOffsetsResponseGroup, ...] = ()
 

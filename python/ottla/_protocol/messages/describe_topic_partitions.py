@@ -4,30 +4,27 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class TopicRequest:
+class TopicRequest(Struct, frozen=True, kw_only=True):
     name: str = ""
 
 
-@frozen
-class DescribeTopicPartitionsRequestCursor:
+class DescribeTopicPartitionsRequestCursor(Struct, frozen=True, kw_only=True):
     topic_name: str = ""
     partition_index: int = 0
 
 
-@frozen
-class DescribeTopicPartitionsRequest:
+class DescribeTopicPartitionsRequest(Struct, frozen=True, kw_only=True):
     topics: tuple[TopicRequest, ...] = ()
     response_partition_limit: int = 2000
     cursor: DescribeTopicPartitionsRequestCursor | None = None
 
 
-@frozen
-class DescribeTopicPartitionsResponsePartition:
+class DescribeTopicPartitionsResponsePartition(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     partition_index: int = 0
     leader_id: int = 0
@@ -39,8 +36,7 @@ class DescribeTopicPartitionsResponsePartition:
     offline_replicas: tuple[int, ...] = ()
 
 
-@frozen
-class DescribeTopicPartitionsResponseTopic:
+class DescribeTopicPartitionsResponseTopic(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     name: str | None = None
     topic_id: uuid.UUID | None = None
@@ -49,14 +45,12 @@ class DescribeTopicPartitionsResponseTopic:
     topic_authorized_operations: int = -2147483648
 
 
-@frozen
-class DescribeTopicPartitionsResponseCursor:
+class DescribeTopicPartitionsResponseCursor(Struct, frozen=True, kw_only=True):
     topic_name: str = ""
     partition_index: int = 0
 
 
-@frozen
-class DescribeTopicPartitionsResponse:
+class DescribeTopicPartitionsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     topics: tuple[DescribeTopicPartitionsResponseTopic, ...] = ()
     next_cursor: DescribeTopicPartitionsResponseCursor | None = None

@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class DescribeTransactionsRequest:
+class DescribeTransactionsRequest(Struct, frozen=True, kw_only=True):
     transactional_ids: tuple[str, ...] = ()
 
 
-@frozen
-class TopicData:
+class TopicData(Struct, frozen=True, kw_only=True):
     topic: str = ""
     partitions: tuple[int, ...] = ()
 
 
-@frozen
-class TransactionState:
+class TransactionState(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     transactional_id: str = ""
     transaction_state: str = ""
@@ -29,8 +27,7 @@ class TransactionState:
     topics: tuple[TopicData, ...] = ()
 
 
-@frozen
-class DescribeTransactionsResponse:
+class DescribeTransactionsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     transaction_states: tuple[TransactionState, ...] = ()
 

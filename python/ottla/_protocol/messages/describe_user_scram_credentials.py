@@ -2,36 +2,32 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class UserName:
+class UserName(Struct, frozen=True, kw_only=True):
     name: str = ""
 
 
-@frozen
-class DescribeUserScramCredentialsRequest:
+class DescribeUserScramCredentialsRequest(Struct, frozen=True, kw_only=True):
     users: tuple[UserName, ...] | None = ()
 
 
-@frozen
-class CredentialInfo:
+class CredentialInfo(Struct, frozen=True, kw_only=True):
     mechanism: int = 0
     iterations: int = 0
 
 
-@frozen
-class DescribeUserScramCredentialsResult:
+class DescribeUserScramCredentialsResult(Struct, frozen=True, kw_only=True):
     user: str = ""
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     credential_infos: tuple[CredentialInfo, ...] = ()
 
 
-@frozen
-class DescribeUserScramCredentialsResponse:
+class DescribeUserScramCredentialsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

@@ -2,38 +2,34 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class TopicPartitions:
+class TopicPartitions(Struct, frozen=True, kw_only=True):
     topic: str = ""
     partitions: tuple[int, ...] = ()
 
 
-@frozen
-class ElectLeadersRequest:
+class ElectLeadersRequest(Struct, frozen=True, kw_only=True):
     topic_partitions: tuple[TopicPartitions, ...] | None = ()
     timeout_ms: int = 60000
     election_type: int = 0
 
 
-@frozen
-class PartitionResult:
+class PartitionResult(Struct, frozen=True, kw_only=True):
     partition_id: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
-@frozen
-class ReplicaElectionResult:
+class ReplicaElectionResult(Struct, frozen=True, kw_only=True):
     topic: str = ""
     partition_result: tuple[PartitionResult, ...] = ()
 
 
-@frozen
-class ElectLeadersResponse:
+class ElectLeadersResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     replica_election_results: tuple[ReplicaElectionResult, ...] = ()
     error_code: ErrorCode = ErrorCode.NONE

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class EndTxnRequest:
+class EndTxnRequest(Struct, frozen=True, kw_only=True):
     transactional_id: str = ""
     producer_id: int = 0
     producer_epoch: int = 0
     committed: bool = False
 
 
-@frozen
-class EndTxnResponse:
+class EndTxnResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     producer_id: int = -1

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class EnvelopeRequest:
+class EnvelopeRequest(Struct, frozen=True, kw_only=True):
     request_data: bytes = b""
     request_principal: bytes | None = None
     client_host_address: bytes = b""
 
 
-@frozen
-class EnvelopeResponse:
+class EnvelopeResponse(Struct, frozen=True, kw_only=True):
     response_data: bytes | None = None
     error_code: ErrorCode = ErrorCode.NONE
 

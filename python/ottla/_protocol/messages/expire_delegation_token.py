@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class ExpireDelegationTokenRequest:
+class ExpireDelegationTokenRequest(Struct, frozen=True, kw_only=True):
     hmac: bytes = b""
     expiry_time_period_ms: int = 0
 
 
-@frozen
-class ExpireDelegationTokenResponse:
+class ExpireDelegationTokenResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     expiry_timestamp_ms: int = -1
     throttle_time_ms: int = 0

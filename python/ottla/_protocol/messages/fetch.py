@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-import dataclasses
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class ReplicaState:
+class ReplicaState(Struct, frozen=True, kw_only=True):
     replica_id: int = -1
     replica_epoch: int = -1
 
 
-@frozen
-class FetchPartition:
+class FetchPartition(Struct, frozen=True, kw_only=True):
     partition: int = 0
     fetch_offset: int = 0
     partition_max_bytes: int = 0
@@ -27,22 +25,19 @@ class FetchPartition:
     high_watermark: int = 9223372036854775807
 
 
-@frozen
-class FetchTopic:
+class FetchTopic(Struct, frozen=True, kw_only=True):
     topic: str = ""
     partitions: tuple[FetchPartition, ...] = ()
     topic_id: uuid.UUID | None = None
 
 
-@frozen
-class ForgottenTopic:
+class ForgottenTopic(Struct, frozen=True, kw_only=True):
     topic: str = ""
     partitions: tuple[int, ...] = ()
     topic_id: uuid.UUID | None = None
 
 
-@frozen
-class FetchRequest:
+class FetchRequest(Struct, frozen=True, kw_only=True):
     replica_id: int = -1
     max_wait_ms: int = 0
     min_bytes: int = 0
@@ -54,35 +49,30 @@ class FetchRequest:
     forgotten_topics_data: tuple[ForgottenTopic, ...] = ()
     rack_id: str = ""
     cluster_id: str | None = None
-    replica_state: ReplicaState = dataclasses.field(default_factory=ReplicaState)
+    replica_state: ReplicaState = ReplicaState()
 
 
-@frozen
-class EpochEndOffset:
+class EpochEndOffset(Struct, frozen=True, kw_only=True):
     epoch: int = -1
     end_offset: int = -1
 
 
-@frozen
-class LeaderIdAndEpoch:
+class LeaderIdAndEpoch(Struct, frozen=True, kw_only=True):
     leader_id: int = -1
     leader_epoch: int = -1
 
 
-@frozen
-class SnapshotId:
+class SnapshotId(Struct, frozen=True, kw_only=True):
     end_offset: int = -1
     epoch: int = -1
 
 
-@frozen
-class AbortedTransaction:
+class AbortedTransaction(Struct, frozen=True, kw_only=True):
     producer_id: int = 0
     first_offset: int = 0
 
 
-@frozen
-class PartitionData:
+class PartitionData(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     high_watermark: int = 0
@@ -91,28 +81,25 @@ class PartitionData:
     records: bytes | None = None
     log_start_offset: int = -1
     preferred_read_replica: int = -1
-    diverging_epoch: EpochEndOffset = dataclasses.field(default_factory=EpochEndOffset)
-    current_leader: LeaderIdAndEpoch = dataclasses.field(default_factory=LeaderIdAndEpoch)
-    snapshot_id: SnapshotId = dataclasses.field(default_factory=SnapshotId)
+    diverging_epoch: EpochEndOffset = EpochEndOffset()
+    current_leader: LeaderIdAndEpoch = LeaderIdAndEpoch()
+    snapshot_id: SnapshotId = SnapshotId()
 
 
-@frozen
-class FetchableTopicResponse:
+class FetchableTopicResponse(Struct, frozen=True, kw_only=True):
     topic: str = ""
     partitions: tuple[PartitionData, ...] = ()
     topic_id: uuid.UUID | None = None
 
 
-@frozen
-class NodeEndpoint:
+class NodeEndpoint(Struct, frozen=True, kw_only=True):
     node_id: int = 0
     host: str = ""
     port: int = 0
     rack: str | None = None
 
 
-@frozen
-class FetchResponse:
+class FetchResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     responses: tuple[FetchableTopicResponse, ...] = ()
     error_code: ErrorCode = ErrorCode.NONE

@@ -2,80 +2,70 @@
 
 from __future__ import annotations
 
-import dataclasses
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class FetchSnapshotRequestSnapshotId:
+class FetchSnapshotRequestSnapshotId(Struct, frozen=True, kw_only=True):
     end_offset: int = 0
     epoch: int = 0
 
 
-@frozen
-class FetchSnapshotRequestPartitionSnapshot:
+class FetchSnapshotRequestPartitionSnapshot(Struct, frozen=True, kw_only=True):
     partition: int = 0
     current_leader_epoch: int = 0
-    snapshot_id: FetchSnapshotRequestSnapshotId = dataclasses.field(default_factory=FetchSnapshotRequestSnapshotId)
+    snapshot_id: FetchSnapshotRequestSnapshotId = FetchSnapshotRequestSnapshotId()
     position: int = 0
     replica_directory_id: uuid.UUID | None = None
 
 
-@frozen
-class FetchSnapshotRequestTopicSnapshot:
+class FetchSnapshotRequestTopicSnapshot(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[FetchSnapshotRequestPartitionSnapshot, ...] = ()
 
 
-@frozen
-class FetchSnapshotRequest:
+class FetchSnapshotRequest(Struct, frozen=True, kw_only=True):
     cluster_id: str | None = None
     replica_id: int = -1
     max_bytes: int = 2147483647
     topics: tuple[FetchSnapshotRequestTopicSnapshot, ...] = ()
 
 
-@frozen
-class FetchSnapshotResponseSnapshotId:
+class FetchSnapshotResponseSnapshotId(Struct, frozen=True, kw_only=True):
     end_offset: int = 0
     epoch: int = 0
 
 
-@frozen
-class LeaderIdAndEpoch:
+class LeaderIdAndEpoch(Struct, frozen=True, kw_only=True):
     leader_id: int = 0
     leader_epoch: int = 0
 
 
-@frozen
-class FetchSnapshotResponsePartitionSnapshot:
+class FetchSnapshotResponsePartitionSnapshot(Struct, frozen=True, kw_only=True):
     index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
-    snapshot_id: FetchSnapshotResponseSnapshotId = dataclasses.field(default_factory=FetchSnapshotResponseSnapshotId)
-    current_leader: LeaderIdAndEpoch = dataclasses.field(default_factory=LeaderIdAndEpoch)
+    snapshot_id: FetchSnapshotResponseSnapshotId = FetchSnapshotResponseSnapshotId()
+    current_leader: LeaderIdAndEpoch = LeaderIdAndEpoch()
     size: int = 0
     position: int = 0
     unaligned_records: bytes = b""
 
 
-@frozen
-class FetchSnapshotResponseTopicSnapshot:
+class FetchSnapshotResponseTopicSnapshot(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[FetchSnapshotResponsePartitionSnapshot, ...] = ()
 
 
-@frozen
-class NodeEndpoint:
+class NodeEndpoint(Struct, frozen=True, kw_only=True):
     node_id: int = 0
     host: str = ""
     port: int = 0
 
 
-@frozen
-class FetchSnapshotResponse:
+class FetchSnapshotResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     topics: tuple[FetchSnapshotResponseTopicSnapshot, ...] = ()

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class FindCoordinatorRequest:
+class FindCoordinatorRequest(Struct, frozen=True, kw_only=True):
     key: str = ""
     key_type: int = 0
     coordinator_keys: tuple[str, ...] = ()
 
 
-@frozen
-class Coordinator:
+class Coordinator(Struct, frozen=True, kw_only=True):
     key: str = ""
     node_id: int = 0
     host: str = ""
@@ -23,8 +22,7 @@ class Coordinator:
     error_message: str | None = None
 
 
-@frozen
-class FindCoordinatorResponse:
+class FindCoordinatorResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     node_id: int = 0
     host: str = ""

@@ -4,44 +4,39 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class PartitionData:
+class PartitionData(Struct, frozen=True, kw_only=True):
     partition: int = 0
     state_epoch: int = 0
     start_offset: int = 0
 
 
-@frozen
-class InitializeStateData:
+class InitializeStateData(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[PartitionData, ...] = ()
 
 
-@frozen
-class InitializeShareGroupStateRequest:
+class InitializeShareGroupStateRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     topics: tuple[InitializeStateData, ...] = ()
 
 
-@frozen
-class PartitionResult:
+class PartitionResult(Struct, frozen=True, kw_only=True):
     partition: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
-@frozen
-class InitializeStateResult:
+class InitializeStateResult(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[PartitionResult, ...] = ()
 
 
-@frozen
-class InitializeShareGroupStateResponse:
+class InitializeShareGroupStateResponse(Struct, frozen=True, kw_only=True):
     results: tuple[InitializeStateResult, ...] = ()
 
 

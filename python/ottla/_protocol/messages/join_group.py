@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class JoinGroupRequestProtocol:
+class JoinGroupRequestProtocol(Struct, frozen=True, kw_only=True):
     name: str = ""
     metadata: bytes = b""
 
 
-@frozen
-class JoinGroupRequest:
+class JoinGroupRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     session_timeout_ms: int = 0
     member_id: str = ""
@@ -24,15 +23,13 @@ class JoinGroupRequest:
     reason: str | None = None
 
 
-@frozen
-class JoinGroupResponseMember:
+class JoinGroupResponseMember(Struct, frozen=True, kw_only=True):
     member_id: str = ""
     metadata: bytes = b""
     group_instance_id: str | None = None
 
 
-@frozen
-class JoinGroupResponse:
+class JoinGroupResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     generation_id: int = -1
     protocol_name: str | None = None

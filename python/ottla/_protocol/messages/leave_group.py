@@ -2,33 +2,30 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class MemberIdentity:
+class MemberIdentity(Struct, frozen=True, kw_only=True):
     member_id: str = ""
     group_instance_id: str | None = None
     reason: str | None = None
 
 
-@frozen
-class LeaveGroupRequest:
+class LeaveGroupRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     member_id: str = ""
     members: tuple[MemberIdentity, ...] = ()
 
 
-@frozen
-class MemberResponse:
+class MemberResponse(Struct, frozen=True, kw_only=True):
     member_id: str = ""
     group_instance_id: str | None = None
     error_code: ErrorCode = ErrorCode.NONE
 
 
-@frozen
-class LeaveGroupResponse:
+class LeaveGroupResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     throttle_time_ms: int = 0
     members: tuple[MemberResponse, ...] = ()

@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class ListConfigResourcesRequest:
+class ListConfigResourcesRequest(Struct, frozen=True, kw_only=True):
     resource_types: tuple[int, ...] = ()
 
 
-@frozen
-class ConfigResource:
+class ConfigResource(Struct, frozen=True, kw_only=True):
     resource_name: str = ""
     resource_type: int = 16
 
 
-@frozen
-class ListConfigResourcesResponse:
+class ListConfigResourcesResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     config_resources: tuple[ConfigResource, ...] = ()

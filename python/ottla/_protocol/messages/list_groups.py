@@ -2,26 +2,24 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class ListGroupsRequest:
+class ListGroupsRequest(Struct, frozen=True, kw_only=True):
     states_filter: tuple[str, ...] = ()
     types_filter: tuple[str, ...] = ()
 
 
-@frozen
-class ListedGroup:
+class ListedGroup(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     protocol_type: str = ""
     group_state: str = ""
     group_type: str = ""
 
 
-@frozen
-class ListGroupsResponse:
+class ListGroupsResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     groups: tuple[ListedGroup, ...] = ()
     throttle_time_ms: int = 0

@@ -2,33 +2,30 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class ListOffsetsPartition:
+class ListOffsetsPartition(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     timestamp: int = 0
     current_leader_epoch: int = -1
 
 
-@frozen
-class ListOffsetsTopic:
+class ListOffsetsTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[ListOffsetsPartition, ...] = ()
 
 
-@frozen
-class ListOffsetsRequest:
+class ListOffsetsRequest(Struct, frozen=True, kw_only=True):
     replica_id: int = 0
     topics: tuple[ListOffsetsTopic, ...] = ()
     isolation_level: int = 0
     timeout_ms: int = 0
 
 
-@frozen
-class ListOffsetsPartitionResponse:
+class ListOffsetsPartitionResponse(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     timestamp: int = -1
@@ -36,14 +33,12 @@ class ListOffsetsPartitionResponse:
     leader_epoch: int = -1
 
 
-@frozen
-class ListOffsetsTopicResponse:
+class ListOffsetsTopicResponse(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[ListOffsetsPartitionResponse, ...] = ()
 
 
-@frozen
-class ListOffsetsResponse:
+class ListOffsetsResponse(Struct, frozen=True, kw_only=True):
     topics: tuple[ListOffsetsTopicResponse, ...] = ()
     throttle_time_ms: int = 0
 

@@ -2,38 +2,34 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class ListPartitionReassignmentsTopics:
+class ListPartitionReassignmentsTopics(Struct, frozen=True, kw_only=True):
     name: str = ""
     partition_indexes: tuple[int, ...] = ()
 
 
-@frozen
-class ListPartitionReassignmentsRequest:
+class ListPartitionReassignmentsRequest(Struct, frozen=True, kw_only=True):
     timeout_ms: int = 60000
     topics: tuple[ListPartitionReassignmentsTopics, ...] | None = ()
 
 
-@frozen
-class OngoingPartitionReassignment:
+class OngoingPartitionReassignment(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     replicas: tuple[int, ...] = ()
     adding_replicas: tuple[int, ...] = ()
     removing_replicas: tuple[int, ...] = ()
 
 
-@frozen
-class OngoingTopicReassignment:
+class OngoingTopicReassignment(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[OngoingPartitionReassignment, ...] = ()
 
 
-@frozen
-class ListPartitionReassignmentsResponse:
+class ListPartitionReassignmentsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

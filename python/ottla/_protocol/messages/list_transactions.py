@@ -2,27 +2,25 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class ListTransactionsRequest:
+class ListTransactionsRequest(Struct, frozen=True, kw_only=True):
     state_filters: tuple[str, ...] = ()
     producer_id_filters: tuple[int, ...] = ()
     duration_filter: int = -1
     transactional_id_pattern: str | None = None
 
 
-@frozen
-class TransactionState:
+class TransactionState(Struct, frozen=True, kw_only=True):
     transactional_id: str = ""
     producer_id: int = 0
     transaction_state: str = ""
 
 
-@frozen
-class ListTransactionsResponse:
+class ListTransactionsResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     unknown_state_filters: tuple[str, ...] = ()

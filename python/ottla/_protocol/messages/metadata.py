@@ -4,34 +4,31 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class MetadataRequestTopic:
+class MetadataRequestTopic(Struct, frozen=True, kw_only=True):
     name: str | None = None
     topic_id: uuid.UUID | None = None
 
 
-@frozen
-class MetadataRequest:
+class MetadataRequest(Struct, frozen=True, kw_only=True):
     topics: tuple[MetadataRequestTopic, ...] | None = ()
     allow_auto_topic_creation: bool = True
     include_cluster_authorized_operations: bool = False
     include_topic_authorized_operations: bool = False
 
 
-@frozen
-class MetadataResponseBroker:
+class MetadataResponseBroker(Struct, frozen=True, kw_only=True):
     node_id: int = 0
     host: str = ""
     port: int = 0
     rack: str | None = None
 
 
-@frozen
-class MetadataResponsePartition:
+class MetadataResponsePartition(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     partition_index: int = 0
     leader_id: int = 0
@@ -41,8 +38,7 @@ class MetadataResponsePartition:
     leader_epoch: int = -1
 
 
-@frozen
-class MetadataResponseTopic:
+class MetadataResponseTopic(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     name: str | None = None
     partitions: tuple[MetadataResponsePartition, ...] = ()
@@ -51,8 +47,7 @@ class MetadataResponseTopic:
     topic_id: uuid.UUID | None = None
 
 
-@frozen
-class MetadataResponse:
+class MetadataResponse(Struct, frozen=True, kw_only=True):
     brokers: tuple[MetadataResponseBroker, ...] = ()
     topics: tuple[MetadataResponseTopic, ...] = ()
     controller_id: int = -1

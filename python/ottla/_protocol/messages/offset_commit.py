@@ -4,27 +4,25 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class OffsetCommitRequestPartition:
+class OffsetCommitRequestPartition(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     committed_offset: int = 0
     committed_metadata: str | None = None
     committed_leader_epoch: int = -1
 
 
-@frozen
-class OffsetCommitRequestTopic:
+class OffsetCommitRequestTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[OffsetCommitRequestPartition, ...] = ()
     topic_id: uuid.UUID | None = None
 
 
-@frozen
-class OffsetCommitRequest:
+class OffsetCommitRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     generation_id_or_member_epoch: int = -1
     member_id: str = ""
@@ -33,21 +31,18 @@ class OffsetCommitRequest:
     group_instance_id: str | None = None
 
 
-@frozen
-class OffsetCommitResponsePartition:
+class OffsetCommitResponsePartition(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
 
 
-@frozen
-class OffsetCommitResponseTopic:
+class OffsetCommitResponseTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[OffsetCommitResponsePartition, ...] = ()
     topic_id: uuid.UUID | None = None
 
 
-@frozen
-class OffsetCommitResponse:
+class OffsetCommitResponse(Struct, frozen=True, kw_only=True):
     topics: tuple[OffsetCommitResponseTopic, ...] = ()
     throttle_time_ms: int = 0
 

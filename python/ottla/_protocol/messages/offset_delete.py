@@ -2,41 +2,36 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class OffsetDeleteRequestPartition:
+class OffsetDeleteRequestPartition(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
 
 
-@frozen
-class OffsetDeleteRequestTopic:
+class OffsetDeleteRequestTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[OffsetDeleteRequestPartition, ...] = ()
 
 
-@frozen
-class OffsetDeleteRequest:
+class OffsetDeleteRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     topics: tuple[OffsetDeleteRequestTopic, ...] = ()
 
 
-@frozen
-class OffsetDeleteResponsePartition:
+class OffsetDeleteResponsePartition(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
 
 
-@frozen
-class OffsetDeleteResponseTopic:
+class OffsetDeleteResponseTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[OffsetDeleteResponsePartition, ...] = ()
 
 
-@frozen
-class OffsetDeleteResponse:
+class OffsetDeleteResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     throttle_time_ms: int = 0
     topics: tuple[OffsetDeleteResponseTopic, ...] = ()

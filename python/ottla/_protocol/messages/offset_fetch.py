@@ -4,41 +4,37 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class OffsetFetchRequestTopic:
+class OffsetFetchRequestTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     partition_indexes: tuple[int, ...] = ()
 
 
-@frozen
-class OffsetFetchRequestTopics:
+class OffsetFetchRequestTopics(Struct, frozen=True, kw_only=True):
     name: str = ""
     partition_indexes: tuple[int, ...] = ()
     topic_id: uuid.UUID | None = None
 
 
-@frozen
-class OffsetFetchRequestGroup:
+class OffsetFetchRequestGroup(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     topics: tuple[OffsetFetchRequestTopics, ...] | None = ()
     member_id: str | None = None
     member_epoch: int = -1
 
 
-@frozen
-class OffsetFetchRequest:
+class OffsetFetchRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     topics: tuple[OffsetFetchRequestTopic, ...] | None = ()
     require_stable: bool = False
     groups: tuple[OffsetFetchRequestGroup, ...] = ()
 
 
-@frozen
-class OffsetFetchResponsePartition:
+class OffsetFetchResponsePartition(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     committed_offset: int = 0
     metadata: str | None = None
@@ -46,14 +42,12 @@ class OffsetFetchResponsePartition:
     committed_leader_epoch: int = -1
 
 
-@frozen
-class OffsetFetchResponseTopic:
+class OffsetFetchResponseTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[OffsetFetchResponsePartition, ...] = ()
 
 
-@frozen
-class OffsetFetchResponsePartitions:
+class OffsetFetchResponsePartitions(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     committed_offset: int = 0
     committed_leader_epoch: int = -1
@@ -61,22 +55,19 @@ class OffsetFetchResponsePartitions:
     error_code: ErrorCode = ErrorCode.NONE
 
 
-@frozen
-class OffsetFetchResponseTopics:
+class OffsetFetchResponseTopics(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[OffsetFetchResponsePartitions, ...] = ()
     topic_id: uuid.UUID | None = None
 
 
-@frozen
-class OffsetFetchResponseGroup:
+class OffsetFetchResponseGroup(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     topics: tuple[OffsetFetchResponseTopics, ...] = ()
     error_code: ErrorCode = ErrorCode.NONE
 
 
-@frozen
-class OffsetFetchResponse:
+class OffsetFetchResponse(Struct, frozen=True, kw_only=True):
     topics: tuple[OffsetFetchResponseTopic, ...] = ()
     error_code: ErrorCode = ErrorCode.NONE
     throttle_time_ms: int = 0

@@ -2,45 +2,40 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class OffsetForLeaderPartition:
+class OffsetForLeaderPartition(Struct, frozen=True, kw_only=True):
     partition: int = 0
     current_leader_epoch: int = -1
     leader_epoch: int = 0
 
 
-@frozen
-class OffsetForLeaderTopic:
+class OffsetForLeaderTopic(Struct, frozen=True, kw_only=True):
     topic: str = ""
     partitions: tuple[OffsetForLeaderPartition, ...] = ()
 
 
-@frozen
-class OffsetForLeaderEpochRequest:
+class OffsetForLeaderEpochRequest(Struct, frozen=True, kw_only=True):
     topics: tuple[OffsetForLeaderTopic, ...] = ()
     replica_id: int = -2
 
 
-@frozen
-class EpochEndOffset:
+class EpochEndOffset(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     partition: int = 0
     leader_epoch: int = -1
     end_offset: int = -1
 
 
-@frozen
-class OffsetForLeaderTopicResult:
+class OffsetForLeaderTopicResult(Struct, frozen=True, kw_only=True):
     topic: str = ""
     partitions: tuple[EpochEndOffset, ...] = ()
 
 
-@frozen
-class OffsetForLeaderEpochResponse:
+class OffsetForLeaderEpochResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     topics: tuple[OffsetForLeaderTopicResult, ...] = ()
 

@@ -2,48 +2,42 @@
 
 from __future__ import annotations
 
-import dataclasses
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class PartitionProduceData:
+class PartitionProduceData(Struct, frozen=True, kw_only=True):
     index: int = 0
     records: bytes | None = None
 
 
-@frozen
-class TopicProduceData:
+class TopicProduceData(Struct, frozen=True, kw_only=True):
     name: str = ""
     partition_data: tuple[PartitionProduceData, ...] = ()
     topic_id: uuid.UUID | None = None
 
 
-@frozen
-class ProduceRequest:
+class ProduceRequest(Struct, frozen=True, kw_only=True):
     transactional_id: str | None = None
     acks: int = 0
     timeout_ms: int = 0
     topic_data: tuple[TopicProduceData, ...] = ()
 
 
-@frozen
-class BatchIndexAndErrorMessage:
+class BatchIndexAndErrorMessage(Struct, frozen=True, kw_only=True):
     batch_index: int = 0
     batch_index_error_message: str | None = None
 
 
-@frozen
-class LeaderIdAndEpoch:
+class LeaderIdAndEpoch(Struct, frozen=True, kw_only=True):
     leader_id: int = -1
     leader_epoch: int = -1
 
 
-@frozen
-class PartitionProduceResponse:
+class PartitionProduceResponse(Struct, frozen=True, kw_only=True):
     index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     base_offset: int = 0
@@ -51,26 +45,23 @@ class PartitionProduceResponse:
     log_start_offset: int = -1
     record_errors: tuple[BatchIndexAndErrorMessage, ...] = ()
     error_message: str | None = None
-    current_leader: LeaderIdAndEpoch = dataclasses.field(default_factory=LeaderIdAndEpoch)
+    current_leader: LeaderIdAndEpoch = LeaderIdAndEpoch()
 
 
-@frozen
-class TopicProduceResponse:
+class TopicProduceResponse(Struct, frozen=True, kw_only=True):
     name: str = ""
     partition_responses: tuple[PartitionProduceResponse, ...] = ()
     topic_id: uuid.UUID | None = None
 
 
-@frozen
-class NodeEndpoint:
+class NodeEndpoint(Struct, frozen=True, kw_only=True):
     node_id: int = 0
     host: str = ""
     port: int = 0
     rack: str | None = None
 
 
-@frozen
-class ProduceResponse:
+class ProduceResponse(Struct, frozen=True, kw_only=True):
     responses: tuple[TopicProduceResponse, ...] = ()
     throttle_time_ms: int = 0
     node_endpoints: tuple[NodeEndpoint, ...] = ()

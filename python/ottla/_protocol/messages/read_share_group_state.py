@@ -4,38 +4,34 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class PartitionData:
+class PartitionData(Struct, frozen=True, kw_only=True):
     partition: int = 0
     leader_epoch: int = 0
 
 
-@frozen
-class ReadStateData:
+class ReadStateData(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[PartitionData, ...] = ()
 
 
-@frozen
-class ReadShareGroupStateRequest:
+class ReadShareGroupStateRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     topics: tuple[ReadStateData, ...] = ()
 
 
-@frozen
-class StateBatch:
+class StateBatch(Struct, frozen=True, kw_only=True):
     first_offset: int = 0
     last_offset: int = 0
     delivery_state: int = 0
     delivery_count: int = 0
 
 
-@frozen
-class PartitionResult:
+class PartitionResult(Struct, frozen=True, kw_only=True):
     partition: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
@@ -44,14 +40,12 @@ class PartitionResult:
     state_batches: tuple[StateBatch, ...] = ()
 
 
-@frozen
-class ReadStateResult:
+class ReadStateResult(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[PartitionResult, ...] = ()
 
 
-@frozen
-class ReadShareGroupStateResponse:
+class ReadShareGroupStateResponse(Struct, frozen=True, kw_only=True):
     results: tuple[ReadStateResult, ...] = ()
 
 

@@ -4,30 +4,27 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class PartitionData:
+class PartitionData(Struct, frozen=True, kw_only=True):
     partition: int = 0
     leader_epoch: int = 0
 
 
-@frozen
-class ReadStateSummaryData:
+class ReadStateSummaryData(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[PartitionData, ...] = ()
 
 
-@frozen
-class ReadShareGroupStateSummaryRequest:
+class ReadShareGroupStateSummaryRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     topics: tuple[ReadStateSummaryData, ...] = ()
 
 
-@frozen
-class PartitionResult:
+class PartitionResult(Struct, frozen=True, kw_only=True):
     partition: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
@@ -37,14 +34,12 @@ class PartitionResult:
     delivery_complete_count: int = -1
 
 
-@frozen
-class ReadStateSummaryResult:
+class ReadStateSummaryResult(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[PartitionResult, ...] = ()
 
 
-@frozen
-class ReadShareGroupStateSummaryResponse:
+class ReadShareGroupStateSummaryResponse(Struct, frozen=True, kw_only=True):
     results: tuple[ReadStateSummaryResult, ...] = ()
 
 

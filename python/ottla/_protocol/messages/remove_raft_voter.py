@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class RemoveRaftVoterRequest:
+class RemoveRaftVoterRequest(Struct, frozen=True, kw_only=True):
     cluster_id: str | None = None
     voter_id: int = 0
     voter_directory_id: uuid.UUID | None = None
 
 
-@frozen
-class RemoveRaftVoterResponse:
+class RemoveRaftVoterResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class RenewDelegationTokenRequest:
+class RenewDelegationTokenRequest(Struct, frozen=True, kw_only=True):
     hmac: bytes = b""
     renew_period_ms: int = 0
 
 
-@frozen
-class RenewDelegationTokenResponse:
+class RenewDelegationTokenResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     expiry_timestamp_ms: int = -1
     throttle_time_ms: int = 0

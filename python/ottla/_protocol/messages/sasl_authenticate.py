@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class SaslAuthenticateRequest:
+class SaslAuthenticateRequest(Struct, frozen=True, kw_only=True):
     auth_bytes: bytes = b""
 
 
-@frozen
-class SaslAuthenticateResponse:
+class SaslAuthenticateResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     auth_bytes: bytes = b""

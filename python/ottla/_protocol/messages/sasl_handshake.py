@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class SaslHandshakeRequest:
+class SaslHandshakeRequest(Struct, frozen=True, kw_only=True):
     mechanism: str = ""
 
 
-@frozen
-class SaslHandshakeResponse:
+class SaslHandshakeResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     mechanisms: tuple[str, ...] = ()
 

@@ -2,34 +2,30 @@
 
 from __future__ import annotations
 
-import dataclasses
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class AcknowledgementBatch:
+class AcknowledgementBatch(Struct, frozen=True, kw_only=True):
     first_offset: int = 0
     last_offset: int = 0
     acknowledge_types: tuple[int, ...] = ()
 
 
-@frozen
-class AcknowledgePartition:
+class AcknowledgePartition(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     acknowledgement_batches: tuple[AcknowledgementBatch, ...] = ()
 
 
-@frozen
-class AcknowledgeTopic:
+class AcknowledgeTopic(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[AcknowledgePartition, ...] = ()
 
 
-@frozen
-class ShareAcknowledgeRequest:
+class ShareAcknowledgeRequest(Struct, frozen=True, kw_only=True):
     group_id: str | None = None
     member_id: str | None = None
     share_session_epoch: int = 0
@@ -37,36 +33,31 @@ class ShareAcknowledgeRequest:
     is_renew_ack: bool = False
 
 
-@frozen
-class LeaderIdAndEpoch:
+class LeaderIdAndEpoch(Struct, frozen=True, kw_only=True):
     leader_id: int = 0
     leader_epoch: int = 0
 
 
-@frozen
-class PartitionData:
+class PartitionData(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
-    current_leader: LeaderIdAndEpoch = dataclasses.field(default_factory=LeaderIdAndEpoch)
+    current_leader: LeaderIdAndEpoch = LeaderIdAndEpoch()
 
 
-@frozen
-class ShareAcknowledgeTopicResponse:
+class ShareAcknowledgeTopicResponse(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[PartitionData, ...] = ()
 
 
-@frozen
-class NodeEndpoint:
+class NodeEndpoint(Struct, frozen=True, kw_only=True):
     node_id: int = 0
     host: str = ""
     port: int = 0
     rack: str | None = None
 
 
-@frozen
-class ShareAcknowledgeResponse:
+class ShareAcknowledgeResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

@@ -2,40 +2,35 @@
 
 from __future__ import annotations
 
-import dataclasses
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class AcknowledgementBatch:
+class AcknowledgementBatch(Struct, frozen=True, kw_only=True):
     first_offset: int = 0
     last_offset: int = 0
     acknowledge_types: tuple[int, ...] = ()
 
 
-@frozen
-class FetchPartition:
+class FetchPartition(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     acknowledgement_batches: tuple[AcknowledgementBatch, ...] = ()
 
 
-@frozen
-class FetchTopic:
+class FetchTopic(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[FetchPartition, ...] = ()
 
 
-@frozen
-class ForgottenTopic:
+class ForgottenTopic(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[int, ...] = ()
 
 
-@frozen
-class ShareFetchRequest:
+class ShareFetchRequest(Struct, frozen=True, kw_only=True):
     group_id: str | None = None
     member_id: str | None = None
     share_session_epoch: int = 0
@@ -50,47 +45,41 @@ class ShareFetchRequest:
     is_renew_ack: bool = False
 
 
-@frozen
-class LeaderIdAndEpoch:
+class LeaderIdAndEpoch(Struct, frozen=True, kw_only=True):
     leader_id: int = 0
     leader_epoch: int = 0
 
 
-@frozen
-class AcquiredRecords:
+class AcquiredRecords(Struct, frozen=True, kw_only=True):
     first_offset: int = 0
     last_offset: int = 0
     delivery_count: int = 0
 
 
-@frozen
-class PartitionData:
+class PartitionData(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     acknowledge_error_code: int = 0
     acknowledge_error_message: str | None = None
-    current_leader: LeaderIdAndEpoch = dataclasses.field(default_factory=LeaderIdAndEpoch)
+    current_leader: LeaderIdAndEpoch = LeaderIdAndEpoch()
     records: bytes = b""
     acquired_records: tuple[AcquiredRecords, ...] = ()
 
 
-@frozen
-class ShareFetchableTopicResponse:
+class ShareFetchableTopicResponse(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[PartitionData, ...] = ()
 
 
-@frozen
-class NodeEndpoint:
+class NodeEndpoint(Struct, frozen=True, kw_only=True):
     node_id: int = 0
     host: str = ""
     port: int = 0
     rack: str | None = None
 
 
-@frozen
-class ShareFetchResponse:
+class ShareFetchResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

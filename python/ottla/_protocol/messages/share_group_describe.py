@@ -2,44 +2,39 @@
 
 from __future__ import annotations
 
-import dataclasses
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class ShareGroupDescribeRequest:
+class ShareGroupDescribeRequest(Struct, frozen=True, kw_only=True):
     group_ids: tuple[str, ...] = ()
     include_authorized_operations: bool = False
 
 
-@frozen
-class TopicPartitions:
+class TopicPartitions(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     topic_name: str = ""
     partitions: tuple[int, ...] = ()
 
 
-@frozen
-class Assignment:
+class Assignment(Struct, frozen=True, kw_only=True):
     topic_partitions: tuple[TopicPartitions, ...] = ()
 
 
-@frozen
-class Member:
+class Member(Struct, frozen=True, kw_only=True):
     member_id: str = ""
     rack_id: str | None = None
     member_epoch: int = 0
     client_id: str = ""
     client_host: str = ""
     subscribed_topic_names: tuple[str, ...] = ()
-    assignment: Assignment = dataclasses.field(default_factory=Assignment)
+    assignment: Assignment = Assignment()
 
 
-@frozen
-class DescribedGroup:
+class DescribedGroup(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     group_id: str = ""
@@ -51,8 +46,7 @@ class DescribedGroup:
     authorized_operations: int = -2147483648
 
 
-@frozen
-class ShareGroupDescribeResponse:
+class ShareGroupDescribeResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     groups: tuple[DescribedGroup, ...] = ()
 

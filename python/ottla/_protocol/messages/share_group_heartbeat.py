@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class ShareGroupHeartbeatRequest:
+class ShareGroupHeartbeatRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     member_id: str = ""
     member_epoch: int = 0
@@ -17,19 +17,16 @@ class ShareGroupHeartbeatRequest:
     subscribed_topic_names: tuple[str, ...] | None = None
 
 
-@frozen
-class TopicPartitions:
+class TopicPartitions(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[int, ...] = ()
 
 
-@frozen
-class Assignment:
+class Assignment(Struct, frozen=True, kw_only=True):
     topic_partitions: tuple[TopicPartitions, ...] = ()
 
 
-@frozen
-class ShareGroupHeartbeatResponse:
+class ShareGroupHeartbeatResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

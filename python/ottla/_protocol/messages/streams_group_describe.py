@@ -2,29 +2,25 @@
 
 from __future__ import annotations
 
-import dataclasses
+from msgspec import Struct
 
-from ottla._common.frozen import frozen
 from ottla.errors import ErrorCode
 
 
-@frozen
-class StreamsGroupDescribeRequest:
+class StreamsGroupDescribeRequest(Struct, frozen=True, kw_only=True):
     group_ids: tuple[str, ...] = ()
     include_authorized_operations: bool = False
     include_topology_description: bool = False
 
 
-@frozen
-class TopicInfo:
+class TopicInfo(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: int = 0
     replication_factor: int = 0
     topic_configs: tuple[KeyValue, ...] = ()
 
 
-@frozen
-class Subtopology:
+class Subtopology(Struct, frozen=True, kw_only=True):
     subtopology_id: str = ""
     source_topics: tuple[str, ...] = ()
     repartition_sink_topics: tuple[str, ...] = ()
@@ -32,46 +28,39 @@ class Subtopology:
     repartition_source_topics: tuple[TopicInfo, ...] = ()
 
 
-@frozen
-class Topology:
+class Topology(Struct, frozen=True, kw_only=True):
     epoch: int = 0
     subtopologies: tuple[Subtopology, ...] | None = ()
 
 
-@frozen
-class Endpoint:
+class Endpoint(Struct, frozen=True, kw_only=True):
     host: str = ""
     port: int = 0
 
 
-@frozen
-class KeyValue:
+class KeyValue(Struct, frozen=True, kw_only=True):
     key: str = ""
     value: str = ""
 
 
-@frozen
-class TaskOffset:
+class TaskOffset(Struct, frozen=True, kw_only=True):
     subtopology_id: str = ""
     partition: int = 0
     offset: int = 0
 
 
-@frozen
-class TaskIds:
+class TaskIds(Struct, frozen=True, kw_only=True):
     subtopology_id: str = ""
     partitions: tuple[int, ...] = ()
 
 
-@frozen
-class Assignment:
+class Assignment(Struct, frozen=True, kw_only=True):
     active_tasks: tuple[TaskIds, ...] = ()
     standby_tasks: tuple[TaskIds, ...] = ()
     warmup_tasks: tuple[TaskIds, ...] = ()
 
 
-@frozen
-class Member:
+class Member(Struct, frozen=True, kw_only=True):
     member_id: str = ""
     member_epoch: int = 0
     instance_id: str | None = None
@@ -84,19 +73,17 @@ class Member:
     client_tags: tuple[KeyValue, ...] = ()
     task_offsets: tuple[TaskOffset, ...] = ()
     task_end_offsets: tuple[TaskOffset, ...] = ()
-    assignment: Assignment = dataclasses.field(default_factory=Assignment)
-    target_assignment: Assignment = dataclasses.field(default_factory=Assignment)
+    assignment: Assignment = Assignment()
+    target_assignment: Assignment = Assignment()
     is_classic: bool = False
 
 
-@frozen
-class TopologyDescriptionSubtopology:
+class TopologyDescriptionSubtopology(Struct, frozen=True, kw_only=True):
     subtopology_id: str = ""
     nodes: tuple[TopologyDescriptionNode, ...] = ()
 
 
-@frozen
-class TopologyDescriptionNode:
+class TopologyDescriptionNode(Struct, frozen=True, kw_only=True):
     name: str = ""
     node_type: int = 0
     source_topics: tuple[str, ...] = ()
@@ -105,20 +92,17 @@ class TopologyDescriptionNode:
     successors: tuple[str, ...] = ()
 
 
-@frozen
-class TopologyDescriptionGlobalStore:
-    source: TopologyDescriptionNode = dataclasses.field(default_factory=TopologyDescriptionNode)
-    processor: TopologyDescriptionNode = dataclasses.field(default_factory=TopologyDescriptionNode)
+class TopologyDescriptionGlobalStore(Struct, frozen=True, kw_only=True):
+    source: TopologyDescriptionNode = TopologyDescriptionNode()
+    processor: TopologyDescriptionNode = TopologyDescriptionNode()
 
 
-@frozen
-class TopologyDescription:
+class TopologyDescription(Struct, frozen=True, kw_only=True):
     subtopologies: tuple[TopologyDescriptionSubtopology, ...] = ()
     global_stores: tuple[TopologyDescriptionGlobalStore, ...] = ()
 
 
-@frozen
-class DescribedGroup:
+class DescribedGroup(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
     group_id: str = ""
@@ -133,8 +117,7 @@ class DescribedGroup:
     assignor_name: str | None = None
 
 
-@frozen
-class StreamsGroupDescribeResponse:
+class StreamsGroupDescribeResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     groups: tuple[DescribedGroup, ...] = ()
 

@@ -2,29 +2,25 @@
 
 from __future__ import annotations
 
-import dataclasses
+from msgspec import Struct
 
-from ottla._common.frozen import frozen
 from ottla.errors import ErrorCode
 
 
-@frozen
-class TopicInfo:
+class TopicInfo(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: int = 0
     replication_factor: int = 0
     topic_configs: tuple[KeyValue, ...] = ()
 
 
-@frozen
-class CopartitionGroup:
+class CopartitionGroup(Struct, frozen=True, kw_only=True):
     source_topics: tuple[int, ...] = ()
     source_topic_regex: tuple[int, ...] = ()
     repartition_source_topics: tuple[int, ...] = ()
 
 
-@frozen
-class Subtopology:
+class Subtopology(Struct, frozen=True, kw_only=True):
     subtopology_id: str = ""
     source_topics: tuple[str, ...] = ()
     source_topic_regex: tuple[str, ...] = ()
@@ -34,39 +30,33 @@ class Subtopology:
     copartition_groups: tuple[CopartitionGroup, ...] = ()
 
 
-@frozen
-class Topology:
+class Topology(Struct, frozen=True, kw_only=True):
     epoch: int = 0
     subtopologies: tuple[Subtopology, ...] = ()
 
 
-@frozen
-class StreamsGroupHeartbeatRequestTaskIds:
+class StreamsGroupHeartbeatRequestTaskIds(Struct, frozen=True, kw_only=True):
     subtopology_id: str = ""
     partitions: tuple[int, ...] = ()
 
 
-@frozen
-class StreamsGroupHeartbeatRequestEndpoint:
+class StreamsGroupHeartbeatRequestEndpoint(Struct, frozen=True, kw_only=True):
     host: str = ""
     port: int = 0
 
 
-@frozen
-class KeyValue:
+class KeyValue(Struct, frozen=True, kw_only=True):
     key: str = ""
     value: str = ""
 
 
-@frozen
-class TaskOffset:
+class TaskOffset(Struct, frozen=True, kw_only=True):
     subtopology_id: str = ""
     partition: int = 0
     offset: int = 0
 
 
-@frozen
-class StreamsGroupHeartbeatRequest:
+class StreamsGroupHeartbeatRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     member_id: str = ""
     member_epoch: int = 0
@@ -86,41 +76,33 @@ class StreamsGroupHeartbeatRequest:
     shutdown_application: bool = False
 
 
-@frozen
-class Status:
+class Status(Struct, frozen=True, kw_only=True):
     status_code: int = 0
     status_detail: str = ""
 
 
-@frozen
-class StreamsGroupHeartbeatResponseTaskIds:
+class StreamsGroupHeartbeatResponseTaskIds(Struct, frozen=True, kw_only=True):
     subtopology_id: str = ""
     partitions: tuple[int, ...] = ()
 
 
-@frozen
-class StreamsGroupHeartbeatResponseEndpoint:
+class StreamsGroupHeartbeatResponseEndpoint(Struct, frozen=True, kw_only=True):
     host: str = ""
     port: int = 0
 
 
-@frozen
-class TopicPartition:
+class TopicPartition(Struct, frozen=True, kw_only=True):
     topic: str = ""
     partitions: tuple[int, ...] = ()
 
 
-@frozen
-class EndpointToPartitions:
-    user_endpoint: StreamsGroupHeartbeatResponseEndpoint = dataclasses.field(
-        default_factory=StreamsGroupHeartbeatResponseEndpoint
-    )
+class EndpointToPartitions(Struct, frozen=True, kw_only=True):
+    user_endpoint: StreamsGroupHeartbeatResponseEndpoint = StreamsGroupHeartbeatResponseEndpoint()
     active_partitions: tuple[TopicPartition, ...] = ()
     standby_partitions: tuple[TopicPartition, ...] = ()
 
 
-@frozen
-class StreamsGroupHeartbeatResponse:
+class StreamsGroupHeartbeatResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import dataclasses
+from msgspec import Struct
 
-from ottla._common.frozen import frozen
 from ottla.errors import ErrorCode
 
 
-@frozen
-class TopologyDescriptionSubtopology:
+class TopologyDescriptionSubtopology(Struct, frozen=True, kw_only=True):
     subtopology_id: str = ""
     nodes: tuple[TopologyDescriptionNode, ...] = ()
 
 
-@frozen
-class TopologyDescriptionNode:
+class TopologyDescriptionNode(Struct, frozen=True, kw_only=True):
     name: str = ""
     node_type: int = 0
     source_topics: tuple[str, ...] = ()
@@ -24,28 +21,24 @@ class TopologyDescriptionNode:
     successors: tuple[str, ...] = ()
 
 
-@frozen
-class TopologyDescriptionGlobalStore:
-    source: TopologyDescriptionNode = dataclasses.field(default_factory=TopologyDescriptionNode)
-    processor: TopologyDescriptionNode = dataclasses.field(default_factory=TopologyDescriptionNode)
+class TopologyDescriptionGlobalStore(Struct, frozen=True, kw_only=True):
+    source: TopologyDescriptionNode = TopologyDescriptionNode()
+    processor: TopologyDescriptionNode = TopologyDescriptionNode()
 
 
-@frozen
-class TopologyDescription:
+class TopologyDescription(Struct, frozen=True, kw_only=True):
     subtopologies: tuple[TopologyDescriptionSubtopology, ...] = ()
     global_stores: tuple[TopologyDescriptionGlobalStore, ...] = ()
 
 
-@frozen
-class StreamsGroupTopologyDescriptionUpdateRequest:
+class StreamsGroupTopologyDescriptionUpdateRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     member_id: str = ""
     topology_epoch: int = 0
-    topology_description: TopologyDescription = dataclasses.field(default_factory=TopologyDescription)
+    topology_description: TopologyDescription = TopologyDescription()
 
 
-@frozen
-class StreamsGroupTopologyDescriptionUpdateResponse:
+class StreamsGroupTopologyDescriptionUpdateResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

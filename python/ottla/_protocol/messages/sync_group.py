@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class SyncGroupRequestAssignment:
+class SyncGroupRequestAssignment(Struct, frozen=True, kw_only=True):
     member_id: str = ""
     assignment: bytes = b""
 
 
-@frozen
-class SyncGroupRequest:
+class SyncGroupRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     generation_id: int = 0
     member_id: str = ""
@@ -23,8 +22,7 @@ class SyncGroupRequest:
     protocol_name: str | None = None
 
 
-@frozen
-class SyncGroupResponse:
+class SyncGroupResponse(Struct, frozen=True, kw_only=True):
     error_code: ErrorCode = ErrorCode.NONE
     assignment: bytes = b""
     throttle_time_ms: int = 0

@@ -4,27 +4,25 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class TxnOffsetCommitRequestPartition:
+class TxnOffsetCommitRequestPartition(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     committed_offset: int = 0
     committed_metadata: str | None = None
     committed_leader_epoch: int = -1
 
 
-@frozen
-class TxnOffsetCommitRequestTopic:
+class TxnOffsetCommitRequestTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[TxnOffsetCommitRequestPartition, ...] = ()
     topic_id: uuid.UUID | None = None
 
 
-@frozen
-class TxnOffsetCommitRequest:
+class TxnOffsetCommitRequest(Struct, frozen=True, kw_only=True):
     transactional_id: str = ""
     group_id: str = ""
     producer_id: int = 0
@@ -35,21 +33,18 @@ class TxnOffsetCommitRequest:
     group_instance_id: str | None = None
 
 
-@frozen
-class TxnOffsetCommitResponsePartition:
+class TxnOffsetCommitResponsePartition(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
 
 
-@frozen
-class TxnOffsetCommitResponseTopic:
+class TxnOffsetCommitResponseTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[TxnOffsetCommitResponsePartition, ...] = ()
     topic_id: uuid.UUID | None = None
 
 
-@frozen
-class TxnOffsetCommitResponse:
+class TxnOffsetCommitResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     topics: tuple[TxnOffsetCommitResponseTopic, ...] = ()
 

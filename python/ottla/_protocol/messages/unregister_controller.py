@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class UnregisterControllerRequest:
+class UnregisterControllerRequest(Struct, frozen=True, kw_only=True):
     controller_id: int = 0
 
 
-@frozen
-class UnregisterControllerResponse:
+class UnregisterControllerResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

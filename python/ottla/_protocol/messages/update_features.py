@@ -2,34 +2,31 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class FeatureUpdateKey:
+class FeatureUpdateKey(Struct, frozen=True, kw_only=True):
     feature: str = ""
     max_version_level: int = 0
     allow_downgrade: bool = False
     upgrade_type: int = 1
 
 
-@frozen
-class UpdateFeaturesRequest:
+class UpdateFeaturesRequest(Struct, frozen=True, kw_only=True):
     timeout_ms: int = 60000
     feature_updates: tuple[FeatureUpdateKey, ...] = ()
     validate_only: bool = False
 
 
-@frozen
-class UpdatableFeatureResult:
+class UpdatableFeatureResult(Struct, frozen=True, kw_only=True):
     feature: str = ""
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
-@frozen
-class UpdateFeaturesResponse:
+class UpdateFeaturesResponse(Struct, frozen=True, kw_only=True):
     throttle_time_ms: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None

@@ -4,20 +4,19 @@ from __future__ import annotations
 
 import uuid
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class StateBatch:
+class StateBatch(Struct, frozen=True, kw_only=True):
     first_offset: int = 0
     last_offset: int = 0
     delivery_state: int = 0
     delivery_count: int = 0
 
 
-@frozen
-class PartitionData:
+class PartitionData(Struct, frozen=True, kw_only=True):
     partition: int = 0
     state_epoch: int = 0
     leader_epoch: int = 0
@@ -26,33 +25,28 @@ class PartitionData:
     delivery_complete_count: int = -1
 
 
-@frozen
-class WriteStateData:
+class WriteStateData(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[PartitionData, ...] = ()
 
 
-@frozen
-class WriteShareGroupStateRequest:
+class WriteShareGroupStateRequest(Struct, frozen=True, kw_only=True):
     group_id: str = ""
     topics: tuple[WriteStateData, ...] = ()
 
 
-@frozen
-class PartitionResult:
+class PartitionResult(Struct, frozen=True, kw_only=True):
     partition: int = 0
     error_code: ErrorCode = ErrorCode.NONE
     error_message: str | None = None
 
 
-@frozen
-class WriteStateResult:
+class WriteStateResult(Struct, frozen=True, kw_only=True):
     topic_id: uuid.UUID | None = None
     partitions: tuple[PartitionResult, ...] = ()
 
 
-@frozen
-class WriteShareGroupStateResponse:
+class WriteShareGroupStateResponse(Struct, frozen=True, kw_only=True):
     results: tuple[WriteStateResult, ...] = ()
 
 

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.errors import ErrorCode
 
 
-@frozen
-class WritableTxnMarkerTopic:
+class WritableTxnMarkerTopic(Struct, frozen=True, kw_only=True):
     name: str = ""
     partition_indexes: tuple[int, ...] = ()
 
 
-@frozen
-class WritableTxnMarker:
+class WritableTxnMarker(Struct, frozen=True, kw_only=True):
     producer_id: int = 0
     producer_epoch: int = 0
     transaction_result: bool = False
@@ -22,31 +21,26 @@ class WritableTxnMarker:
     transaction_version: int = 0
 
 
-@frozen
-class WriteTxnMarkersRequest:
+class WriteTxnMarkersRequest(Struct, frozen=True, kw_only=True):
     markers: tuple[WritableTxnMarker, ...] = ()
 
 
-@frozen
-class WritableTxnMarkerPartitionResult:
+class WritableTxnMarkerPartitionResult(Struct, frozen=True, kw_only=True):
     partition_index: int = 0
     error_code: ErrorCode = ErrorCode.NONE
 
 
-@frozen
-class WritableTxnMarkerTopicResult:
+class WritableTxnMarkerTopicResult(Struct, frozen=True, kw_only=True):
     name: str = ""
     partitions: tuple[WritableTxnMarkerPartitionResult, ...] = ()
 
 
-@frozen
-class WritableTxnMarkerResult:
+class WritableTxnMarkerResult(Struct, frozen=True, kw_only=True):
     producer_id: int = 0
     topics: tuple[WritableTxnMarkerTopicResult, ...] = ()
 
 
-@frozen
-class WriteTxnMarkersResponse:
+class WriteTxnMarkersResponse(Struct, frozen=True, kw_only=True):
     markers: tuple[WritableTxnMarkerResult, ...] = ()
 
 

@@ -8,11 +8,11 @@ synonyms, and the default.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import field, fields
 from enum import IntEnum
 from typing import Any, Final
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla._config.definition import ConfigKey, InvalidConfig
 from ottla.broker.config.keys import BROKER_KEYS
 from ottla.broker.config.topic import DESCRIBED_TOPIC_KEYS, TOPIC_KEYS
@@ -53,8 +53,7 @@ def listener_key(name: str) -> ConfigKey | None:
     return BROKER_KEYS.get(rest) or BROKER_KEYS.get(rest.partition(".")[2])
 
 
-@frozen
-class Setting:
+class Setting(Struct, frozen=True, kw_only=True):
     """A value in one source. `text` is as given there, in the unit of the key `name`."""
 
     name: str
@@ -62,16 +61,15 @@ class Setting:
     source: ConfigSource
 
 
-@frozen
-class BrokerConfig:
+class BrokerConfig(Struct, frozen=True, kw_only=True):
     """A broker's configuration: three immutable layers of text over the defaults, with typed accessors.
 
     Unknown keys are kept, because plugins and clients may use them, but have no typed value.
     """
 
-    static: Mapping[str, str] = field(default_factory=dict)
-    dynamic_default: Mapping[str, str] = field(default_factory=dict)
-    dynamic: Mapping[str, str] = field(default_factory=dict)
+    static: Mapping[str, str] = {}
+    dynamic_default: Mapping[str, str] = {}
+    dynamic: Mapping[str, str] = {}
 
     @classmethod
     def load(cls, static: Mapping[str, str]) -> BrokerConfig:
@@ -199,8 +197,7 @@ def topic_setting(key: ConfigKey, overrides: Mapping[str, str], config: BrokerCo
     return (None if key.default is None else key.parse(key.default)), ConfigSource.DEFAULT
 
 
-@frozen
-class LogConfig:
+class LogConfig(Struct, frozen=True, kw_only=True):
     """The effective configuration of a topic's logs, with one field per key."""
 
     cleanup_policy: tuple[str, ...]
@@ -257,8 +254,8 @@ class LogConfig:
     def texts(self) -> dict[str, str]:
         """Return the effective value of every key, as text."""
         return {
-            f.name.replace("_", "."): TOPIC_KEYS[f.name.replace("_", ".")].format(getattr(self, f.name)) or ""
-            for f in fields(self)
+            name.replace("_", "."): TOPIC_KEYS[name.replace("_", ".")].format(getattr(self, name)) or ""
+            for name in self.__struct_fields__
         }
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
 
 _ENDPOINT: Final = re.compile(
     r"(?P<name>[A-Za-z0-9_.-]+)://(?:\[(?P<v6>[0-9A-Fa-f:.%]+)\]|(?P<host>[^:/\[\]\s]*)):(?P<port>-?\d+)/?"
@@ -16,8 +16,7 @@ class InvalidEndpoint(ValueError):
     """A malformed or duplicate listener."""
 
 
-@frozen
-class Endpoint:
+class Endpoint(Struct, frozen=True, kw_only=True):
     """A listener: its name, the host ("" for all interfaces) and the port (0 for any free port)."""
 
     name: str

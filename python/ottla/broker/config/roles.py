@@ -11,7 +11,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla._common.topics import METADATA_PARTITION
 from ottla.broker.config import BrokerConfig, InvalidConfig
 from ottla.broker.config.endpoints import Endpoint, parse_endpoints
@@ -87,8 +88,7 @@ def _check_protocols(listeners: Iterable[Endpoint], config: BrokerConfig) -> Non
         raise InvalidConfig(f"security.inter.broker.protocol is {wanted}, but no listener uses that protocol.")
 
 
-@frozen
-class Membership:
+class Membership(Struct, frozen=True, kw_only=True):
     """This node's roles and addresses in a multi-node cluster."""
 
     node_id: int

@@ -6,10 +6,11 @@ the change may still happen, and says REQUEST_TIMED_OUT as Kafka does.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 
 import trio
+from msgspec.structs import replace
 
 from ottla._protocol.messages.create_partitions import (
     CreatePartitionsRequest,

@@ -13,12 +13,12 @@ import socket
 import uuid
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
+from msgspec.structs import replace
 
 from ottla._native import QuorumNotLeaderError
 from ottla._protocol.messages.broker_heartbeat import BrokerHeartbeatRequest

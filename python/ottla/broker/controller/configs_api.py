@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
+
+from msgspec.structs import asdict, replace
 
 from ottla._protocol.messages import alter_configs
 from ottla._protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResponse

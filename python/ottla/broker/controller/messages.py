@@ -11,7 +11,8 @@ import uuid
 from collections.abc import Sequence
 from typing import Final
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla._protocol.errors import MalformedMessage
 from ottla.broker.config.endpoints import Endpoint
 from ottla.broker.controller.quorum import Voter
@@ -32,8 +33,7 @@ VOTERS: Final = 20_006
 """The voters as a controller knows them, in a `Welcome`."""
 
 
-@frozen
-class Hello:
+class Hello(Struct, frozen=True, kw_only=True):
     """A node introduces itself."""
 
     node_id: int
@@ -51,8 +51,7 @@ class Hello:
     """The feature levels that its release supports."""
 
 
-@frozen
-class Welcome:
+class Welcome(Struct, frozen=True, kw_only=True):
     """The answer: who it is, and which cluster."""
 
     node_id: int
@@ -65,8 +64,7 @@ class Welcome:
     voters: tuple[Voter, ...] = ()
 
 
-@frozen
-class MetadataRequest:
+class MetadataRequest(Struct, frozen=True, kw_only=True):
     """Committed records are wanted behind `offset`; an answer may wait for them."""
 
     offset: int
@@ -103,13 +101,11 @@ def decode_outcome(data: bytes) -> tuple[int, bytes]:
     code, number = _HEAD.unpack_from(data)
     body = data[_HEAD.size :]
     if code:
-        known = ErrorCode(code) if code in ErrorCode._value2member_map_ else ErrorCode.UNKNOWN_SERVER_ERROR
-        raise Refusal(known, body.decode(errors="replace") or None, number)
+        raise Refusal(ErrorCode(code), body.decode(errors="replace") or None, number)
     return number, body
 
 
-@frozen
-class MetadataPart:
+class MetadataPart(Struct, frozen=True, kw_only=True):
     """Committed records, in order."""
 
     leader_id: int

@@ -20,8 +20,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
+from msgspec import Struct
 
-from ottla._common.frozen import frozen
 from ottla._native import (
     Quorum,
     QuorumFailedError,
@@ -51,8 +51,7 @@ REPLAYED_BYTES_MIN: Final = 1 << 20
 """So much behind a snapshot is never too much for a start, which replays it within a second."""
 
 
-@frozen
-class Voter:
+class Voter(Struct, frozen=True, kw_only=True):
     """A controller as a VotersRecord names it. One that only the configuration names has an id and nothing else."""
 
     node_id: int
@@ -60,8 +59,7 @@ class Voter:
     endpoints: tuple[Endpoint, ...] = ()
 
 
-@frozen
-class QuorumSettings:
+class QuorumSettings(Struct, frozen=True, kw_only=True):
     """How a voter runs."""
 
     directory: str
@@ -90,8 +88,7 @@ class QuorumSettings:
     snapshots_kept: int = 2
 
 
-@frozen
-class CommittedBatch:
+class CommittedBatch(Struct, frozen=True, kw_only=True):
     """A committed batch of the metadata log; a control batch has offsets but no records."""
 
     base_offset: int
@@ -101,8 +98,7 @@ class CommittedBatch:
     records: Sequence[bytes]
 
 
-@frozen
-class Snapshot:
+class Snapshot(Struct, frozen=True, kw_only=True):
     """Records that stand for everything below `end_offset`."""
 
     end_offset: int
@@ -111,8 +107,7 @@ class Snapshot:
     records: Sequence[bytes]
 
 
-@frozen
-class QuorumStatus:
+class QuorumStatus(Struct, frozen=True, kw_only=True):
     """The quorum as this node knows it."""
 
     leader_id: int

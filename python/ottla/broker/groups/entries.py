@@ -2,19 +2,12 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Callable, Sequence
-from typing import Any, ClassVar, Protocol, TypeVar
+from typing import Any, TypeVar
 
+from msgspec import Struct, structs
 
-class _Topic(Protocol):
-    __dataclass_fields__: ClassVar[dict[str, dataclasses.Field[Any]]]
-
-    @property
-    def partitions(self) -> tuple[Any, ...]: ...
-
-
-TopicT = TypeVar("TopicT", bound=_Topic)
+TopicT = TypeVar("TopicT", bound=Struct)
 
 
 def merged(
@@ -23,9 +16,10 @@ def merged(
     """One entry a topic, what was refused first. Where nothing was, the entries are the request's, as in Kafka."""
     if not refused:
         return tuple(answered)
-    found: dict[object, TopicT] = {}
+    found: dict[object, Any] = {}
+    topic: Any
     for topic in (*refused, *answered):
         before = found.get(key(topic))
         partitions = topic.partitions if before is None else before.partitions + topic.partitions
-        found[key(topic)] = dataclasses.replace(topic if before is None else before, partitions=partitions)
+        found[key(topic)] = structs.replace(topic if before is None else before, partitions=partitions)
     return tuple(found.values())

@@ -11,8 +11,8 @@ import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import trio
+from msgspec import Struct
 
-from ottla._common.frozen import frozen
 from ottla.broker.config import BrokerConfig, ResourceType
 from ottla.broker.metadata.core.delta import MetadataDelta
 from ottla.broker.metadata.core.image import (
@@ -26,8 +26,7 @@ from ottla.broker.metadata.core.records import MetadataRecord
 from ottla.errors import ErrorCode
 
 
-@frozen
-class Published:
+class Published(Struct, frozen=True, kw_only=True):
     """What one publication changed, for who follows the metadata (coordinators, limits)."""
 
     image: MetadataImage

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
-from ottla._auth.acl import Operation
+from ottla._auth.acl import Operation, ResourceType
 from ottla._protocol.versions import ApiKey
 from ottla.broker.instant import Instant
 from ottla.broker.network.connection import Connection
@@ -33,8 +33,8 @@ class Access(Protocol):
     def authorizer(self) -> object:
         """None if ACLs are disabled."""
 
-    def allows(self, principal: str, host: str, operation: Operation, topic: str) -> bool:
-        """Whether a client may perform an operation on a topic."""
+    def allows(self, principal: str, host: str, operation: Operation, kind: ResourceType, name: str) -> bool:
+        """Whether a client may perform an operation on a resource."""
 
     def check(self, context: RequestContext, request: Any) -> Verdict | None:
         """Authorize a request. None: all of it is allowed."""
@@ -67,4 +67,5 @@ class RequestContext:
 
     def may(self, operation: Operation, topic: str) -> bool:
         """Whether the current ACLs allow the client an operation on a topic. A denial is not logged."""
-        return self.access.allows(self.connection.principal, self.connection.peer[0], operation, topic)
+        client = self.connection
+        return self.access.allows(client.principal, client.peer[0], operation, ResourceType.TOPIC, topic)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator
-from dataclasses import replace
 from functools import partial
 from inspect import iscoroutinefunction
 from time import monotonic_ns
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 import trio
+from msgspec.structs import replace
 
 from ottla._protocol.codec import decode_request, request_decoder, response_class
 from ottla._protocol.errors import MalformedMessage

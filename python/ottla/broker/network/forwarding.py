@@ -9,12 +9,12 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla._protocol.versions import ApiKey
 
 
-@frozen
-class Requester:
+class Requester(Struct, frozen=True, kw_only=True):
     """A client, and the API that it called."""
 
     principal: str

@@ -19,8 +19,8 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
+from msgspec import Struct
 
-from ottla._common.frozen import frozen
 from ottla.broker.clock import now_ms, wall_ms
 from ottla.broker.config import LogConfig, ResourceType
 from ottla.broker.metadata.core.delta import MetadataDelta
@@ -59,8 +59,7 @@ PARTITIONS_PER_CALL: Final = 64
 """Partitions that one thread opens before it looks for more work: a thread's start costs as much as a few of them."""
 
 
-@frozen
-class _Opening:
+class _Opening(Struct, frozen=True, kw_only=True):
     topic: str
     partition: int
     topic_id: bytes

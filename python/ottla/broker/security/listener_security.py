@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from importlib.util import find_spec
 from typing import Any, Final
 
+from msgspec import Struct
+
 from ottla._auth.jaas import (
     KERBEROS_MODULE,
     OAUTH_MODULE,
@@ -21,7 +23,6 @@ from ottla._auth.jaas import (
     parse_login,
 )
 from ottla._auth.principals import parse_kerberos_rules
-from ottla._common.frozen import frozen
 from ottla.broker.config import BROKER_KEYS, BrokerConfig, InvalidConfig
 from ottla.broker.config.endpoints import parse_endpoints
 from ottla.broker.security.core.oauth import OAUTHBEARER
@@ -40,8 +41,7 @@ _MODULES: Final = {PLAIN: PLAIN_MODULE, OAUTHBEARER: OAUTH_MODULE, GSSAPI: KERBE
 """Mechanisms that cannot do without a login context, and whose it must be."""
 
 
-@frozen
-class ListenerSecurity:
+class ListenerSecurity(Struct, frozen=True, kw_only=True):
     """One listener's."""
 
     name: str

@@ -10,8 +10,10 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, fields, is_dataclass
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
+
+from msgspec import Struct
 
 from ottla._auth.acl import CLUSTER_NAME, NO_ID, Operation, ResourceType
 from ottla._protocol.versions import ApiKey
@@ -81,9 +83,9 @@ _NAMES_CHARS_MAX: Final = 8192
 
 def _names(value: Any, field: str = "") -> Iterator[str]:
     """The topics, groups, users and configuration keys that a request names; never values, which may be secrets."""
-    if is_dataclass(value):
-        for each in fields(value):
-            yield from _names(getattr(value, each.name), each.name)
+    if isinstance(value, Struct):
+        for name in value.__struct_fields__:
+            yield from _names(getattr(value, name), name)
     elif isinstance(value, (tuple, list)):
         for item in value:
             yield from _names(item, field)
@@ -204,12 +206,6 @@ class AccessControl(AclView):
                 self._on_changed()
 
     # Connections
-
-    def allows(self, principal: str, host: str, operation: Operation, topic: str) -> bool:
-        """Whether a client may perform an operation on a topic. A denial is not logged."""
-        if self.authorizer is None:
-            return True
-        return self.authorizer.decide(principal, host, operation, ResourceType.TOPIC, topic).is_allowed
 
     def attach(self, principal: str, host: str) -> int:
         """A connection is this principal's now; returns how far the data plane is to let it in."""

@@ -15,8 +15,8 @@ from functools import partial
 from typing import Final
 
 import trio
+from msgspec import Struct
 
-from ottla._common.frozen import frozen
 from ottla.broker.clock import now_ms
 from ottla.broker.observability.event_log import EventLog
 from ottla.broker.share.core.acknowledgement import Acknowledgement, check_acknowledgements
@@ -36,8 +36,7 @@ READ_BYTES: Final = 1 << 20
 Acknowledgements = Mapping[TopicPartition, Sequence[Acknowledgement]]
 
 
-@frozen
-class Wanted:
+class Wanted(Struct, frozen=True, kw_only=True):
     """What a member wants of a fetch."""
 
     max_wait_ms: int

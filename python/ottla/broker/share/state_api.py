@@ -8,8 +8,10 @@ Source: Kafka's `KafkaApis` (handleInitializeShareGroupStateRequest and its neig
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
+
+from msgspec.structs import replace
 
 from ottla._protocol.messages import initialize_share_group_state, read_share_group_state, write_share_group_state
 from ottla._protocol.messages.delete_share_group_state import (

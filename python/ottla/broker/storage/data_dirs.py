@@ -14,11 +14,12 @@ import struct
 import sys
 import uuid
 from collections.abc import Mapping, Sequence
-from dataclasses import field, replace
 from pathlib import Path
 from typing import IO, Final
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+from msgspec.structs import replace
+
 from ottla._common.topics import METADATA_PARTITION
 from ottla._config.properties import format_properties, parse_properties
 
@@ -38,15 +39,14 @@ class InvalidDataDirectory(Exception):
     """A data directory that this broker must not use."""
 
 
-@frozen
-class DataDirs:
+class DataDirs(Struct, frozen=True, kw_only=True):
     """What the directories say: one cluster, one node, an id for each directory."""
 
     cluster_id: str
     node_id: int
     directory_ids: Mapping[str, uuid.UUID]
     """By path, those that are online."""
-    offline: Mapping[str, str] = field(default_factory=dict)
+    offline: Mapping[str, str] = {}
     """By path, why the others are not."""
 
     def without(self, failed: Mapping[str, str]) -> DataDirs:

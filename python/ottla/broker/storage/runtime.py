@@ -7,8 +7,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
+from msgspec import Struct
 
-from ottla._common.frozen import frozen
 from ottla.broker.clock import now_ms, rest, wall_ms
 from ottla.broker.metadata.core.records import DIRECTORY_FAILED, DIRECTORY_LOST
 from ottla.broker.observability.event_log import EventLog
@@ -32,8 +32,7 @@ CLEAN_STEP_BYTES: Final = 2 << 20
 """What compaction reads and writes between two looks at the clock: some milliseconds of work."""
 
 
-@frozen
-class MaintenanceSettings:
+class MaintenanceSettings(Struct, frozen=True, kw_only=True):
     """Broker configs of retention and compaction, by Kafka's names."""
 
     retention_check_interval_ms: int

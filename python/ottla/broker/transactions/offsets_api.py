@@ -5,8 +5,10 @@ Source: Kafka's `KafkaApis.handleTxnOffsetCommitRequest` and `GroupCoordinatorSe
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final, cast
+
+from msgspec.structs import replace
 
 from ottla._common.topics import CONSUMER_OFFSETS
 from ottla._protocol.messages.txn_offset_commit import (

@@ -5,8 +5,10 @@ Source: Kafka's `KafkaApis.handleInitProducerIdRequest`.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
+
+from msgspec.structs import replace
 
 from ottla._protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from ottla.broker.network.context import RequestContext

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Collection, Iterable
-from dataclasses import replace
 from itertools import groupby
 from typing import Any, Final
 
 import anyio
+from msgspec.structs import replace
 
 from ottla._protocol.messages import streams_group_heartbeat as wire
 from ottla._protocol.messages.streams_group_describe import Member, StreamsGroupDescribeRequest

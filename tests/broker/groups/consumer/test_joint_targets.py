@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
+from msgspec.structs import replace
 
 from ottla.broker.groups.consumer.core.targets import QUIET_PERIODS_MAX
 from ottla.errors import ErrorCode

@@ -6,11 +6,11 @@ import re
 import signal
 import time
 from collections.abc import Iterator
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from ottla._protocol.messages.api_versions import ApiVersionsRequest
 from ottla._protocol.messages.metadata import MetadataRequest, MetadataRequestTopic

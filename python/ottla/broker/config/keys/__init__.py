@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla._config.definition import ConfigKey, by_name
 from ottla.broker.config.keys.dead_letter import DEAD_LETTER_KEYS
 from ottla.broker.config.keys.group import GROUP_KEYS
@@ -45,8 +46,7 @@ SETTABLE_BROKER_KEYS: Final[Mapping[str, ConfigKey]] = by_name((*BROKER_KEYS.val
 """`BROKER_KEYS`, and the keys that a broker describes only if they are set."""
 
 
-@frozen
-class Deviation:
+class Deviation(Struct, frozen=True, kw_only=True):
     """A default that differs from Kafka's; `kafka` is None if Kafka requires the key."""
 
     name: str

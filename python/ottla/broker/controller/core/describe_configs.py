@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla._common.topics import check_topic_name
 from ottla._protocol.messages.describe_configs import (
     DescribeConfigsRequest,
@@ -59,8 +60,7 @@ _ResultCache = dict[
 """Cached results, by resource type, resource name (empty for topics), requested keys and overrides."""
 
 
-@frozen
-class _Entry:
+class _Entry(Struct, frozen=True, kw_only=True):
     """One configuration key in a response.
 
     Attributes:
@@ -98,8 +98,7 @@ class _Entry:
         )
 
 
-@frozen
-class ConfigDescriber:
+class ConfigDescriber(Struct, frozen=True, kw_only=True):
     """A broker's view of all configurations.
 
     Attributes:

@@ -17,7 +17,8 @@ from collections.abc import Callable, Collection, Iterable
 from enum import Enum
 from typing import Final, TypeVar
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.broker.metadata.core.image import PartitionRegistration
 from ottla.broker.metadata.core.records import NO_LEADER, NO_LEADER_CHANGE, PartitionChangeRecord
 
@@ -40,8 +41,7 @@ class Election(Enum):
     """Keeps a leader that is in sync and live; otherwise elects the first such replica."""
 
 
-@frozen
-class ChangeContext:
+class ChangeContext(Struct, frozen=True, kw_only=True):
     """The cluster state that a partition change depends on.
 
     Attributes:
@@ -57,8 +57,7 @@ class ChangeContext:
     directory_for_new_replica: Callable[[int], uuid.UUID]
 
 
-@frozen
-class Target:
+class Target(Struct, frozen=True, kw_only=True):
     """The desired state of a partition. A field that is None stays unchanged."""
 
     isr: tuple[int, ...] | None = None

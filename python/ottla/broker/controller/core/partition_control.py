@@ -7,7 +7,8 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from itertools import islice
 from typing import Final
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla._protocol.messages.elect_leaders import (
     ElectLeadersRequest,
     ElectLeadersResponse,
@@ -34,8 +35,7 @@ TargetOf = Callable[[PartitionRegistration], Target | None]
 """Returns the desired state of a partition, or None if the partition is not affected."""
 
 
-@frozen
-class _Rules:
+class _Rules(Struct, frozen=True, kw_only=True):
     """The settings that all partitions of a topic share."""
 
     min_isr: int

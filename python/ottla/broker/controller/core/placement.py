@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Container, Iterable, Sequence
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.broker.controller.core.result import RandomSource, Refused, shuffled
 from ottla.errors import ErrorCode
 
@@ -33,8 +34,7 @@ def check_replicas(replicas: Sequence[int], *, brokers: Container[int]) -> None:
             )
 
 
-@frozen
-class UsableBroker:
+class UsableBroker(Struct, frozen=True, kw_only=True):
     """A broker that may hold replicas."""
 
     broker_id: int

@@ -9,7 +9,8 @@ import uuid
 from collections import Counter
 from collections.abc import Sequence
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla._common.topics import METADATA_TOPIC, check_topic_name, collision_key
 from ottla._protocol.messages.create_partitions import (
     CreatePartitionsRequest,
@@ -46,8 +47,7 @@ from ottla.broker.metadata.core.records import (
 from ottla.errors import ErrorCode, KafkaError
 
 
-@frozen
-class _NewTopic:
+class _NewTopic(Struct, frozen=True, kw_only=True):
     result: CreatableTopicResult
     records: list[MetadataRecord]
 

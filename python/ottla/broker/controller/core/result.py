@@ -7,7 +7,8 @@ import uuid
 from collections.abc import Sequence
 from typing import Final, Generic, Protocol, TypeVar
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.broker.metadata.core.records import MetadataRecord
 from ottla.errors import ErrorCode, KafkaError
 
@@ -17,8 +18,7 @@ RECORDS_MAX: Final = 10_000
 """Maximum number of records that one request may generate (Kafka's MAX_RECORDS_PER_USER_OP)."""
 
 
-@frozen
-class ControllerResult(Generic[R]):
+class ControllerResult(Struct, Generic[R], frozen=True, kw_only=True):
     """A response and the records that it depends on.
 
     The records take effect atomically, and the response may be sent only after they are committed. A response without

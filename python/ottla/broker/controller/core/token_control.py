@@ -5,11 +5,12 @@ from __future__ import annotations
 import base64
 import hmac
 import uuid
-from dataclasses import replace
 from typing import Any, Final
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from ottla._auth.principals import split_principal
-from ottla._common.frozen import frozen
 from ottla._protocol.messages.create_delegation_token import CreateDelegationTokenRequest, CreateDelegationTokenResponse
 from ottla._protocol.messages.expire_delegation_token import ExpireDelegationTokenRequest, ExpireDelegationTokenResponse
 from ottla._protocol.messages.renew_delegation_token import RenewDelegationTokenRequest, RenewDelegationTokenResponse
@@ -24,8 +25,7 @@ from ottla.errors import ErrorCode
 SECRET: Final = "delegation.token.secret.key"
 
 
-@frozen
-class TokenRequest:
+class TokenRequest(Struct, frozen=True, kw_only=True):
     """A request to create, renew or expire a token, with its sender.
 
     Attributes:
@@ -40,8 +40,7 @@ class TokenRequest:
     expire: ExpireDelegationTokenRequest | None = None
 
 
-@frozen
-class TokenResponse:
+class TokenResponse(Struct, frozen=True, kw_only=True):
     """The response to a `TokenRequest`."""
 
     create: CreateDelegationTokenResponse | None = None
@@ -49,15 +48,13 @@ class TokenResponse:
     expire: ExpireDelegationTokenResponse | None = None
 
 
-@frozen
-class ExpireTokensRequest:
+class ExpireTokensRequest(Struct, frozen=True, kw_only=True):
     """An internal request to remove the expired tokens."""
 
     wall_ms: int
 
 
-@frozen
-class ExpireTokensResponse:
+class ExpireTokensResponse(Struct, frozen=True, kw_only=True):
     """The response to an `ExpireTokensRequest`."""
 
 

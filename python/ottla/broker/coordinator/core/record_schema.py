@@ -1,19 +1,16 @@
 """The codec for the records of all coordinator topics.
 
 A key starts with an int16 record kind (Kafka calls it the record type, and formerly the key version). A value starts
-with an int16 version. The remaining bytes follow a schema, which is declared as a class in the manner of Kafka's JSON
-schemas. Each coordinator lists its `RecordType`s in a `RecordCodec`.
+with an int16 version. The remaining bytes follow a schema, which is declared as an annotated class (see
+`record_shape`). Each coordinator lists its `RecordType`s in a `RecordCodec`.
 """
 
-import functools
 from collections.abc import Callable
-from dataclasses import field, fields, replace
 from enum import IntEnum
-from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
 
-from ottla._native import MessageCodec
+from ottla._protocol.codec import record_codec
 from ottla._protocol.errors import MalformedMessage
-from ottla._protocol.schema import StructShape, entity_shape
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
 
 K_co = TypeVar("K_co", covariant=True)
@@ -59,27 +56,6 @@ class RecordContent(NamedTuple):
     value: Any
 
 
-class Schema:
-    """Base class of keys, values and their nested structures. Fields are serialized in declaration order."""
-
-    __flexible__: ClassVar[bool] = False  # required by `entity_shape`; `RecordType.flexible_since` takes precedence
-
-
-def required(kafka_type: str) -> Any:
-    """Declare a field without a default. For an array, `kafka_type` is the type of its elements."""
-    return field(metadata={"kafka_type": kafka_type})
-
-
-def optional(kafka_type: str, default: Any, **options: int) -> Any:
-    """Declare a field with a default.
-
-    Args:
-        options: `tag` declares a tagged field (KIP-482), which is omitted while it has its default. `since` and `until`
-            are the first and last version that have the field; other versions decode to the default.
-    """
-    return field(metadata={"kafka_type": kafka_type, **options}, default=default)
-
-
 class RecordType(NamedTuple, Generic[K_co]):
     """One kind of record with the schemas of its key and value. Keys never use the flexible encoding."""
 
@@ -116,14 +92,14 @@ class RecordCodec:
 
     def _add_writer(self, key_schema: type, version: int) -> tuple[Writer, bytes, Writer, bytes]:
         kind, prefix = self._by_key[key_schema].kind.to_bytes(2, "big"), version.to_bytes(2, "big")
-        writer = _codec(key_schema, 0, False).encode, kind, self.value_writer(key_schema, version), prefix
+        writer = record_codec(key_schema, 0, False).encode, kind, self.value_writer(key_schema, version), prefix
         self._writers[key_schema, version] = writer
         return writer
 
     def value_writer(self, key_schema: type, version: int) -> Writer:
         """Return the encoder of one version of a value, for hot paths that cannot afford the lookup in `record`."""
         record_type = self._by_key[key_schema]
-        return _codec(record_type.value, version, version >= record_type.flexible_since).encode
+        return record_codec(record_type.value, version, version >= record_type.flexible_since).encode
 
     def decode(self, key: bytes, value: bytes | None) -> RecordContent | int:
         """Decode a record, or return its kind if that is unknown. Raises: MalformedRecord."""
@@ -146,27 +122,10 @@ class RecordCodec:
         return _read(record_type.value, version, version >= record_type.flexible_since, data)
 
 
-def _build_codec(schema: type, version: int, is_flexible: bool) -> MessageCodec:
-    return MessageCodec(_at_version(entity_shape(schema), version, is_flexible), schema.__name__.strip("_"))
-
-
-_codec: Final[Callable[[type, int, bool], MessageCodec]] = functools.cache(_build_codec)
-
-
-def _at_version(shape: StructShape, version: int, is_flexible: bool) -> StructShape:
-    """Reduce a shape and its nested shapes to the fields of one version."""
-    present = tuple(
-        each if each.struct is None else replace(each, struct=_at_version(each.struct, version, is_flexible))
-        for each, declared in zip(shape.fields, fields(shape.target), strict=True)
-        if declared.metadata.get("since", 0) <= version <= declared.metadata.get("until", version)
-    )
-    return replace(shape, fields=present, is_flexible=is_flexible)
-
-
 def _read(schema: type, version: int, is_flexible: bool, data: bytes) -> Any:
     """Decode the bytes after the leading int16. Trailing bytes are ignored, as in Kafka."""
     try:
-        return _codec(schema, version, is_flexible).decode_at(data, 2)[0]
+        return record_codec(schema, version, is_flexible).decode_at(data, 2)[0]
     except MalformedMessage as error:
         raise MalformedRecord(f"{schema.__name__.strip('_')}: {error}") from error
 

@@ -5,9 +5,11 @@ Source: Kafka's `KafkaApis` (handleConsumerGroupHeartbeat, handleConsumerGroupDe
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from typing import cast
+
+from msgspec.structs import replace
 
 from ottla._protocol.messages.consumer_group_describe import (
     ConsumerGroupDescribeRequest,

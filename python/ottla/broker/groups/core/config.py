@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import field
 from enum import StrEnum
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
 
 SEVEN_DAYS_MS = 7 * 24 * 60 * 60 * 1000
 
@@ -28,8 +27,7 @@ class MigrationPolicy(StrEnum):
         return self in (MigrationPolicy.DOWNGRADE, MigrationPolicy.BIDIRECTIONAL)
 
 
-@frozen
-class ConsumerGroupConfig:
+class ConsumerGroupConfig(Struct, frozen=True, kw_only=True):
     """The settings that can be overridden per consumer group."""
 
     session_timeout_ms: int = 45_000
@@ -38,13 +36,11 @@ class ConsumerGroupConfig:
     """Minimum time between two computations of the target assignment."""
 
 
-@frozen
-class ShareGroupConfig(ConsumerGroupConfig):
+class ShareGroupConfig(ConsumerGroupConfig, frozen=True, kw_only=True):
     """The settings that can be overridden per share group: the same as for a consumer group."""
 
 
-@frozen
-class StreamsGroupConfig:
+class StreamsGroupConfig(Struct, frozen=True, kw_only=True):
     """The settings that can be overridden per streams group."""
 
     session_timeout_ms: int = 45_000
@@ -52,8 +48,7 @@ class StreamsGroupConfig:
     standby_replicas: int = 0
 
 
-@frozen
-class GroupConfig:
+class GroupConfig(Struct, frozen=True, kw_only=True):
     """The immutable settings of the state machine. A dynamic change replaces the whole object.
 
     The defaults are Kafka's, except for the initial rebalance delay: Kafka's 3 s only slow down a development broker.
@@ -75,7 +70,7 @@ class GroupConfig:
     """
     consumer_defaults: ConsumerGroupConfig = ConsumerGroupConfig()
     """The broker's `group.consumer.*` settings."""
-    consumer_overrides: Mapping[str, ConsumerGroupConfig] = field(default_factory=dict)
+    consumer_overrides: Mapping[str, ConsumerGroupConfig] = {}
     """The settings of groups with overrides, by group id."""
     consumer_group_max_size: int = 2**31 - 1
     targets_quiet_ms: int = 0
@@ -86,14 +81,14 @@ class GroupConfig:
     migration_policy: MigrationPolicy = MigrationPolicy.BIDIRECTIONAL
     share_defaults: ShareGroupConfig = ShareGroupConfig()
     """The broker's `group.share.*` settings."""
-    share_overrides: Mapping[str, ShareGroupConfig] = field(default_factory=dict)
+    share_overrides: Mapping[str, ShareGroupConfig] = {}
     """The settings of groups with overrides, by group id."""
     share_group_max_size: int = 200
     share_initialize_retry_interval_ms: int = 30_000
     """How long to wait for the share coordinator to initialize a partition before retrying."""
     streams_defaults: StreamsGroupConfig = StreamsGroupConfig()
     """The broker's `group.streams.*` settings."""
-    streams_overrides: Mapping[str, StreamsGroupConfig] = field(default_factory=dict)
+    streams_overrides: Mapping[str, StreamsGroupConfig] = {}
     """The settings of groups with overrides, by group id."""
     streams_group_max_size: int = 2**31 - 1
     streams_acceptable_recovery_lag: int = 10_000

@@ -17,12 +17,13 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from dataclasses import replace
 from enum import StrEnum
 from types import MappingProxyType
 from typing import Any, ClassVar, Final, Generic, Self, TypeVar
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+from msgspec.structs import replace
+
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
 from ottla.broker.coordinator.core.timeline import Timeline, TimelineDict
 from ottla.broker.groups.core.assignors.model import Target
@@ -65,8 +66,7 @@ class ModernGroupState(StrEnum):
     """Only reported when an unknown group is described."""
 
 
-@frozen
-class ModernMember:
+class ModernMember(Struct, frozen=True, kw_only=True):
     """An immutable member. Each group type adds its form of the current assignment."""
 
     member_id: str

@@ -5,54 +5,50 @@ Each of these group types stores the same five records, under its own record kin
 
 import uuid
 from collections.abc import Iterable
-from typing import Final
+from typing import Annotated, Final
 
-from ottla._common.frozen import frozen
-from ottla.broker.coordinator.core.record_schema import RecordCodec, RecordType, Schema, optional, required
+from msgspec import Struct
+
+from ottla._protocol.schema import Int8, Int32, Int64, Wire
+from ottla.broker.coordinator.core.record_schema import RecordCodec, RecordType
 from ottla.broker.groups.core.assignors.model import Target
 
 
-@frozen
-class GroupKey(Schema):
+class GroupKey(Struct, frozen=True, kw_only=True):
     """Base class of all keys in `__consumer_offsets`."""
 
-    group: str = required("string")
+    group: str
 
 
-@frozen
-class MemberKey(GroupKey):
+class MemberKey(GroupKey, frozen=True, kw_only=True):
     """Base class of the keys of per-member records."""
 
-    member: str = required("string")
+    member: str
 
 
-@frozen
-class TargetMetadataValue(Schema):
-    assignment_epoch: int = required("int32")
-    assignment_timestamp_ms: int = optional("int64", 0, tag=0)
+class TargetMetadataValue(Struct, frozen=True, kw_only=True):
+    assignment_epoch: Int32
+    assignment_timestamp_ms: Annotated[Int64, Wire(tag=0)] = 0
     """When the target assignment was computed, in Unix milliseconds; 0 if unknown."""
 
 
-@frozen
-class TargetPartitions(Schema):
-    topic_id: uuid.UUID = required("uuid")
-    partitions: tuple[int, ...] = required("int32")
+class TargetPartitions(Struct, frozen=True, kw_only=True):
+    topic_id: uuid.UUID
+    partitions: tuple[Int32, ...]
 
 
-@frozen
-class TargetMemberValue(Schema):
+class TargetMemberValue(Struct, frozen=True, kw_only=True):
     """The target assignment of a member of a consumer or share group."""
 
     topic_partitions: tuple[TargetPartitions, ...]
 
 
-@frozen
-class AssignmentValue(Schema):
+class AssignmentValue(Struct, frozen=True, kw_only=True):
     """The leading fields of every current assignment."""
 
-    member_epoch: int = required("int32")
-    previous_member_epoch: int = required("int32")
-    state: int = required("int8")
+    member_epoch: Int32
+    previous_member_epoch: Int32
+    state: Int8
 
 
 class ModernCodec(RecordCodec):

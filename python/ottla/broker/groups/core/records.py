@@ -9,17 +9,16 @@ Source: Apache Kafka's `OffsetCommitKey/Value` and `GroupMetadataKey/Value` sche
 
 import functools
 import uuid
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
+from ottla._protocol.schema import Int32, Int64, Wire
 from ottla.broker.coordinator.core.record_schema import (
     RecordCodec,
     RecordContent,
     RecordKind,
     RecordType,
-    Schema,
-    optional,
-    required,
 )
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
 from ottla.broker.groups.consumer.core import records as consumer_records
@@ -28,20 +27,18 @@ from ottla.broker.groups.share.core import records as share_records
 from ottla.broker.groups.streams.core import records as streams_records
 
 
-@frozen
-class OffsetCommitKey(GroupKey):
-    topic: str = required("string")
-    partition: int = required("int32")
+class OffsetCommitKey(GroupKey, frozen=True, kw_only=True):
+    topic: str
+    partition: Int32
 
 
-@frozen
-class _OffsetCommitValue(Schema):
-    offset: int = required("int64")
-    leader_epoch: int = optional("int32", -1, since=3)
-    metadata: str = required("string")
-    commit_timestamp_ms: int = required("int64")
-    expire_timestamp_ms: int = optional("int64", -1, since=1, until=1)
-    topic_id: uuid.UUID | None = optional("uuid", None, tag=0, since=4)
+class _OffsetCommitValue(Struct, frozen=True, kw_only=True):
+    offset: Int64
+    leader_epoch: Annotated[Int32, Wire(since=3)] = -1
+    metadata: str
+    commit_timestamp_ms: Int64
+    expire_timestamp_ms: Annotated[Int64, Wire(since=1, until=1)] = -1
+    topic_id: Annotated[uuid.UUID | None, Wire(tag=0, since=4)] = None
 
 
 class OffsetCommitValue(NamedTuple):
@@ -59,34 +56,31 @@ class OffsetCommitValue(NamedTuple):
     """The log offset of the record. Not serialized."""
 
 
-@frozen
-class GroupMetadataKey(GroupKey):
+class GroupMetadataKey(GroupKey, frozen=True, kw_only=True):
     """Key of a classic group."""
 
 
-@frozen
-class MemberMetadata(Schema):
+class MemberMetadata(Struct, frozen=True, kw_only=True):
     """A member of a classic group."""
 
-    member_id: str = required("string")
-    group_instance_id: str | None = optional("string", None, since=3)
-    client_id: str = required("string")
-    client_host: str = required("string")
-    rebalance_timeout_ms: int = optional("int32", -1, since=1)
-    session_timeout_ms: int = required("int32")
-    subscription: bytes = required("bytes")
-    assignment: bytes = required("bytes")
+    member_id: str
+    group_instance_id: Annotated[str | None, Wire(since=3)] = None
+    client_id: str
+    client_host: str
+    rebalance_timeout_ms: Annotated[Int32, Wire(since=1)] = -1
+    session_timeout_ms: Int32
+    subscription: bytes
+    assignment: bytes
 
 
-@frozen
-class GroupMetadataValue(Schema):
+class GroupMetadataValue(Struct, frozen=True, kw_only=True):
     """A classic group that is either empty, or stable with an assignment for each member."""
 
-    protocol_type: str = required("string")
-    generation: int = required("int32")
-    protocol: str | None = required("string")
-    leader: str | None = required("string")
-    current_state_timestamp_ms: int = optional("int64", -1, since=2)
+    protocol_type: str
+    generation: Int32
+    protocol: str | None
+    leader: str | None
+    current_state_timestamp_ms: Annotated[Int64, Wire(since=2)] = -1
     members: tuple[MemberMetadata, ...]
 
 

@@ -5,8 +5,10 @@ Source: Kafka's `KafkaApis` (handleShareGroupHeartbeat and its neighbours).
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final, cast
+
+from msgspec.structs import replace
 
 from ottla._protocol.messages.alter_share_group_offsets import (
     AlterShareGroupOffsetsRequest,

@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
 import trio
+from msgspec.structs import replace
 
 from ottla._protocol.messages.alter_share_group_offsets import (
     AlterShareGroupOffsetsRequest,

@@ -5,8 +5,10 @@ Source: Kafka's `KafkaApis` (handleStreamsGroupHeartbeat, handleStreamsGroupDesc
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import cast
+
+from msgspec.structs import replace
 
 from ottla._protocol.messages.streams_group_describe import (
     DescribedGroup,

@@ -7,15 +7,16 @@ import uuid
 from collections.abc import Hashable
 from typing import ClassVar
 
+from msgspec import Struct
+
 from ottla._auth.acl import Acl, acl_of
-from ottla._common.frozen import frozen
-from ottla.broker.metadata.core.layout import Flexible, MetadataRecord, of
+from ottla._protocol.schema import Int8, Int32, Int64
+from ottla.broker.metadata.core.layout import MetadataRecord
 
 
-class KeyedRecord(MetadataRecord):
+class KeyedRecord(MetadataRecord, frozen=True):
     """A record that the image stores unchanged, under the key that `subject` returns."""
 
-    __slots__ = ()
     __holds__: ClassVar[str]
     """The name of the collection that stores records of this type."""
 
@@ -29,24 +30,22 @@ class KeyedRecord(MetadataRecord):
         return False
 
 
-@frozen
-class QuotaEntity(Flexible):
+class QuotaEntity(Struct, frozen=True, kw_only=True):
     """A user, client id or IP address. A name of None is the default entity."""
 
-    entity_type: str = of("string")
-    entity_name: str | None = of("string")
+    entity_type: str
+    entity_name: str | None
 
 
-@frozen
-class ClientQuotaRecord(KeyedRecord):
+class ClientQuotaRecord(KeyedRecord, frozen=True, kw_only=True):
     """One quota of one combination of entities (KIP-546)."""
 
     __api_key__: ClassVar[int] = 14
     __holds__: ClassVar[str] = "client quotas"
-    entity: tuple[QuotaEntity, ...] = of("struct")
-    key: str = of("string")
-    value: float = of("float64")
-    remove: bool = of("bool")
+    entity: tuple[QuotaEntity, ...]
+    key: str
+    value: float
+    remove: bool
 
     def subject(self) -> Hashable:
         return frozenset((part.entity_type, part.entity_name) for part in self.entity), self.key
@@ -56,31 +55,29 @@ class ClientQuotaRecord(KeyedRecord):
         return self.remove
 
 
-@frozen
-class UserScramCredentialRecord(KeyedRecord):
+class UserScramCredentialRecord(KeyedRecord, frozen=True, kw_only=True):
     """A user's SCRAM credential (KIP-554)."""
 
     __api_key__: ClassVar[int] = 11
     __holds__: ClassVar[str] = "SCRAM credentials"
-    name: str = of("string")
-    mechanism: int = of("int8")
-    salt: bytes = of("bytes")
-    stored_key: bytes = of("bytes")
-    server_key: bytes = of("bytes")
-    iterations: int = of("int32")
+    name: str
+    mechanism: Int8
+    salt: bytes
+    stored_key: bytes
+    server_key: bytes
+    iterations: Int32
 
     def subject(self) -> Hashable:
         return self.name, self.mechanism
 
 
-@frozen
-class RemoveUserScramCredentialRecord(KeyedRecord):
+class RemoveUserScramCredentialRecord(KeyedRecord, frozen=True, kw_only=True):
     """The removal of a SCRAM credential."""
 
     __api_key__: ClassVar[int] = 22
     __holds__: ClassVar[str] = UserScramCredentialRecord.__holds__
-    name: str = of("string")
-    mechanism: int = of("int8")
+    name: str
+    mechanism: Int8
 
     def subject(self) -> Hashable:
         return self.name, self.mechanism
@@ -90,20 +87,19 @@ class RemoveUserScramCredentialRecord(KeyedRecord):
         return True
 
 
-@frozen
-class AccessControlEntryRecord(KeyedRecord):
+class AccessControlEntryRecord(KeyedRecord, frozen=True, kw_only=True):
     """An ACL."""
 
     __api_key__: ClassVar[int] = 18
     __holds__: ClassVar[str] = "ACLs"
-    id: uuid.UUID = of("uuid")
-    resource_type: int = of("int8")
-    resource_name: str = of("string")
-    pattern_type: int = of("int8")
-    principal: str = of("string")
-    host: str = of("string")
-    operation: int = of("int8")
-    permission_type: int = of("int8")
+    id: uuid.UUID
+    resource_type: Int8
+    resource_name: str
+    pattern_type: Int8
+    principal: str
+    host: str
+    operation: Int8
+    permission_type: Int8
 
     def subject(self) -> Hashable:
         return self.id
@@ -114,13 +110,12 @@ class AccessControlEntryRecord(KeyedRecord):
         return acl_of(*resource, self.principal, self.host, self.operation, self.permission_type)
 
 
-@frozen
-class RemoveAccessControlEntryRecord(KeyedRecord):
+class RemoveAccessControlEntryRecord(KeyedRecord, frozen=True, kw_only=True):
     """The removal of an ACL."""
 
     __api_key__: ClassVar[int] = 19
     __holds__: ClassVar[str] = AccessControlEntryRecord.__holds__
-    id: uuid.UUID = of("uuid")
+    id: uuid.UUID
 
     def subject(self) -> Hashable:
         return self.id
@@ -130,31 +125,29 @@ class RemoveAccessControlEntryRecord(KeyedRecord):
         return True
 
 
-@frozen
-class DelegationTokenRecord(KeyedRecord):
+class DelegationTokenRecord(KeyedRecord, frozen=True, kw_only=True):
     """A delegation token (KIP-48)."""
 
     __api_key__: ClassVar[int] = 10
     __holds__: ClassVar[str] = "delegation tokens"
-    owner: str = of("string")
-    requester: str = of("string")
-    renewers: tuple[str, ...] = of("string")
-    issue_timestamp: int = of("int64")
-    max_timestamp: int = of("int64")
-    expiration_timestamp: int = of("int64")
-    token_id: str = of("string")
+    owner: str
+    requester: str
+    renewers: tuple[str, ...]
+    issue_timestamp: Int64
+    max_timestamp: Int64
+    expiration_timestamp: Int64
+    token_id: str
 
     def subject(self) -> Hashable:
         return self.token_id
 
 
-@frozen
-class RemoveDelegationTokenRecord(KeyedRecord):
+class RemoveDelegationTokenRecord(KeyedRecord, frozen=True, kw_only=True):
     """The removal of a delegation token."""
 
     __api_key__: ClassVar[int] = 26
     __holds__: ClassVar[str] = DelegationTokenRecord.__holds__
-    token_id: str = of("string")
+    token_id: str
 
     def subject(self) -> Hashable:
         return self.token_id

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Hashable, Iterable, Iterator, Mapping
-from dataclasses import field, replace
 from types import MappingProxyType
 from typing import Final, NamedTuple, TypeAlias, TypeVar, cast
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+from msgspec.structs import replace
+
 from ottla.broker.metadata.core.held_records import KeyedRecord
 from ottla.broker.metadata.core.records import (
     DIRECTORY_FAILED,
@@ -60,8 +61,7 @@ class ConfigResource(NamedTuple):
     name: str
 
 
-@frozen
-class PartitionRegistration:
+class PartitionRegistration(Struct, frozen=True, kw_only=True):
     """The replicas, leader and epochs of one partition.
 
     `leader_epoch` increases whenever a change sets the leader, `partition_epoch` with every change.
@@ -154,8 +154,7 @@ class PartitionRegistration:
         )
 
 
-@frozen
-class TopicImage:
+class TopicImage(Struct, frozen=True, kw_only=True):
     """A topic and its partitions, whose indexes run from 0 without gaps."""
 
     name: str
@@ -168,8 +167,7 @@ class TopicImage:
             yield self.partitions[index].record(self.topic_id, index)
 
 
-@frozen
-class BrokerRegistration:
+class BrokerRegistration(Struct, frozen=True, kw_only=True):
     """A registered broker. `broker_epoch` is the offset of its registration. A fenced broker is out of service."""
 
     broker_id: int
@@ -241,22 +239,21 @@ _EMPTY: Final[Mapping[str, str]] = read_only({})
 _NO_RECORDS: Final[Mapping[Hashable, KeyedRecord]] = read_only({})
 
 
-@frozen
-class MetadataImage:
+class MetadataImage(Struct, frozen=True, kw_only=True):
     """The cluster metadata up to and including `offset`. `offset` and `epoch` are those of the last record."""
 
     offset: int = -1
     epoch: int = -1
-    topics: Mapping[uuid.UUID, TopicImage] = field(default_factory=lambda: read_only({}))
-    topic_ids: Mapping[str, uuid.UUID] = field(default_factory=lambda: read_only({}))
-    brokers: Mapping[int, BrokerRegistration] = field(default_factory=lambda: read_only({}))
-    controllers: Mapping[int, RegisterControllerRecord] = field(default_factory=lambda: read_only({}))
-    configs: Mapping[ConfigResource, Mapping[str, str]] = field(default_factory=lambda: read_only({}))
-    features: Mapping[str, int] = field(default_factory=lambda: read_only({}))
+    topics: Mapping[uuid.UUID, TopicImage] = read_only({})
+    topic_ids: Mapping[str, uuid.UUID] = read_only({})
+    brokers: Mapping[int, BrokerRegistration] = read_only({})
+    controllers: Mapping[int, RegisterControllerRecord] = read_only({})
+    configs: Mapping[ConfigResource, Mapping[str, str]] = read_only({})
+    features: Mapping[str, int] = read_only({})
     next_producer_id: int = 0
     cluster_id: str | None = None
     """The id that the nodes agreed on, or None if the cluster has only ever had one controller."""
-    held: Mapping[str, Mapping[Hashable, KeyedRecord]] = field(default_factory=lambda: read_only({}))
+    held: Mapping[str, Mapping[Hashable, KeyedRecord]] = read_only({})
     """ACLs, quotas, credentials and tokens, by collection and key."""
 
     def records_by_key(self, kind: type[KeyedRecord]) -> Mapping[Hashable, KeyedRecord]:

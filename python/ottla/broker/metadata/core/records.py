@@ -12,11 +12,13 @@ schemas of Apache Kafka 4.4.0. See KIP-631 for their meaning.
 
 import uuid
 from collections.abc import Mapping
-from typing import ClassVar, Final
+from typing import Annotated, ClassVar, Final
 
-from ottla._common.frozen import frozen
-from ottla._protocol.codec import version_codec
+from msgspec import Struct
+
+from ottla._protocol.codec import record_codec
 from ottla._protocol.errors import MalformedMessage
+from ottla._protocol.schema import Int8, Int16, Int32, Int64, UInt16, Wire
 from ottla.broker.metadata.core.held_records import (
     AccessControlEntryRecord,
     ClientQuotaRecord,
@@ -26,7 +28,6 @@ from ottla.broker.metadata.core.held_records import (
     RemoveUserScramCredentialRecord,
     UserScramCredentialRecord,
 )
-from ottla.broker.metadata.core.layout import Flexible, of
 from ottla.broker.metadata.core.layout import MetadataRecord as MetadataRecord  # noqa: PLC0414  # for who reads records
 
 METADATA_VERSION_FEATURE: Final = "metadata.version"
@@ -52,160 +53,146 @@ class MalformedRecord(Exception):
     """A value in the metadata log that this release cannot decode."""
 
 
-@frozen
-class Endpoint(Flexible):
+class Endpoint(Struct, frozen=True, kw_only=True):
     """A listener of a broker or controller. security_protocol: 0 PLAINTEXT, 1 SSL, 2 SASL_PLAINTEXT, 3 SASL_SSL."""
 
-    name: str = of("string")
-    host: str = of("string")
-    port: int = of("uint16")
-    security_protocol: int = of("int16", 0)
+    name: str
+    host: str
+    port: UInt16
+    security_protocol: Int16 = 0
 
 
-@frozen
-class FeatureRange(Flexible):
+class FeatureRange(Struct, frozen=True, kw_only=True):
     """The levels of one feature that a broker or controller supports."""
 
-    name: str = of("string")
-    min_supported_version: int = of("int16")
-    max_supported_version: int = of("int16")
+    name: str
+    min_supported_version: Int16
+    max_supported_version: Int16
 
 
-@frozen
-class RegisterBrokerRecord(MetadataRecord):
+class RegisterBrokerRecord(MetadataRecord, frozen=True, kw_only=True):
     """The registration of a broker at startup. Its epoch is the offset of this record."""
 
     __api_key__: ClassVar = 0
     __highest__: ClassVar = 4
-    broker_id: int = of("int32")
-    is_migrating_zk_broker: bool = of("bool", False, since=2)
-    incarnation_id: uuid.UUID = of("uuid")
-    broker_epoch: int = of("int64")
-    end_points: tuple[Endpoint, ...] = of("struct")
-    features: tuple[FeatureRange, ...] = of("struct")
-    rack: str | None = of("string")
-    fenced: bool = of("bool", True)
-    in_controlled_shutdown: bool = of("bool", False, since=1)
-    log_dirs: tuple[uuid.UUID | None, ...] = of("uuid", (), tag=0, since=3)
-    cordoned_log_dirs: tuple[uuid.UUID | None, ...] | None = of("uuid", None, tag=1, since=4)
+    broker_id: Int32
+    is_migrating_zk_broker: Annotated[bool, Wire(since=2)] = False
+    incarnation_id: uuid.UUID
+    broker_epoch: Int64
+    end_points: tuple[Endpoint, ...]
+    features: tuple[FeatureRange, ...]
+    rack: str | None
+    fenced: bool = True
+    in_controlled_shutdown: Annotated[bool, Wire(since=1)] = False
+    log_dirs: Annotated[tuple[uuid.UUID | None, ...], Wire(tag=0, since=3)] = ()
+    cordoned_log_dirs: Annotated[tuple[uuid.UUID | None, ...] | None, Wire(tag=1, since=4)] = None
 
 
-@frozen
-class UnregisterBrokerRecord(MetadataRecord):
+class UnregisterBrokerRecord(MetadataRecord, frozen=True, kw_only=True):
     """The permanent removal of a broker."""
 
     __api_key__: ClassVar = 1
-    broker_id: int = of("int32")
-    broker_epoch: int = of("int64")
+    broker_id: Int32
+    broker_epoch: Int64
 
 
-@frozen
-class TopicRecord(MetadataRecord):
+class TopicRecord(MetadataRecord, frozen=True, kw_only=True):
     """The creation of a topic. The records of its partitions follow."""
 
     __api_key__: ClassVar = 2
-    name: str = of("string")
-    topic_id: uuid.UUID = of("uuid")
+    name: str
+    topic_id: uuid.UUID
 
 
-@frozen
-class PartitionRecord(MetadataRecord):
+class PartitionRecord(MetadataRecord, frozen=True, kw_only=True):
     """The full state of a partition, written at its creation and in snapshots."""
 
     __api_key__: ClassVar = 3
     __highest__: ClassVar = 2
-    partition_id: int = of("int32")
-    topic_id: uuid.UUID = of("uuid")
-    replicas: tuple[int, ...] = of("int32")
-    isr: tuple[int, ...] = of("int32")
-    removing_replicas: tuple[int, ...] = of("int32", ())
-    adding_replicas: tuple[int, ...] = of("int32", ())
-    leader: int = of("int32")
-    leader_epoch: int = of("int32")
-    partition_epoch: int = of("int32")
-    directories: tuple[uuid.UUID | None, ...] = of("uuid", (), since=1)
-    leader_recovery_state: int = of("int8", 0, tag=0)
-    eligible_leader_replicas: tuple[int, ...] | None = of("int32", None, tag=1, since=2)
-    last_known_elr: tuple[int, ...] | None = of("int32", None, tag=2, since=2)
+    partition_id: Int32
+    topic_id: uuid.UUID
+    replicas: tuple[Int32, ...]
+    isr: tuple[Int32, ...]
+    removing_replicas: tuple[Int32, ...] = ()
+    adding_replicas: tuple[Int32, ...] = ()
+    leader: Int32
+    leader_epoch: Int32
+    partition_epoch: Int32
+    directories: Annotated[tuple[uuid.UUID | None, ...], Wire(since=1)] = ()
+    leader_recovery_state: Annotated[Int8, Wire(tag=0)] = 0
+    eligible_leader_replicas: Annotated[tuple[Int32, ...] | None, Wire(tag=1, since=2)] = None
+    last_known_elr: Annotated[tuple[Int32, ...] | None, Wire(tag=2, since=2)] = None
 
 
-@frozen
-class ConfigRecord(MetadataRecord):
+class ConfigRecord(MetadataRecord, frozen=True, kw_only=True):
     """One configuration key of one resource; a null value removes it."""
 
     __api_key__: ClassVar = 4
-    resource_type: int = of("int8")
-    resource_name: str = of("string")
-    name: str = of("string")
-    value: str | None = of("string")
+    resource_type: Int8
+    resource_name: str
+    name: str
+    value: str | None
 
 
-@frozen
-class PartitionChangeRecord(MetadataRecord):
+class PartitionChangeRecord(MetadataRecord, frozen=True, kw_only=True):
     """A change to a partition. Setting `leader` bumps the leader epoch, even if the broker is the same."""
 
     __api_key__: ClassVar = 5
     __highest__: ClassVar = 2
-    partition_id: int = of("int32")
-    topic_id: uuid.UUID = of("uuid")
-    isr: tuple[int, ...] | None = of("int32", None, tag=0)
-    leader: int = of("int32", NO_LEADER_CHANGE, tag=1)
-    replicas: tuple[int, ...] | None = of("int32", None, tag=2)
-    removing_replicas: tuple[int, ...] | None = of("int32", None, tag=3)
-    adding_replicas: tuple[int, ...] | None = of("int32", None, tag=4)
-    leader_recovery_state: int = of("int8", -1, tag=5)
-    eligible_leader_replicas: tuple[int, ...] | None = of("int32", None, tag=6, since=2)
-    last_known_elr: tuple[int, ...] | None = of("int32", None, tag=7, since=2)
-    directories: tuple[uuid.UUID | None, ...] | None = of("uuid", None, tag=8, since=1)
+    partition_id: Int32
+    topic_id: uuid.UUID
+    isr: Annotated[tuple[Int32, ...] | None, Wire(tag=0)] = None
+    leader: Annotated[Int32, Wire(tag=1)] = NO_LEADER_CHANGE
+    replicas: Annotated[tuple[Int32, ...] | None, Wire(tag=2)] = None
+    removing_replicas: Annotated[tuple[Int32, ...] | None, Wire(tag=3)] = None
+    adding_replicas: Annotated[tuple[Int32, ...] | None, Wire(tag=4)] = None
+    leader_recovery_state: Annotated[Int8, Wire(tag=5)] = -1
+    eligible_leader_replicas: Annotated[tuple[Int32, ...] | None, Wire(tag=6, since=2)] = None
+    last_known_elr: Annotated[tuple[Int32, ...] | None, Wire(tag=7, since=2)] = None
+    directories: Annotated[tuple[uuid.UUID | None, ...] | None, Wire(tag=8, since=1)] = None
 
 
-@frozen
-class FenceBrokerRecord(MetadataRecord):
+class FenceBrokerRecord(MetadataRecord, frozen=True, kw_only=True):
     """The fencing of a broker. Since 3.3, Kafka writes a BrokerRegistrationChangeRecord instead."""
 
     __api_key__: ClassVar = 7
-    broker_id: int = of("int32")
-    broker_epoch: int = of("int64")
+    broker_id: Int32
+    broker_epoch: Int64
 
 
-@frozen
-class UnfenceBrokerRecord(MetadataRecord):
+class UnfenceBrokerRecord(MetadataRecord, frozen=True, kw_only=True):
     """The unfencing of a broker. Since 3.3, Kafka writes a BrokerRegistrationChangeRecord instead."""
 
     __api_key__: ClassVar = 8
-    broker_id: int = of("int32")
-    broker_epoch: int = of("int64")
+    broker_id: Int32
+    broker_epoch: Int64
 
 
-@frozen
-class RemoveTopicRecord(MetadataRecord):
+class RemoveTopicRecord(MetadataRecord, frozen=True, kw_only=True):
     """The deletion of a topic and its partitions."""
 
     __api_key__: ClassVar = 9
-    topic_id: uuid.UUID = of("uuid")
+    topic_id: uuid.UUID
 
 
-@frozen
-class FeatureLevelRecord(MetadataRecord):
+class FeatureLevelRecord(MetadataRecord, frozen=True, kw_only=True):
     """The finalized level of a feature. Level 0 removes the feature."""
 
     __api_key__: ClassVar = 12
-    name: str = of("string")
-    feature_level: int = of("int16")
+    name: str
+    feature_level: Int16
 
 
-@frozen
-class ProducerIdsRecord(MetadataRecord):
+class ProducerIdsRecord(MetadataRecord, frozen=True, kw_only=True):
     """The allocation of a block of producer ids to a broker. `next_producer_id` is the first unallocated id."""
 
     __api_key__: ClassVar = 15
-    broker_id: int = of("int32")
-    broker_epoch: int = of("int64")
-    next_producer_id: int = of("int64")
+    broker_id: Int32
+    broker_epoch: Int64
+    next_producer_id: Int64
 
 
-@frozen
-class BrokerRegistrationChangeRecord(MetadataRecord):
+class BrokerRegistrationChangeRecord(MetadataRecord, frozen=True, kw_only=True):
     """A change to a broker's registration.
 
     `fenced` is 1 to fence and -1 to unfence. `in_controlled_shutdown` is 1 to begin a controlled shutdown. 0 means no
@@ -214,82 +201,74 @@ class BrokerRegistrationChangeRecord(MetadataRecord):
 
     __api_key__: ClassVar = 17
     __highest__: ClassVar = 3
-    broker_id: int = of("int32")
-    broker_epoch: int = of("int64")
-    fenced: int = of("int8", 0, tag=0)
-    in_controlled_shutdown: int = of("int8", 0, tag=1, since=1)
-    log_dirs: tuple[uuid.UUID | None, ...] = of("uuid", (), tag=2, since=2)
-    cordoned_log_dirs: tuple[uuid.UUID | None, ...] | None = of("uuid", None, tag=3, since=3)
+    broker_id: Int32
+    broker_epoch: Int64
+    fenced: Annotated[Int8, Wire(tag=0)] = 0
+    in_controlled_shutdown: Annotated[Int8, Wire(tag=1, since=1)] = 0
+    log_dirs: Annotated[tuple[uuid.UUID | None, ...], Wire(tag=2, since=2)] = ()
+    cordoned_log_dirs: Annotated[tuple[uuid.UUID | None, ...] | None, Wire(tag=3, since=3)] = None
 
 
-@frozen
-class NoOpRecord(MetadataRecord):
+class NoOpRecord(MetadataRecord, frozen=True, kw_only=True):
     """A record that only advances the end of the log.
 
     The first controller of a cluster also uses one to record the cluster id, in a custom tagged field that Kafka skips.
     """
 
     __api_key__: ClassVar = 20
-    cluster_id: str | None = of("string", None, tag=10_000)
+    cluster_id: Annotated[str | None, Wire(tag=10000)] = None
 
 
-@frozen
-class ZkMigrationStateRecord(MetadataRecord):
+class ZkMigrationStateRecord(MetadataRecord, frozen=True, kw_only=True):
     """The state of a migration from ZooKeeper. Kafka 4 ignores it."""
 
     __api_key__: ClassVar = 21
-    zk_migration_state: int = of("int8")
+    zk_migration_state: Int8
 
 
-@frozen
-class BeginTransactionRecord(MetadataRecord):
+class BeginTransactionRecord(MetadataRecord, frozen=True, kw_only=True):
     """The start of a metadata transaction, whose records take effect atomically (KIP-868)."""
 
     __api_key__: ClassVar = 23
-    name: str | None = of("string", None, tag=0)
+    name: Annotated[str | None, Wire(tag=0)] = None
 
 
-@frozen
-class EndTransactionRecord(MetadataRecord):
+class EndTransactionRecord(MetadataRecord, frozen=True, kw_only=True):
     """The commit of a metadata transaction."""
 
     __api_key__: ClassVar = 24
 
 
-@frozen
-class AbortTransactionRecord(MetadataRecord):
+class AbortTransactionRecord(MetadataRecord, frozen=True, kw_only=True):
     """The abort of a metadata transaction, which discards its records."""
 
     __api_key__: ClassVar = 25
-    reason: str | None = of("string", None, tag=0)
+    reason: Annotated[str | None, Wire(tag=0)] = None
 
 
-@frozen
-class RegisterControllerRecord(MetadataRecord):
+class RegisterControllerRecord(MetadataRecord, frozen=True, kw_only=True):
     """The registration of a controller at startup."""
 
     __api_key__: ClassVar = 27
-    controller_id: int = of("int32")
-    incarnation_id: uuid.UUID = of("uuid")
-    zk_migration_ready: bool = of("bool", False)
-    end_points: tuple[Endpoint, ...] = of("struct")
-    features: tuple[FeatureRange, ...] = of("struct")
+    controller_id: Int32
+    incarnation_id: uuid.UUID
+    zk_migration_ready: bool = False
+    end_points: tuple[Endpoint, ...]
+    features: tuple[FeatureRange, ...]
 
 
-@frozen
-class ClearElrRecord(MetadataRecord):
+class ClearElrRecord(MetadataRecord, frozen=True, kw_only=True):
     """A record that clears the eligible leader replicas of one topic, or of all topics if the name is empty."""
 
     __api_key__: ClassVar = 28
-    topic_name: str = of("string")
+    topic_name: str
 
 
-@frozen
-class UnregisterControllerRecord(MetadataRecord):
+class UnregisterControllerRecord(MetadataRecord, frozen=True, kw_only=True):
     """The permanent removal of a controller (KIP-1155)."""
 
     __api_key__: ClassVar = 29
-    controller_id: int = of("int32")
+    controller_id: Int32
 
 
 RECORD_TYPES: Final[Mapping[int, type[MetadataRecord]]] = {
@@ -356,7 +335,7 @@ def versionof(record: MetadataRecord, metadata_version: int = METADATA_VERSION) 
 def encode_record(record: MetadataRecord, metadata_version: int = METADATA_VERSION) -> bytes:
     """Encode a record as a log value for a cluster at this metadata.version."""
     cls, version = type(record), versionof(record, metadata_version)
-    return version_codec(cls, version).encode(record, bytes((_FRAME_VERSION, cls.__api_key__, version)))
+    return record_codec(cls, version, True).encode(record, bytes((_FRAME_VERSION, cls.__api_key__, version)))
 
 
 def decode_record(value: bytes) -> MetadataRecord:
@@ -374,7 +353,7 @@ def decode_record(value: bytes) -> MetadataRecord:
         raise MalformedRecord(f"{cls.__name__} version {value[2]} is above {cls.__highest__}")
     record: MetadataRecord
     try:
-        record, size = version_codec(cls, value[2]).decode_at(value, 3)
+        record, size = record_codec(cls, value[2], True).decode_at(value, 3)
     except MalformedMessage as error:
         raise MalformedRecord(f"{cls.__name__} version {value[2]}: {error}") from error
     if size != len(value) - 3:

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.broker.metadata.core.image import PartitionRegistration
 from ottla.broker.metadata.core.records import NO_LEADER
 
 
-@frozen
-class Leader:
+class Leader(Struct, frozen=True, kw_only=True):
     """The leader role: the broker accepts writes and proposes ISR changes.
 
     `adding_replicas` fetch but do not count towards the replication factor yet. `is_recovering` means that the leader
@@ -29,8 +29,7 @@ class Leader:
     is_recovering: bool = False
 
 
-@frozen
-class Follower:
+class Follower(Struct, frozen=True, kw_only=True):
     """The follower role: the broker replicates from `leader_id`. If that is -1, it keeps its log and waits."""
 
     leader_id: int

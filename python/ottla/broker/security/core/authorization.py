@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
 
 from ottla._auth.acl import CLUSTER_NAME, SUPPORTED_OPERATIONS, Operation, ResourceType
 from ottla._protocol.codec import response_class

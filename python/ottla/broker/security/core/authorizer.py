@@ -13,8 +13,9 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import lru_cache
 from typing import Final
 
+from msgspec import Struct
+
 from ottla._auth.acl import ANY_PRINCIPAL, WILDCARD, Acl, Operation, PatternType, Permission, describe_acl
-from ottla._common.frozen import frozen
 
 _IMPLY: Final[Mapping[int, frozenset[int]]] = {
     Operation.DESCRIBE: frozenset(
@@ -36,8 +37,7 @@ def plain_address(host: str) -> str:
     return str(mapped or address)
 
 
-@frozen
-class Decision:
+class Decision(Struct, frozen=True, kw_only=True):
     """Whether something is allowed, and why: an ACL, or one of the rules around them."""
 
     is_allowed: bool

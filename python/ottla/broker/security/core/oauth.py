@@ -11,8 +11,9 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
+from msgspec import Struct
+
 from ottla._auth.scram import AuthenticationFailed
-from ottla._common.frozen import frozen
 
 OAUTHBEARER: Final = "OAUTHBEARER"
 _FIRST: Final = re.compile(rb"n,(?:a=(?P<authzid>[^,]*))?,\x01(?P<pairs>(?:[A-Za-z]+=[^\x01]*\x01)+)\x01")
@@ -23,8 +24,7 @@ _ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES2
 _HEADER_BYTES_MAX: Final = 16 << 10
 
 
-@frozen
-class TokenRules:
+class TokenRules(Struct, frozen=True, kw_only=True):
     """The required claims of a token (Kafka's `sasl.oauthbearer.expected.*` and related settings)."""
 
     audiences: tuple[str, ...] = ()
@@ -38,8 +38,7 @@ class TokenRules:
     """The scopes that a token must all have."""
 
 
-@frozen
-class Bearer:
+class Bearer(Struct, frozen=True, kw_only=True):
     """The subject of a token, and its expiry time in Unix ms."""
 
     name: str

@@ -8,8 +8,9 @@ Apache Kafka (tests/golden/authorization).
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
 
 from ottla._auth.acl import CLUSTER_NAME, Operation, ResourceType
 from ottla._protocol.schema import message_shape

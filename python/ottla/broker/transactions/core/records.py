@@ -7,16 +7,15 @@ Source: Apache Kafka's `TransactionLogKey` and `TransactionLogValue` schemas, an
 """
 
 from itertools import groupby
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
+from ottla._protocol.schema import Int8, Int16, Int32, Int64, Wire
 from ottla.broker.coordinator.core.record_schema import (
     MalformedRecord,
     RecordCodec,
     RecordType,
-    Schema,
-    optional,
-    required,
 )
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
 from ottla.broker.transactions.core.transaction import NO_PRODUCER_ID, Transaction, TransactionState
@@ -31,29 +30,26 @@ class RecordContent(NamedTuple):
     transaction: Transaction | None
 
 
-@frozen
-class _Key(Schema):
-    transactional_id: str = required("string")
+class _Key(Struct, frozen=True, kw_only=True):
+    transactional_id: str
 
 
-@frozen
-class _Partitions(Schema):
-    topic: str = required("string")
-    partition_ids: tuple[int, ...] = required("int32")
+class _Partitions(Struct, frozen=True, kw_only=True):
+    topic: str
+    partition_ids: tuple[Int32, ...]
 
 
-@frozen
-class _TransactionValue(Schema):
-    producer_id: int = required("int64")
-    producer_epoch: int = required("int16")
-    timeout_ms: int = required("int32")
-    status: int = required("int8")
+class _TransactionValue(Struct, frozen=True, kw_only=True):
+    producer_id: Int64
+    producer_epoch: Int16
+    timeout_ms: Int32
+    status: Int8
     partitions: tuple[_Partitions, ...] | None
-    last_update_timestamp_ms: int = required("int64")
-    start_timestamp_ms: int = required("int64")
-    previous_producer_id: int = optional("int64", NO_PRODUCER_ID, tag=0, since=1)
-    next_producer_id: int = optional("int64", NO_PRODUCER_ID, tag=1, since=1)
-    client_version: int = optional("int16", 0, tag=2, since=1)
+    last_update_timestamp_ms: Int64
+    start_timestamp_ms: Int64
+    previous_producer_id: Annotated[Int64, Wire(tag=0, since=1)] = NO_PRODUCER_ID
+    next_producer_id: Annotated[Int64, Wire(tag=1, since=1)] = NO_PRODUCER_ID
+    client_version: Annotated[Int16, Wire(tag=2, since=1)] = 0
 
 
 _CODEC: Final = RecordCodec(RecordType(0, _Key, _TransactionValue, version_max=1, flexible_since=1))

@@ -5,7 +5,9 @@ Source: Kafka's `GroupMetadataManager` (classicGroupJoin, -Sync, -Heartbeat, -Le
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+
+from msgspec.structs import replace
 
 from ottla._common.member_events import MemberChange
 from ottla._protocol.messages.join_group import JoinGroupRequest, JoinGroupResponse

@@ -9,7 +9,8 @@ Source: Kafka's `GroupMetadataManager` (classicGroupJoinToConsumerGroup, -Sync-,
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from ottla._common.member_events import MemberChange
 from ottla._protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse

@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import field
 from enum import IntEnum
 from typing import Any, Final, TypeAlias
 
-from ottla._common.frozen import frozen
+from msgspec import field
+
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
 from ottla.broker.coordinator.core.timeline import Timeline, TimelineDict
 from ottla.broker.groups.consumer.core.records import (
@@ -63,8 +63,7 @@ _NO_METADATA: Final = MemberMetadataValue(
 )
 
 
-@frozen
-class ConsumerMember(ModernMember):
+class ConsumerMember(ModernMember, frozen=True, kw_only=True):
     """A member of a consumer group."""
 
     metadata: MemberMetadataValue = _NO_METADATA

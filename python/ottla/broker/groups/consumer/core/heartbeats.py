@@ -9,8 +9,9 @@ Source: Kafka's `GroupMetadataManager` (consumerGroupHeartbeat, consumerGroupLea
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import replace
 from typing import Any
+
+from msgspec.structs import replace
 
 from ottla._protocol.messages import consumer_group_heartbeat as wire
 from ottla._protocol.messages.consumer_group_heartbeat import (

@@ -16,7 +16,8 @@ import uuid
 from collections.abc import Callable, Collection, Mapping
 from typing import TypeAlias
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.broker.groups.consumer.core.group import Assignment, ConsumerMember, MemberState
 from ottla.broker.groups.core.assignors.model import Target
 from ottla.broker.groups.core.modern_group import Rejected
@@ -26,8 +27,7 @@ Owned: TypeAlias = Mapping[uuid.UUID, Collection[int]]
 """The partitions that a member reports to own, by topic id."""
 
 
-@frozen
-class Goal:
+class Goal(Struct, frozen=True, kw_only=True):
     """The input of one reconciliation step."""
 
     epoch: int

@@ -5,11 +5,12 @@ Source: Apache Kafka's `ConsumerGroup*Key/Value` schemas, `GroupCoordinatorRecor
 """
 
 import uuid
-from dataclasses import field
-from typing import Final
+from typing import Annotated, Final
 
-from ottla._common.frozen import frozen
-from ottla.broker.coordinator.core.record_schema import RecordKind, RecordType, Schema, optional, required
+from msgspec import Struct
+
+from ottla._protocol.schema import Int32, Int64, Wire
+from ottla.broker.coordinator.core.record_schema import RecordKind, RecordType
 from ottla.broker.groups.core.modern_records import (
     AssignmentValue,
     GroupKey,
@@ -20,121 +21,104 @@ from ottla.broker.groups.core.modern_records import (
 )
 
 
-@frozen
-class ConsumerGroupKey(GroupKey):
+class ConsumerGroupKey(GroupKey, frozen=True, kw_only=True):
     """Key of the group epoch."""
 
 
-@frozen
-class PartitionMetadataKey(GroupKey):
+class PartitionMetadataKey(GroupKey, frozen=True, kw_only=True):
     """Key of the subscribed topics' metadata, which only Kafka 4.0 and earlier write."""
 
 
-@frozen
-class MemberMetadataKey(MemberKey):
+class MemberMetadataKey(MemberKey, frozen=True, kw_only=True):
     """Key of a member's metadata."""
 
 
-@frozen
-class TargetMetadataKey(GroupKey):
+class TargetMetadataKey(GroupKey, frozen=True, kw_only=True):
     """Key of the assignment epoch."""
 
 
-@frozen
-class TargetMemberKey(MemberKey):
+class TargetMemberKey(MemberKey, frozen=True, kw_only=True):
     """Key of a member's target assignment."""
 
 
-@frozen
-class CurrentAssignmentKey(MemberKey):
+class CurrentAssignmentKey(MemberKey, frozen=True, kw_only=True):
     """Key of a member's current assignment."""
 
 
-@frozen
-class RegularExpressionKey(GroupKey):
+class RegularExpressionKey(GroupKey, frozen=True, kw_only=True):
     """Key of the topics that a regular expression resolved to."""
 
-    regular_expression: str = required("string")
+    regular_expression: str
 
 
-@frozen
-class GroupEpochValue(Schema):
-    epoch: int = required("int32")
-    metadata_hash: int = optional("int64", 0, tag=0)
+class GroupEpochValue(Struct, frozen=True, kw_only=True):
+    epoch: Int32
+    metadata_hash: Annotated[Int64, Wire(tag=0)] = 0
     """See `topic_metadata`. Signed, as in Java."""
 
 
-@frozen
-class _PartitionRacks(Schema):
-    partition: int = required("int32")
-    racks: tuple[str, ...] = required("string")
+class _PartitionRacks(Struct, frozen=True, kw_only=True):
+    partition: Int32
+    racks: tuple[str, ...]
 
 
-@frozen
-class _TopicMetadata(Schema):
-    topic_id: uuid.UUID = required("uuid")
-    topic_name: str = required("string")
-    num_partitions: int = required("int32")
+class _TopicMetadata(Struct, frozen=True, kw_only=True):
+    topic_id: uuid.UUID
+    topic_name: str
+    num_partitions: Int32
     partition_metadata: tuple[_PartitionRacks, ...]
 
 
-@frozen
-class PartitionMetadataValue(Schema):
+class PartitionMetadataValue(Struct, frozen=True, kw_only=True):
     topics: tuple[_TopicMetadata, ...]
 
 
-@frozen
-class ClassicProtocol(Schema):
-    name: str = required("string")
-    metadata: bytes = required("bytes")
+class ClassicProtocol(Struct, frozen=True, kw_only=True):
+    name: str
+    metadata: bytes
 
 
-@frozen
-class ClassicMemberMetadata(Schema):
+class ClassicMemberMetadata(Struct, frozen=True, kw_only=True):
     """Additional metadata of a member that uses the classic protocol."""
 
-    session_timeout_ms: int = required("int32")
+    session_timeout_ms: Int32
     supported_protocols: tuple[ClassicProtocol, ...]
 
 
-@frozen
-class MemberMetadataValue(Schema):
-    instance_id: str | None = required("string")
-    rack_id: str | None = required("string")
-    client_id: str = required("string")
-    client_host: str = required("string")
-    subscribed_topic_names: tuple[str, ...] = required("string")
+class MemberMetadataValue(Struct, frozen=True, kw_only=True):
+    instance_id: str | None
+    rack_id: str | None
+    client_id: str
+    client_host: str
+    subscribed_topic_names: tuple[str, ...]
     """Sorted when written."""
-    subscribed_topic_regex: str | None = required("string")
-    rebalance_timeout_ms: int = optional("int32", -1)
-    server_assignor: str | None = required("string")
-    classic_member_metadata: ClassicMemberMetadata | None = field(
-        metadata={"tag": 0}, default=ClassicMemberMetadata(session_timeout_ms=0, supported_protocols=())
+    subscribed_topic_regex: str | None
+    rebalance_timeout_ms: Int32 = -1
+    server_assignor: str | None
+    classic_member_metadata: Annotated[ClassicMemberMetadata | None, Wire(tag=0)] = ClassicMemberMetadata(
+        session_timeout_ms=0, supported_protocols=()
     )
     """None for a member that uses the consumer protocol. None is not the default, so it is always written."""
 
 
-@frozen
-class AssignedPartitions(Schema):
-    topic_id: uuid.UUID = required("uuid")
-    partitions: tuple[int, ...] = required("int32")
-    assignment_epochs: tuple[int, ...] | None = optional("int32", None, tag=0)
+class AssignedPartitions(Struct, frozen=True, kw_only=True):
+    topic_id: uuid.UUID
+    partitions: tuple[Int32, ...]
+    assignment_epochs: Annotated[tuple[Int32, ...] | None, Wire(tag=0)] = None
     """For each partition, the epoch at which it was assigned to the member (KIP-1251)."""
 
 
-@frozen
-class CurrentAssignmentValue(AssignmentValue):
+class CurrentAssignmentValue(AssignmentValue, frozen=True, kw_only=True):
     assigned_partitions: tuple[AssignedPartitions, ...]
     partitions_pending_revocation: tuple[AssignedPartitions, ...]
 
 
-@frozen
-class RegularExpressionValue(Schema):
-    topics: tuple[str, ...] = required("string")
+class RegularExpressionValue(Struct, frozen=True, kw_only=True):
+    topics: tuple[str, ...]
     """Sorted when written."""
-    version: int = required("int64")
+    version: Int64
     """The metadata offset at which the expression was resolved."""
-    timestamp_ms: int = required("int64")
+    timestamp_ms: Int64
     """When the expression was resolved, in Unix milliseconds."""
 
 

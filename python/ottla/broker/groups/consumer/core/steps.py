@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from itertools import chain
+
+from msgspec.structs import replace
 
 from ottla.broker.coordinator.core.shard import CoordinatorRecord, Instant
 from ottla.broker.groups.classic.core.rebalance import Rebalancing

@@ -12,7 +12,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+
 from ottla.broker.coordinator.core.shard import Instant
 from ottla.broker.coordinator.core.timers import Deadline, Timers
 from ottla.broker.groups.consumer.core.group import Assignment
@@ -23,8 +24,7 @@ QUIET_PERIODS_MAX: Final = 10
 """A batch closes after this many quiet periods, even if heartbeats keep arriving."""
 
 
-@frozen
-class DeferredHeartbeat:
+class DeferredHeartbeat(Struct, frozen=True, kw_only=True):
     """A heartbeat that is processed up to the group epoch, and waits for the next target assignment."""
 
     token: int

@@ -4,22 +4,20 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Mapping
-from dataclasses import field
 from typing import Protocol, TypeAlias
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
 
 Target: TypeAlias = Mapping[uuid.UUID, frozenset[int]]
 """Partitions by topic id. No topic is empty."""
 
 
-@frozen
-class MemberSpec:
+class MemberSpec(Struct, frozen=True, kw_only=True):
     """A member as an assignor sees it."""
 
     subscribed: frozenset[uuid.UUID]
     """The subscribed topics that exist."""
-    current: Target = field(default_factory=dict)
+    current: Target = {}
     """The previous target assignment. It may contain deleted topics and partitions."""
     instance_id: str | None = None
     rack_id: str | None = None

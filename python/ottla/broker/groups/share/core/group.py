@@ -11,10 +11,11 @@ from __future__ import annotations
 import uuid
 from collections import Counter
 from collections.abc import Collection, Container, Iterable, Mapping
-from dataclasses import field, replace
 from typing import Final, NamedTuple
 
-from ottla._common.frozen import frozen
+from msgspec import field
+from msgspec.structs import replace
+
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
 from ottla.broker.coordinator.core.timeline import Timeline
 from ottla.broker.groups.core.assignors.model import Target
@@ -108,8 +109,7 @@ def _read_named(topics: Iterable[NamedPartitions]) -> dict[uuid.UUID, NamedSet]:
     return {t.topic_id: NamedSet(t.topic_name, frozenset(t.partitions)) for t in topics}
 
 
-@frozen
-class ShareMember(ModernMember):
+class ShareMember(ModernMember, frozen=True, kw_only=True):
     """A member of a share group. Its reconciliation state is always stable."""
 
     metadata: ShareMemberMetadataValue = _NO_METADATA

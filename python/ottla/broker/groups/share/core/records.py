@@ -6,8 +6,10 @@ Source: Apache Kafka's `ShareGroup*Key/Value` schemas and `GroupCoordinatorRecor
 import uuid
 from typing import Final
 
-from ottla._common.frozen import frozen
-from ottla.broker.coordinator.core.record_schema import RecordKind, RecordType, Schema, required
+from msgspec import Struct
+
+from ottla._protocol.schema import Int32, Int64
+from ottla.broker.coordinator.core.record_schema import RecordKind, RecordType
 from ottla.broker.groups.core.modern_records import (
     AssignmentValue,
     GroupKey,
@@ -19,70 +21,58 @@ from ottla.broker.groups.core.modern_records import (
 )
 
 
-@frozen
-class ShareGroupKey(GroupKey):
+class ShareGroupKey(GroupKey, frozen=True, kw_only=True):
     """Key of the group epoch."""
 
 
-@frozen
-class ShareTargetMetadataKey(GroupKey):
+class ShareTargetMetadataKey(GroupKey, frozen=True, kw_only=True):
     """Key of the assignment epoch."""
 
 
-@frozen
-class ShareStatePartitionsKey(GroupKey):
+class ShareStatePartitionsKey(GroupKey, frozen=True, kw_only=True):
     """Key of the list of partitions that have state in the share coordinator."""
 
 
-@frozen
-class ShareMemberMetadataKey(MemberKey):
+class ShareMemberMetadataKey(MemberKey, frozen=True, kw_only=True):
     """Key of a member's metadata."""
 
 
-@frozen
-class ShareTargetMemberKey(MemberKey):
+class ShareTargetMemberKey(MemberKey, frozen=True, kw_only=True):
     """Key of a member's target assignment."""
 
 
-@frozen
-class ShareCurrentAssignmentKey(MemberKey):
+class ShareCurrentAssignmentKey(MemberKey, frozen=True, kw_only=True):
     """Key of a member's current assignment."""
 
 
-@frozen
-class ShareGroupEpochValue(Schema):
-    epoch: int = required("int32")
-    metadata_hash: int = required("int64")
+class ShareGroupEpochValue(Struct, frozen=True, kw_only=True):
+    epoch: Int32
+    metadata_hash: Int64
     """See `topic_metadata`. Signed, as in Java."""
 
 
-@frozen
-class ShareMemberMetadataValue(Schema):
-    rack_id: str | None = required("string")
-    client_id: str = required("string")
-    client_host: str = required("string")
-    subscribed_topic_names: tuple[str, ...] = required("string")
+class ShareMemberMetadataValue(Struct, frozen=True, kw_only=True):
+    rack_id: str | None
+    client_id: str
+    client_host: str
+    subscribed_topic_names: tuple[str, ...]
     """Sorted when written."""
 
 
-@frozen
-class ShareCurrentAssignmentValue(AssignmentValue):
+class ShareCurrentAssignmentValue(AssignmentValue, frozen=True, kw_only=True):
     assigned_partitions: tuple[TargetPartitions, ...]
 
 
-@frozen
-class NamedTopic(Schema):
-    topic_id: uuid.UUID = required("uuid")
-    topic_name: str = required("string")
+class NamedTopic(Struct, frozen=True, kw_only=True):
+    topic_id: uuid.UUID
+    topic_name: str
 
 
-@frozen
-class NamedPartitions(NamedTopic):
-    partitions: tuple[int, ...] = required("int32")
+class NamedPartitions(NamedTopic, frozen=True, kw_only=True):
+    partitions: tuple[Int32, ...]
 
 
-@frozen
-class ShareStatePartitionsValue(Schema):
+class ShareStatePartitionsValue(Struct, frozen=True, kw_only=True):
     initializing_topics: tuple[NamedPartitions, ...] = ()
     """Their initialization in the share coordinator is pending."""
     initialized_topics: tuple[NamedPartitions, ...] = ()

@@ -9,11 +9,12 @@ Source: Kafka's `StreamsGroup`, `StreamsGroupMember` and `CurrentAssignmentBuild
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import replace
 from enum import IntEnum
 from typing import Any, Final, TypeAlias, TypeVar
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+from msgspec.structs import replace
+
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
 from ottla.broker.coordinator.core.timeline import Timeline
 from ottla.broker.groups.core.modern_group import ModernGroup, ModernGroupState, ModernMember
@@ -47,16 +48,14 @@ class MemberState(IntEnum):
     UNRELEASED_TASKS = 2
 
 
-@frozen
-class StreamsTarget:
+class StreamsTarget(Struct, frozen=True, kw_only=True):
     """The target assignment of one member."""
 
     active: TaskSet = NO_TASKS
     standby: TaskSet = NO_TASKS
 
 
-@frozen
-class StreamsMember(ModernMember):
+class StreamsMember(ModernMember, frozen=True, kw_only=True):
     """A member of a streams group."""
 
     metadata: StreamsMemberValue | None = None

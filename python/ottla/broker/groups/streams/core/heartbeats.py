@@ -8,8 +8,9 @@ Source: Kafka's `GroupMetadataManager` (streamsGroupHeartbeat and what it calls)
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
+
+from msgspec.structs import replace
 
 from ottla._protocol.messages import streams_group_describe as described
 from ottla._protocol.messages import streams_group_heartbeat as wire

@@ -3,10 +3,12 @@
 Source: Apache Kafka's `StreamsGroup*Key/Value` schemas.
 """
 
-from typing import Final
+from typing import Annotated, Final
 
-from ottla._common.frozen import frozen
-from ottla.broker.coordinator.core.record_schema import RecordKind, RecordType, Schema, optional, required
+from msgspec import Struct
+
+from ottla._protocol.schema import Int16, Int32, Int64, UInt16, Wire
+from ottla.broker.coordinator.core.record_schema import RecordKind, RecordType
 from ottla.broker.groups.core.modern_records import (
     AssignmentValue,
     GroupKey,
@@ -16,88 +18,74 @@ from ottla.broker.groups.core.modern_records import (
 )
 
 
-@frozen
-class StreamsGroupKey(GroupKey):
+class StreamsGroupKey(GroupKey, frozen=True, kw_only=True):
     """Key of the group epoch."""
 
 
-@frozen
-class StreamsTargetMetadataKey(GroupKey):
+class StreamsTargetMetadataKey(GroupKey, frozen=True, kw_only=True):
     """Key of the assignment epoch."""
 
 
-@frozen
-class StreamsTopologyKey(GroupKey):
+class StreamsTopologyKey(GroupKey, frozen=True, kw_only=True):
     """Key of the application's topology."""
 
 
-@frozen
-class StreamsMemberKey(MemberKey):
+class StreamsMemberKey(MemberKey, frozen=True, kw_only=True):
     """Key of a member's metadata."""
 
 
-@frozen
-class StreamsTargetMemberKey(MemberKey):
+class StreamsTargetMemberKey(MemberKey, frozen=True, kw_only=True):
     """Key of a member's target assignment."""
 
 
-@frozen
-class StreamsCurrentAssignmentKey(MemberKey):
+class StreamsCurrentAssignmentKey(MemberKey, frozen=True, kw_only=True):
     """Key of a member's current assignment."""
 
 
-@frozen
-class Pair(Schema):
-    key: str = required("string")
-    value: str = required("string")
+class Pair(Struct, frozen=True, kw_only=True):
+    key: str
+    value: str
 
 
-@frozen
-class StreamsGroupEpochValue(Schema):
-    epoch: int = required("int32")
-    metadata_hash: int = required("int64")
-    validated_topology_epoch: int = optional("int32", -1, tag=0)
+class StreamsGroupEpochValue(Struct, frozen=True, kw_only=True):
+    epoch: Int32
+    metadata_hash: Int64
+    validated_topology_epoch: Annotated[Int32, Wire(tag=0)] = -1
 
 
-@frozen
-class Endpoint(Schema):
-    host: str = required("string")
-    port: int = required("uint16")
+class Endpoint(Struct, frozen=True, kw_only=True):
+    host: str
+    port: UInt16
 
 
-@frozen
-class StreamsMemberValue(Schema):
-    instance_id: str | None = required("string")
-    rack_id: str | None = required("string")
-    client_id: str = required("string")
-    client_host: str = required("string")
-    rebalance_timeout_ms: int = required("int32")
-    topology_epoch: int = required("int32")
-    process_id: str = required("string")
+class StreamsMemberValue(Struct, frozen=True, kw_only=True):
+    instance_id: str | None
+    rack_id: str | None
+    client_id: str
+    client_host: str
+    rebalance_timeout_ms: Int32
+    topology_epoch: Int32
+    process_id: str
     user_endpoint: Endpoint | None
     client_tags: tuple[Pair, ...]
 
 
-@frozen
-class Tasks(Schema):
-    subtopology_id: str = required("string")
-    partitions: tuple[int, ...] = required("int32")
+class Tasks(Struct, frozen=True, kw_only=True):
+    subtopology_id: str
+    partitions: tuple[Int32, ...]
 
 
-@frozen
-class StreamsTargetMemberValue(Schema):
+class StreamsTargetMemberValue(Struct, frozen=True, kw_only=True):
     active_tasks: tuple[Tasks, ...]
     standby_tasks: tuple[Tasks, ...]
     warmup_tasks: tuple[Tasks, ...]
 
 
-@frozen
-class HeldTasks(Tasks):
-    assignment_epochs: tuple[int, ...] | None = optional("int32", None, tag=0)
+class HeldTasks(Tasks, frozen=True, kw_only=True):
+    assignment_epochs: Annotated[tuple[Int32, ...] | None, Wire(tag=0)] = None
 
 
-@frozen
-class StreamsCurrentAssignmentValue(AssignmentValue):
+class StreamsCurrentAssignmentValue(AssignmentValue, frozen=True, kw_only=True):
     active_tasks: tuple[HeldTasks, ...]
     standby_tasks: tuple[HeldTasks, ...]
     warmup_tasks: tuple[HeldTasks, ...]
@@ -106,38 +94,34 @@ class StreamsCurrentAssignmentValue(AssignmentValue):
     warmup_tasks_pending_revocation: tuple[HeldTasks, ...] = ()
 
 
-@frozen
-class Topic(Schema):
-    name: str = required("string")
-    partitions: int = required("int32")
+class Topic(Struct, frozen=True, kw_only=True):
+    name: str
+    partitions: Int32
     """0 means that the count is derived from the upstream topics."""
-    replication_factor: int = required("int16")
+    replication_factor: Int16
     topic_configs: tuple[Pair, ...]
 
 
-@frozen
-class CopartitionGroup(Schema):
+class CopartitionGroup(Struct, frozen=True, kw_only=True):
     """Topics that must have the same partition count, as indexes into the lists of the subtopology."""
 
-    source_topics: tuple[int, ...] = required("int16")
-    source_topic_regex: tuple[int, ...] = required("int16")
-    repartition_source_topics: tuple[int, ...] = required("int16")
+    source_topics: tuple[Int16, ...]
+    source_topic_regex: tuple[Int16, ...]
+    repartition_source_topics: tuple[Int16, ...]
 
 
-@frozen
-class Subtopology(Schema):
-    subtopology_id: str = required("string")
-    source_topics: tuple[str, ...] = required("string")
-    source_topic_regex: tuple[str, ...] = required("string")
+class Subtopology(Struct, frozen=True, kw_only=True):
+    subtopology_id: str
+    source_topics: tuple[str, ...]
+    source_topic_regex: tuple[str, ...]
     state_changelog_topics: tuple[Topic, ...]
-    repartition_sink_topics: tuple[str, ...] = required("string")
+    repartition_sink_topics: tuple[str, ...]
     repartition_source_topics: tuple[Topic, ...]
     copartition_groups: tuple[CopartitionGroup, ...]
 
 
-@frozen
-class StreamsTopologyValue(Schema):
-    epoch: int = required("int32")
+class StreamsTopologyValue(Struct, frozen=True, kw_only=True):
+    epoch: Int32
     subtopologies: tuple[Subtopology, ...]
 
 

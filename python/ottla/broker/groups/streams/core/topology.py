@@ -6,10 +6,11 @@ Source: Kafka's `InternalTopicManager` and `CopartitionedTopicsEnforcer`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import field, replace
 from enum import IntEnum
 
-from ottla._common.frozen import frozen
+from msgspec import Struct
+from msgspec.structs import replace
+
 from ottla.broker.groups.core.topic_metadata import Topics
 from ottla.broker.groups.streams.core.records import Subtopology, Topic
 
@@ -30,11 +31,10 @@ class _TopologyProblem(Exception):
         self.status = status
 
 
-@frozen
-class Configured:
+class Configured(Struct, frozen=True, kw_only=True):
     """A resolved topology. `tasks` is empty if there is a `problem`."""
 
-    tasks: Mapping[str, int] = field(default_factory=dict)
+    tasks: Mapping[str, int] = {}
     """The number of tasks by subtopology id."""
     missing: tuple[Topic, ...] = ()
     """The internal topics to create, with their partition counts."""

@@ -4,10 +4,12 @@ Source: Apache Kafka's `ShareSnapshotKey/Value` and `ShareUpdateKey/Value` schem
 """
 
 import uuid
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
-from ottla._common.frozen import frozen
-from ottla.broker.coordinator.core.record_schema import RecordCodec, RecordType, Schema, optional, required
+from msgspec import Struct
+
+from ottla._protocol.schema import Int8, Int16, Int32, Int64, Wire
+from ottla.broker.coordinator.core.record_schema import RecordCodec, RecordType
 from ottla.broker.coordinator.core.shard import CoordinatorRecord
 from ottla.broker.share.core.coordinator.state import NO_COUNT, SharePartition, ShareState, StateBatch
 
@@ -25,45 +27,40 @@ class RecordContent(NamedTuple):
     """None in a tombstone. An update sets only the fields of `_UpdateValue`."""
 
 
-@frozen
-class _SnapshotKey(Schema):
-    group_id: str = required("string")
-    topic_id: uuid.UUID | None = required("uuid")
-    partition: int = required("int32")
+class _SnapshotKey(Struct, frozen=True, kw_only=True):
+    group_id: str
+    topic_id: uuid.UUID | None
+    partition: Int32
 
 
-@frozen
-class _UpdateKey(_SnapshotKey):
+class _UpdateKey(_SnapshotKey, frozen=True, kw_only=True):
     """The same fields under another record kind."""
 
 
-@frozen
-class _StateBatch(Schema):
-    first_offset: int = required("int64")
-    last_offset: int = required("int64")
-    delivery_state: int = required("int8")
-    delivery_count: int = required("int16")
+class _StateBatch(Struct, frozen=True, kw_only=True):
+    first_offset: Int64
+    last_offset: Int64
+    delivery_state: Int8
+    delivery_count: Int16
 
 
-@frozen
-class _SnapshotValue(Schema):
-    snapshot_epoch: int = required("int32")
-    state_epoch: int = required("int32")
-    leader_epoch: int = required("int32")
-    start_offset: int = required("int64")
-    create_timestamp_ms: int = required("int64")
-    write_timestamp_ms: int = required("int64")
+class _SnapshotValue(Struct, frozen=True, kw_only=True):
+    snapshot_epoch: Int32
+    state_epoch: Int32
+    leader_epoch: Int32
+    start_offset: Int64
+    create_timestamp_ms: Int64
+    write_timestamp_ms: Int64
     batches: tuple[_StateBatch, ...]
-    delivery_complete_count: int = optional("int32", NO_COUNT, tag=0)
+    delivery_complete_count: Annotated[Int32, Wire(tag=0)] = NO_COUNT
 
 
-@frozen
-class _UpdateValue(Schema):
-    snapshot_epoch: int = required("int32")
-    leader_epoch: int = required("int32")
-    start_offset: int = required("int64")
+class _UpdateValue(Struct, frozen=True, kw_only=True):
+    snapshot_epoch: Int32
+    leader_epoch: Int32
+    start_offset: Int64
     batches: tuple[_StateBatch, ...]
-    delivery_complete_count: int = optional("int32", NO_COUNT, tag=0)
+    delivery_complete_count: Annotated[Int32, Wire(tag=0)] = NO_COUNT
 
 
 _CODEC: Final = RecordCodec(
