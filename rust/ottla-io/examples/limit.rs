@@ -1,5 +1,5 @@
-//! What this machine can do at best: one thread that receives, sums and writes what a producer would send, and one that
-//! sends a file with `sendfile`. Prints CPU seconds of that thread per GB, as JSON.
+//! Measures the upper bound of this host: one thread receives, checksums and writes what a producer would send, and one
+//! sends a file with `sendfile`. Prints the thread's CPU seconds per GB as JSON.
 //!
 //! `cargo run --release -p ottla-io --example limit -- DIR` (a directory on the disk to measure).
 #![allow(

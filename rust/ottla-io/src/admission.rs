@@ -1,22 +1,22 @@
-//! Who may connect: Kafka's `max.connections`, `max.connection.creation.rate` and `max.connections.per.ip`. Pure.
+//! Connection quotas (sans-I/O): `max.connections`, `max.connection.creation.rate` and `max.connections.per.ip`.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 
 const SECOND_MS: i64 = 1000;
 
-/// Over all listeners of a broker. Connections that are open stay when they change.
+/// Limits across all listeners of a broker. Changing them does not close open connections.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// At so many, accepting stops until one ends.
+    /// At this limit, accepting pauses until a connection closes.
     pub connections_max: usize,
-    /// At so many, accepting stops until the second is over.
+    /// At this limit, accepting pauses until the current second ends.
     pub connections_per_second_max: usize,
-    /// From one address; past that, a new connection is closed at once.
+    /// The limit per IP address. Further connections are closed immediately.
     pub connections_per_ip_max: usize,
-    /// The same for single addresses.
+    /// Overrides of the per-IP limit for individual addresses.
     pub per_ip_overrides: HashMap<IpAddr, usize>,
-    /// A connection that has waited so long for its client alone is closed; negative: never.
+    /// A connection that has been idle for this long is closed. Negative disables the timeout.
     pub idle_ms_max: i64,
 }
 
@@ -37,16 +37,16 @@ impl Default for Limits {
 pub enum Room {
     /// Now.
     Now,
-    /// From then on (monotonic ms).
+    /// At this time (monotonic ms).
     At(i64),
-    /// When one ends.
+    /// When another connection closes.
     Full,
 }
 
 /// Counts connections.
 #[derive(Debug, Default)]
 pub struct Admission {
-    /// What is allowed now.
+    /// The current limits.
     pub limits: Limits,
     open: usize,
     per_ip: HashMap<IpAddr, usize>,
@@ -55,7 +55,7 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// Whether one more may be accepted.
+    /// Returns when the next connection may be accepted.
     pub fn room(&mut self, now_ms: i64) -> Room {
         if self.open >= self.limits.connections_max {
             return Room::Full;
@@ -74,7 +74,7 @@ impl Admission {
         }
     }
 
-    /// Count a connection. False: this address has too many.
+    /// Counts a new connection. Returns false if this address is at its limit.
     pub fn take(&mut self, ip: IpAddr) -> bool {
         let max = *self
             .limits
@@ -91,7 +91,7 @@ impl Admission {
         true
     }
 
-    /// A connection has ended.
+    /// Releases the slot of a closed connection.
     pub fn give_back(&mut self, ip: IpAddr) {
         self.open -= 1;
         if let Some(count) = self.per_ip.get_mut(&ip) {

@@ -1,39 +1,39 @@
-//! The clocks that Produce and Fetch are served by: the machine's, or an owner's.
+//! The clocks used to serve Produce and Fetch: the system's, or values supplied by the caller.
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use ottla_plane::data_plane::Now;
 
-/// Where the time comes from.
+/// The time source.
 #[derive(Debug, Clone, Copy)]
 pub enum Clock {
-    /// An owner says it with every step.
+    /// The caller supplies the time with every step.
     Told {
-        /// Monotonic.
+        /// Monotonic time.
         now_ms: i64,
         /// Unix time.
         wall_ms: i64,
     },
-    /// The machine's, monotonic from a moment on that the owner named in his own clock.
+    /// The system clocks, with monotonic time aligned to the caller's monotonic clock.
     Running {
-        /// That moment.
+        /// The reference instant.
         started: Instant,
-        /// The same on the owner's monotonic clock.
+        /// The reference instant on the caller's monotonic clock.
         started_ns: i64,
-        /// What a test has added.
+        /// An offset added by tests.
         ahead_ms: i64,
     },
 }
 
 impl Clock {
-    /// Be so far ahead of the machine.
+    /// Sets how far this clock runs ahead of the system's.
     pub fn set_ahead(&mut self, lead_ms: i64) {
         if let Self::Running { ahead_ms, .. } = self {
             *ahead_ms = lead_ms;
         }
     }
 
-    /// `stopwatch` began some time ago.
+    /// Returns the current time. `stopwatch` is any earlier instant.
     pub fn now(&self, stopwatch: Instant) -> Now {
         let (now_ms, wall_ms) = match *self {
             Self::Told { now_ms, wall_ms } => (now_ms, wall_ms),

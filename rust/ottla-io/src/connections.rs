@@ -1,4 +1,4 @@
-//! All connections of a broker with its data plane: what the I/O thread holds its lock for.
+//! A broker's connections and data plane: the state that the I/O thread's lock protects.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -26,38 +26,38 @@ use crate::queue::{Notifications, Opened, Queue, Refused};
 use crate::tls::Tls;
 use crate::transport::Transport;
 
-/// Stands for the wake-up. Session ids start at 1, listeners count down from below this.
+/// The poll token of the wakeup. Session ids start at 1, and listener tokens count down from below this.
 pub const WAKEUP: Token = Token(usize::MAX);
 const LISTENERS_MAX: usize = 1000;
 
 /// The most connections accepted in one time slice.
 const ACCEPTS_PER_SLICE: usize = 64;
-/// After an error of the system, nobody is accepted for so long.
+/// How long accepting pauses after an OS error.
 const ACCEPT_BACKOFF_MS: i64 = 100;
 const WHEN_ONE_ENDS: i64 = i64::MAX;
-/// How often connections are looked through for idle ones.
+/// The interval between checks for idle connections.
 const IDLE_CHECK_MS: i64 = 1000;
 /// How long a client may take for its TLS handshake.
 const HANDSHAKE_MS_MAX: i64 = 30_000;
 
-/// What there is of a connection beside its session.
+/// The state of a connection other than its session.
 #[derive(Debug)]
-#[allow(clippy::struct_excessive_bools)] // each is about something else
+#[allow(clippy::struct_excessive_bools)] // the flags are independent
 pub struct Connection {
     pub transport: Transport,
-    /// Of clients that were accepted here.
+    /// The client's address, if a listener accepted the connection.
     pub peer: Option<IpAddr>,
     /// The name of the listener that accepted it.
     pub listener: Option<Arc<str>>,
-    /// Something may be there to receive: the kernel says so once.
+    /// The socket may be readable. Remembered because readiness events are edge-triggered.
     pub is_readable: bool,
-    /// Something may be sent: as above.
+    /// The socket may be writable. Remembered for the same reason.
     pub is_writable: bool,
-    /// A range of its output is being read; for whoever reads, until nobody wants it any more.
+    /// Set while a file range of the output is being prefetched. Dropping it cancels the read.
     pub warming: Option<Arc<()>>,
-    /// The first range of its output was read: it is sent even if the page cache has it no longer, or keeps nothing.
+    /// The first output range was prefetched, so it is sent even if it is not in the page cache.
     pub is_warm: bool,
-    /// It is in `Connections::ready`.
+    /// The connection is in `Connections::ready`.
     pub is_ready: bool,
     pub last_active_ms: i64,
 }
@@ -70,11 +70,11 @@ pub struct Connections {
     pub(crate) all: HashMap<SessionId, Connection>,
     listeners: Vec<Listener>,
     admission: Admission,
-    /// Nobody is accepted before.
+    /// No connection is accepted before this time.
     accept_from_ms: i64,
     pub(crate) registry: Registry,
     pub(crate) receive_scratch: BytesMut,
-    /// Who received last.
+    /// The session that most recently received data.
     pub(crate) last_received: Option<SessionId>,
     pub(crate) send_scratch: Vec<u8>,
     pub(crate) prefetcher: Prefetcher,
@@ -86,12 +86,12 @@ pub struct Connections {
     /// Connections that are not read because the queue is full.
     pub(crate) held_back: Vec<SessionId>,
     idle_check_ms: i64,
-    /// What the control plane must know, until the lock is let go.
+    /// Notifications for the control plane, collected until the lock is released.
     pub(crate) notifications: Notifications,
     pub(crate) queue: Arc<Queue>,
-    /// Nothing more is taken in: the broker stops.
+    /// No more input is read, because the broker is shutting down.
     pub(crate) is_deaf: bool,
-    /// When the I/O thread looks again by itself (monotonic ms).
+    /// When the I/O thread's wait times out (monotonic ms).
     pub(crate) sleeps_until_ms: i64,
 }
 
@@ -126,20 +126,20 @@ impl Connections {
         }
     }
 
-    /// The clocks.
+    /// Returns the current time.
     pub fn now(&self) -> Now {
         self.clock.now(self.stopwatch)
     }
 
-    /// An owner's own clocks.
+    /// Returns the time for clock values supplied by the caller.
     pub fn at(&self, now_ms: i64, wall_ms: i64) -> Now {
         Clock::Told { now_ms, wall_ms }.now(self.stopwatch)
     }
 
-    /// Accept who connects to a socket, over TLS if it is given something for that.
+    /// Accepts connections on a socket, over TLS if a configuration is given.
     ///
     /// # Errors
-    /// The system's; more than a thousand listeners.
+    /// An OS error, or there are more than a thousand listeners.
     pub fn listen(
         &mut self,
         socket: TcpListener,
@@ -168,16 +168,16 @@ impl Connections {
         Ok(())
     }
 
-    /// Change who may connect.
+    /// Updates the connection limits.
     pub fn set_limits(&mut self, limits: Limits) {
         self.admission.limits = limits;
         self.accept_from_ms = i64::MIN;
     }
 
-    /// Serve a connected stream socket.
+    /// Serves a connected stream socket.
     ///
     /// # Errors
-    /// The system's.
+    /// An OS error.
     pub fn open(&mut self, socket: OwnedFd) -> io::Result<SessionId> {
         rustix::io::ioctl_fionbio(&socket, true)?;
         let now_ms = self.now().now_ms;
@@ -211,7 +211,7 @@ impl Connections {
         Ok(session_id)
     }
 
-    /// Accept who waits, as far as the limits allow.
+    /// Accepts pending connections within the limits.
     pub(crate) fn accept(&mut self, now: Now) {
         if self.is_deaf || now.now_ms < self.accept_from_ms || self.queue.is_full() {
             return;
@@ -250,7 +250,7 @@ impl Connections {
         if is_out_of_descriptors(socket.as_raw_fd()) {
             return self.refuse(Some(peer.ip()), "open files".to_owned());
         }
-        // It is gone already if it has no address.
+        // A socket without an address is already closed.
         let Ok(local) = socket.local_addr() else { return };
         if !self.admission.take(peer.ip()) {
             return self.refuse(Some(peer.ip()), "max.connections.per.ip".to_owned());
@@ -288,11 +288,11 @@ impl Connections {
         self.notifications.refused.push(Refused { peer, reason });
     }
 
-    /// Do what the control plane wants.
+    /// Executes commands from the control plane.
     pub(crate) fn carry_out(&mut self, commands: Vec<(SessionId, Command)>, now: Now) {
         for (session_id, command) in commands {
             let Some(session) = self.core.session(session_id) else {
-                continue; // its client has left
+                continue; // the client has disconnected
             };
             match command {
                 Command::Reply(request_id, frame) if session.owes(request_id) => {
@@ -323,26 +323,26 @@ impl Connections {
         }
     }
 
-    /// Take what the control plane has decided, and serve the request that waits for that.
+    /// Stores the control plane's authorization decisions, and resumes the request that waits for them.
     pub fn permit(&mut self, session_id: SessionId, decided: Vec<(Action, String, bool)>) {
         let now = self.now();
         self.core.permit(session_id, decided, now);
         self.come_again(session_id);
     }
 
-    /// The certificate that a client has shown, in DER.
+    /// Returns the client's certificate in DER.
     pub fn peer_certificate(&self, session_id: SessionId) -> Option<&[u8]> {
         self.all.get(&session_id)?.transport.peer_certificate()
     }
 
-    /// Have a listener speak TLS with something else; connections keep what they have.
+    /// Replaces a listener's TLS configuration. Existing connections keep the old one.
     pub fn set_tls(&mut self, name: &str, tls: &Arc<ServerConfig>) {
         for listener in self.listeners.iter_mut().filter(|listener| &*listener.name == name) {
             listener.tls = Some(Arc::clone(tls));
         }
     }
 
-    /// Note what the kernel says of sockets.
+    /// Records the sockets' readiness events.
     pub(crate) fn note(&mut self, events: &Events) {
         for event in events {
             let Token(token) = event.token();
@@ -356,7 +356,7 @@ impl Connections {
             let Some(connection) = self.all.get_mut(&session_id) else {
                 continue;
             };
-            // Who is broken is noticed by receiving, or by sending.
+            // The next receive or send detects a broken connection.
             let is_broken = event.is_error() || event.is_read_closed() || event.is_write_closed();
             connection.is_readable |= event.is_readable() || is_broken;
             connection.is_writable |= event.is_writable() || is_broken;
@@ -364,7 +364,7 @@ impl Connections {
         }
     }
 
-    /// Close connections that have been idle, or in their handshake, for too long.
+    /// Closes connections that have been idle, or in their handshake, for too long.
     pub(crate) fn on_time(&mut self, now: Now) {
         let idle_ms_max = self.admission.limits.idle_ms_max;
         if !self.has_time_limits() || now.now_ms < self.idle_check_ms {
@@ -388,7 +388,7 @@ impl Connections {
             .filter(|(_, connection)| connection.last_active_ms < before_ms && connection.warming.is_none());
         let quiet: Vec<SessionId> = quiet.map(|(session_id, _)| *session_id).collect();
         for session_id in quiet {
-            // Others wait for an answer.
+            // A session that waits for a response is not idle.
             if self.core.session(session_id).is_some_and(|session| session.is_idle()) {
                 self.abort(session_id, "idle".to_owned());
                 self.end(session_id);
@@ -400,7 +400,7 @@ impl Connections {
         self.admission.limits.idle_ms_max >= 0 || self.handshakes.is_started()
     }
 
-    /// When there is something to do without anybody's doing (monotonic ms).
+    /// Returns the next timer deadline (monotonic ms).
     pub(crate) fn next_deadline_ms(&self) -> Option<i64> {
         let is_awaited = self.listeners.iter().any(|listener| listener.is_ready);
         let accepts = is_awaited && !self.queue.is_full() && self.accept_from_ms != WHEN_ONE_ENDS;
@@ -413,7 +413,7 @@ impl Connections {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Schedule a time slice for a connection.
+    /// Schedules a time slice for a connection.
     pub(crate) fn come_again(&mut self, session_id: SessionId) {
         if let Some(connection) = self.all.get_mut(&session_id)
             && !connection.is_ready
@@ -423,17 +423,17 @@ impl Connections {
         }
     }
 
-    /// End a connection, and have the control plane know.
+    /// Closes a connection and notifies the control plane.
     pub(crate) fn end(&mut self, session_id: SessionId) {
         let reason = self.forget(session_id);
         self.notifications.closed.push((session_id, reason));
     }
 
-    /// End a connection. Returns why this side did, if it did.
+    /// Closes a connection. Returns the reason if the broker initiated the close.
     fn forget(&mut self, session_id: SessionId) -> Option<String> {
         if let Some(mut connection) = self.all.remove(&session_id) {
             connection.transport.close();
-            // A process that was forked may have it, too: closing it alone would not take it out of the set.
+            // A forked process may share the descriptor, so closing alone would not remove it from the poll set.
             let _ = self
                 .registry
                 .deregister(&mut SourceFd(&connection.transport.descriptor()));
@@ -447,15 +447,15 @@ impl Connections {
         self.core.close_session(session_id)
     }
 
-    /// Take nothing more in from anybody. Returns whether someone is still to be told what became of records that were
-    /// taken: a producer that was not told sends them again, and the next start knows only the last batch of each.
+    /// Stops reading from all connections. Returns whether responses for accepted records are still pending. A producer
+    /// that gets no response retries, and after a restart only each producer's last batch is known.
     pub fn stop_receiving(&mut self) -> bool {
         self.is_deaf = true;
         self.listeners.clear();
         !self.ready.is_empty() || self.core.owes_acknowledgements()
     }
 
-    /// End all connections.
+    /// Closes all connections.
     pub(crate) fn end_all(&mut self) {
         self.listeners.clear();
         for session_id in self.all.keys().copied().collect::<Vec<_>>() {
@@ -463,7 +463,7 @@ impl Connections {
         }
     }
 
-    /// Have the control plane know what there is to know. To be called before the lock is let go.
+    /// Publishes the collected notifications to the control plane. Call this before releasing the lock.
     pub(crate) fn publish(&mut self) {
         let mut notifications = std::mem::take(&mut self.notifications);
         notifications.moved.extend(self.core.take_moved());

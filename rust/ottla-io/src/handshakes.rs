@@ -1,7 +1,8 @@
-//! TLS handshakes run on two threads of their own, so that a flood of them delays no connected client.
+//! TLS handshakes run on two dedicated threads, so that a flood of them does not delay connected clients.
 //!
-//! The I/O thread keeps watching the socket. When the socket is ready, it lends the connection's TLS state to a handshake
-//! thread, which computes as far as it can and never waits for the peer. A connection has at most one job at a time.
+//! The I/O thread keeps watching the socket. When the socket is ready, it lends the connection's TLS state to a
+//! handshake thread, which computes as far as it can and never waits for the peer. A connection has at most one job at
+//! a time.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -19,7 +20,7 @@ const THREADS: usize = 2;
 type Job = (SessionId, Weak<OwnedFd>, Box<Tls>);
 type Done = (SessionId, io::Result<Box<Tls>>);
 
-/// The threads. They end when this is dropped.
+/// The handshake threads. They exit when this is dropped.
 pub struct Handshakes {
     jobs: Option<Sender<Job>>,
     done: (Sender<Done>, Receiver<Done>),
@@ -33,7 +34,7 @@ impl std::fmt::Debug for Handshakes {
 }
 
 impl Handshakes {
-    /// `waker` is called when `drain` has something.
+    /// Creates the pool. `waker` is called when `drain` has results.
     pub fn new(waker: Arc<dyn Fn() + Send + Sync>) -> Self {
         Self {
             jobs: None,
@@ -42,7 +43,7 @@ impl Handshakes {
         }
     }
 
-    /// Start the threads, unless they run.
+    /// Starts the threads if they are not running.
     pub fn start(&mut self) -> io::Result<()> {
         if self.is_started() {
             return Ok(());
@@ -63,7 +64,7 @@ impl Handshakes {
         self.jobs.is_some()
     }
 
-    /// Continue a handshake. The job is dropped if the connection ends first.
+    /// Continues a handshake. The job is dropped if the connection closes first.
     pub fn submit(&self, session_id: SessionId, socket: Weak<OwnedFd>, tls: Box<Tls>) {
         if let Some(jobs) = &self.jobs {
             // The threads outlive the sender.
@@ -71,7 +72,7 @@ impl Handshakes {
         }
     }
 
-    /// The handshakes that are complete, have failed, or wait for their peers.
+    /// Returns the handshakes that are complete, have failed, or wait for their peers.
     pub fn drain(&self) -> Vec<Done> {
         self.done.1.try_iter().collect()
     }

@@ -1,16 +1,16 @@
-//! The event loop of a broker: all sockets of the protocol, on a thread that never holds Python's GIL.
+//! The broker's event loop. It serves all Kafka protocol sockets on a thread that never holds Python's GIL.
 //!
 //! ```text
-//!   clients ──► I/O thread: accept, receive, Produce, Fetch, send ──► queue ──► the control plane: all other requests
+//!   clients ──► I/O thread: accept, receive, Produce, Fetch, send ──► queue ──► control plane: all other requests
 //!                   ▲      ▲                                                       │
-//!                   │      └───────────────── inbox: answers ◄─────────────────────┘
-//!                   └── writers of the log directories: what is written is acknowledged
+//!                   │      └──────────────── inbox: responses ◄────────────────────┘
+//!                   └── log directory writers: completed writes are acknowledged
 //! ```
 //!
-//! The thread owns the connections (`connections`) and steps the data plane of `ottla-plane`, both under one lock, which it
-//! lets go of between two connections. The control plane (Python) hands answers over in an inbox, and takes what it must
-//! know from a queue: one wake-up for however much there is. Without the thread an owner steps the same code with clocks of
-//! his own, as simulations do.
+//! The thread owns the connections (`connections`) and steps the data plane of `ottla-plane`. One lock protects both,
+//! and the thread releases it between connections. The control plane (Python) puts responses in an inbox and takes
+//! notifications from a queue, with one wakeup for any number of them. Simulations run without the thread, and step the
+//! same code with their own clocks.
 //!
 //! [`tls_config`] builds the TLS settings of listeners and links. [`loans`] is the client's only socket write in Rust.
 

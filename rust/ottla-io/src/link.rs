@@ -1,4 +1,4 @@
-//! A follower's connection to a leader. The socket blocks, because each link has a thread of its own.
+//! A follower's connection to a leader. The socket is blocking, because each link has a dedicated thread.
 
 use std::io::{self, BufRead, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 
-/// How long connecting may take; `ReplicaFetchers::close` may have to wait for that.
+/// The connect timeout. `ReplicaFetchers::close` may block for this long.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The smallest read.
 const READ_BYTES: usize = 64 << 10;
@@ -25,7 +25,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// Take over a connection whose TLS handshake and SASL login are complete. It is replaced after `lifetime`.
+    /// Wraps a connection whose TLS handshake and SASL login are complete. It is replaced after `lifetime`.
     pub fn new(socket: TcpStream, tls: Option<rustls::Connection>, lifetime: Option<Duration>) -> Self {
         Self {
             socket,
@@ -36,7 +36,7 @@ impl Link {
         }
     }
 
-    /// Connect in plain text.
+    /// Connects without TLS.
     pub(crate) fn connect((host, port): &(String, u16), timeout: Duration) -> io::Result<Self> {
         let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
         for address in (host.as_str(), *port).to_socket_addrs()? {
@@ -48,7 +48,7 @@ impl Link {
         Err(last)
     }
 
-    /// Make the socket block, in a write for at most `timeout`.
+    /// Switches the socket to blocking mode, with `timeout` as its write timeout.
     pub(crate) fn blocking(self, timeout: Duration) -> io::Result<Self> {
         self.socket.set_nonblocking(false)?;
         self.socket.set_nodelay(true)?;
@@ -67,7 +67,7 @@ impl Link {
         }
     }
 
-    /// Read once, and return the frames that are complete.
+    /// Reads once, and returns the complete frames.
     pub(crate) fn receive(&mut self) -> io::Result<Vec<BytesMut>> {
         let start = self.received.len();
         let wanted = frame_size(&self.received)?.map_or(0, |size| (4 + size).saturating_sub(start));
@@ -113,7 +113,7 @@ fn frame_size(received: &[u8]) -> io::Result<Option<usize>> {
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the leader's answer has no sensible size"))
 }
 
-/// Return the bytes to send: pending handshake messages and alerts, then `plain` encrypted.
+/// Returns the bytes to send: pending handshake messages and alerts, then `plain` encrypted.
 pub fn encrypt(tls: &mut rustls::Connection, plain: &[u8]) -> io::Result<Vec<u8>> {
     if !plain.is_empty() {
         tls.set_buffer_limit(None);
@@ -126,7 +126,7 @@ pub fn encrypt(tls: &mut rustls::Connection, plain: &[u8]) -> io::Result<Vec<u8>
     Ok(encrypted)
 }
 
-/// Process received bytes, and append the plain text in them to `plain`.
+/// Processes received bytes, and appends the plaintext in them to `plain`.
 pub fn decrypt(tls: &mut rustls::Connection, mut encrypted: &[u8], plain: &mut BytesMut) -> io::Result<()> {
     // After the peer's close_notify, rustls reads nothing more.
     while !encrypted.is_empty() && tls.read_tls(&mut encrypted)? > 0 {
@@ -136,7 +136,7 @@ pub fn decrypt(tls: &mut rustls::Connection, mut encrypted: &[u8], plain: &mut B
     Ok(())
 }
 
-/// Append exactly `bytes` from `reader` to `plain`.
+/// Appends exactly `bytes` from `reader` to `plain`.
 pub(crate) fn move_plain_text(reader: &mut impl BufRead, mut bytes: usize, plain: &mut BytesMut) -> io::Result<()> {
     while bytes > 0 {
         let chunk = reader.fill_buf()?;

@@ -9,36 +9,36 @@ use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use rustls::ServerConfig;
 
-/// File descriptors that connections leave to logs, but at most half of what the process may have.
+/// File descriptors reserved for logs, capped at half of the process's limit.
 const DESCRIPTORS_RESERVED: u64 = 512;
 
-/// One of them.
+/// A listening socket.
 #[derive(Debug)]
 pub struct Listener {
     pub socket: TcpListener,
-    /// As the broker's configuration names it.
+    /// The listener name from the broker's configuration.
     pub name: Arc<str>,
-    /// How far its clients are let in before the control plane knows them.
+    /// The access that new connections have until the control plane authenticates them.
     pub admission: Admission,
-    /// What they are to speak TLS with; None: they do not.
+    /// The TLS configuration, or `None` for plaintext.
     pub tls: Option<Arc<ServerConfig>>,
-    /// Somebody may wait to be accepted.
+    /// Connections may be waiting to be accepted.
     pub is_ready: bool,
 }
 
-/// What became of an attempt to accept.
+/// The result of an attempt to accept.
 #[derive(Debug)]
 pub enum Accepted {
-    /// Somebody is there; the socket does not block.
+    /// A new connection. The socket is non-blocking.
     Connection(TcpStream, SocketAddr),
-    /// Nobody waits.
+    /// No connection is pending.
     Nobody,
-    /// The system has no room, or the connection died before it was taken.
+    /// The OS is out of resources, or the connection failed before it was accepted.
     Failed(io::Error),
 }
 
 impl Listener {
-    /// Accept one connection.
+    /// Accepts one connection.
     pub fn accept(&self) -> Accepted {
         loop {
             match self.socket.accept() {
@@ -49,7 +49,7 @@ impl Listener {
                     };
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Accepted::Nobody,
-                // It died before it was taken, or a rule of the firewall forbids it.
+                // The connection was aborted before it was accepted, or a firewall rule forbids it.
                 Err(error) if is_gone(&error) => {}
                 Err(error) => return Accepted::Failed(error),
             }
@@ -71,14 +71,14 @@ fn is_gone(error: &io::Error) -> bool {
 
 fn prepare(socket: &TcpStream) -> io::Result<()> {
     socket.set_nonblocking(true)?;
-    // Either fails only where the client has left already.
+    // Both calls fail only if the client has already disconnected.
     let _ = socket.set_nodelay(true);
-    // For a peer that lost power while it waited.
+    // Detects a peer that lost power while idle.
     let _ = rustix::net::sockopt::set_socket_keepalive(socket, true);
     Ok(())
 }
 
-/// Whether connections may take no more descriptors, `newest` being the lowest that was free.
+/// Returns whether connections have used up their descriptors. `newest` was the lowest free descriptor.
 pub fn is_out_of_descriptors(newest: i32) -> bool {
     let Some(limit) = getrlimit(Resource::Nofile).current else {
         return false;

@@ -31,7 +31,7 @@ pub struct Written<H> {
     pub batch: ProducerBatch<H>,
     /// When the request was written.
     pub at: Instant,
-    /// What the socket did not take.
+    /// The bytes that the socket did not accept.
     pub rest: Vec<u8>,
 }
 
@@ -62,7 +62,7 @@ pub fn write_at_once<H>(
     let mut rest = frame.expect("a loan follows a batch that was compressed at the same level");
     // SAFETY: the caller of `Loan::new` keeps the socket open.
     let socket = unsafe { BorrowedFd::borrow_raw(loan.socket) };
-    // After an error the client thread writes the whole request, and meets the error itself.
+    // After an error the client thread writes the whole request, and gets the same error.
     rest.drain(..send(socket, &rest, SendFlags::DONTWAIT).unwrap_or(0));
     let (is_whole, at) = (rest.is_empty(), Instant::now());
     loan.written = Some(Written { batch, at, rest });
@@ -83,14 +83,14 @@ impl<H> Loan<H> {
         }
     }
 
-    /// The descriptor of the borrowed connection.
+    /// Returns the descriptor of the borrowed connection.
     pub fn socket(&self) -> RawFd {
         self.socket
     }
 
-    /// Takes the batch out if `frame` acknowledges it, with its base offset and log append time.
+    /// Returns the batch with its base offset and log append time, if `frame` acknowledges it.
     ///
-    /// The loan then goes on with the next correlation id.
+    /// The loan then continues with the next correlation id.
     pub fn on_response(&mut self, frame: &[u8]) -> Option<(Written<H>, (i64, i64))> {
         let id: &mut [u8; 4] = self.prefix.get_mut(4..8)?.try_into().ok()?;
         let correlation_id = i32::from_be_bytes(*id);

@@ -1,4 +1,4 @@
-//! The I/O thread, and what others share with it.
+//! The I/O thread and the state that it shares with other threads.
 
 use std::any::Any;
 use std::io;
@@ -20,10 +20,10 @@ use crate::inbox::{Command, Inbox};
 use crate::queue::{Notifications, Queue};
 use crate::wakeup::Wakeup;
 
-/// Events that are taken from the kernel at a time.
+/// The maximum number of events per poll.
 const EVENTS_MAX: usize = 256;
-/// After so long with those for whom something happened elsewhere, and as long with those whose sockets are ready, the
-/// thread looks for what is new.
+/// The time budget per iteration for connections woken by other work, and again for connections with ready sockets.
+/// After that the thread polls for new events.
 const ROUND_MAX: Duration = Duration::from_millis(1);
 
 struct Poller {
@@ -37,7 +37,7 @@ pub struct Plane {
     inbox: Inbox,
     queue: Arc<Queue>,
     wakeup: Arc<Wakeup>,
-    /// None: the thread has it.
+    /// `None` while the I/O thread owns the poller.
     poller: Mutex<Option<Poller>>,
     poll_descriptor: RawFd,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -55,10 +55,10 @@ impl std::fmt::Debug for Plane {
 }
 
 impl Plane {
-    /// Create a plane without connections. `make` builds the data plane, given the waker for its threads.
+    /// Creates a plane without connections. `make` builds the data plane, given the waker for its threads.
     ///
     /// # Errors
-    /// Those of `make`, and the system's.
+    /// An error from `make`, or an OS error.
     pub fn new<E: From<io::Error>>(
         make: impl FnOnce(Arc<dyn Fn() + Send + Sync>) -> Result<DataPlane, E>,
     ) -> Result<Arc<Self>, E> {
@@ -97,29 +97,29 @@ impl Plane {
         Ok(plane)
     }
 
-    /// The lock that the I/O thread holds while it serves a connection: a fraction of a millisecond at most. Whoever waits
-    /// for it must hold nothing that others wait for.
+    /// Acquires the lock that the I/O thread holds while it serves a connection, for a fraction of a millisecond at
+    /// most. The caller must not hold anything that other threads wait for.
     pub fn lock(&self) -> MutexGuard<'_, Connections> {
         self.connections.lock()
     }
 
-    /// As `lock`, if nobody has it.
+    /// Acquires the lock if it is free.
     pub fn try_lock(&self) -> Option<MutexGuard<'_, Connections>> {
         self.connections.try_lock()
     }
 
-    /// Have the I/O thread look at what has changed under the lock.
+    /// Wakes the I/O thread to process changes made under the lock.
     pub fn wake(&self) {
         self.wakeup.wake();
     }
 
-    /// Have something done for a connection.
+    /// Enqueues a command for a connection.
     pub fn send(&self, session_id: SessionId, command: Command) {
         self.inbox.add(session_id, command);
         self.wakeup.wake();
     }
 
-    /// What the control plane must know, with at most so many requests. A panic of another thread goes on here.
+    /// Takes the pending notifications, with at most `requests_max` requests. Resumes a panic of another thread.
     pub fn take(&self, requests_max: usize) -> Notifications {
         if let Some(panic) = self.panic.lock().take() {
             resume_unwind(panic);
@@ -132,15 +132,15 @@ impl Plane {
         notifications
     }
 
-    /// Readable while `take` would return something.
+    /// Returns a descriptor that is readable while `take` has notifications.
     pub fn descriptor(&self) -> BorrowedFd<'_> {
         self.queue.as_fd()
     }
 
-    /// Serve on a thread, with the machine's clocks. `monotonic_ns` is the owner's monotonic clock now.
+    /// Starts the I/O thread, which uses the system clocks. `monotonic_ns` is the caller's current monotonic time.
     ///
     /// # Errors
-    /// The system's; it was started before.
+    /// An OS error, or the thread was already started.
     pub fn start(self: &Arc<Self>, monotonic_ns: i64) -> io::Result<()> {
         let poller = self.poller.lock().take();
         let poller = poller.ok_or_else(|| io::Error::other("the I/O thread was started before"))?;
@@ -158,13 +158,13 @@ impl Plane {
         Ok(())
     }
 
-    /// Serve nobody, with all connections open, until that is taken back: for tests.
+    /// Pauses or resumes serving. Connections stay open. For tests.
     pub fn pause(&self, is_paused: bool) {
         self.is_paused.store(is_paused, Ordering::Release);
         self.wakeup.wake();
     }
 
-    /// Have the thread's clocks be so far ahead of the machine's: for tests, which let time pass.
+    /// Sets the thread's clocks ahead of the system's. For tests that skip time.
     pub fn set_ahead(&self, shift: ClockShift) {
         let mut connections = self.lock();
         connections.clock.set_ahead(shift.ahead_ms(i64::MAX));
@@ -173,18 +173,18 @@ impl Plane {
         self.wakeup.wake();
     }
 
-    /// Have the thread end soon.
+    /// Signals the thread to exit, without waiting.
     pub fn stop_nowait(&self) {
         self.is_stopping.store(true, Ordering::Release);
         self.wakeup.wake();
     }
 
-    /// End the thread, and then all connections.
+    /// Stops the thread, and then closes all connections.
     pub fn stop(&self) {
         self.stop_nowait();
         let thread = self.thread.lock().take();
         if let Some(thread) = thread {
-            // Its panics are told of by `take`.
+            // `take` reports the thread's panics.
             let _ = thread.join();
         }
         self.lock().end_all();
@@ -212,10 +212,10 @@ impl Plane {
         }
     }
 
-    /// Without the thread: do what there is to do, once.
+    /// Runs one iteration when there is no I/O thread.
     ///
     /// # Errors
-    /// The system's; the I/O thread does it.
+    /// An OS error, or the I/O thread is running.
     pub fn step(&self, now_ms: i64, wall_ms: i64) -> io::Result<()> {
         let mut poller = self.poller.lock();
         let Some(Poller { poll, events }) = poller.as_mut() else {
@@ -230,12 +230,12 @@ impl Plane {
         Ok(())
     }
 
-    /// Without the thread: readable when there is something to do for `step` before the next deadline.
+    /// Returns a descriptor that is readable when `step` has work before the next deadline.
     pub fn step_descriptor(&self) -> RawFd {
         self.poll_descriptor
     }
 
-    /// Serve whoever has something to be done. Returns how long there is nothing to do.
+    /// Serves all connections that have work. Returns how long the thread may sleep.
     fn iterate(&self, events: &Events) -> Option<Duration> {
         self.wakeup.begin_iteration();
         let mut connections = self.lock();
@@ -271,7 +271,7 @@ impl Plane {
                 break;
             }
         }
-        // One connection's request may complete another's answer: a follower's fetch acknowledges a producer's records.
+        // One connection's request may complete another's response: a follower's fetch acknowledges produced records.
         for session_id in connections.core.take_touched() {
             connections.come_again(session_id);
         }
@@ -285,8 +285,8 @@ impl Plane {
         Some(Duration::from_millis(u64::try_from(left_ms).unwrap_or(0)))
     }
 
-    /// Pass on what a writer has completed, in its own thread: answers leave and waiting fetches are served without the
-    /// I/O thread, which is woken for what is left. It is left everything while it is at work itself.
+    /// Processes a log writer's completions on the writer's thread, sending responses and serving delayed fetches. The
+    /// I/O thread is woken for the remaining work, and gets all of it if it is already busy.
     fn pass_on(&self) {
         if !self.is_running.load(Ordering::Acquire) || self.is_paused.load(Ordering::Acquire) {
             return self.wakeup.wake();
@@ -308,7 +308,7 @@ impl Plane {
 }
 
 impl Connections {
-    /// Connections for which something happened elsewhere.
+    /// Returns the connections that were woken by other work than their own socket.
     fn take_touched(&mut self, now: ottla_plane::data_plane::Now) -> Vec<SessionId> {
         let mut touched = self.core.poll(now);
         for (session_id, result) in self.prefetcher.drain() {
@@ -328,7 +328,7 @@ impl Connections {
         touched
     }
 
-    /// Send what became ready by what a writer has completed. Returns whether nothing is left for the I/O thread.
+    /// Sends the responses that a log writer's completions made ready. Returns whether the I/O thread has nothing left.
     fn pass_on(&mut self) -> bool {
         let now = self.now();
         let mut is_done = true;

@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ottla_plane::data_plane::SessionId;
 use ottla_plane::partition::FileSlice;
 
-/// How much is read at a time.
+/// The size of one read.
 const READ_BYTES: usize = 128 * 1024;
 
 type Done = Vec<(SessionId, io::Result<()>)>;
 
-/// Has ranges read by the readers of their log directories.
+/// Submits file ranges to the reader threads of their log directories.
 pub struct Prefetcher {
     done: Arc<Mutex<Done>>,
     waker: Arc<dyn Fn() + Send + Sync>,
@@ -24,12 +24,12 @@ impl std::fmt::Debug for Prefetcher {
 }
 
 fn lock(done: &Mutex<Done>) -> MutexGuard<'_, Done> {
-    // Nothing but a push or a take runs under the lock: a panic cannot leave it half done.
+    // Only a push or a take runs under the lock, so a panic cannot leave it inconsistent.
     done.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Prefetcher {
-    /// `waker` is called when a range is in memory.
+    /// Creates a prefetcher. `waker` is called when a range is in memory.
     pub fn new(waker: Arc<dyn Fn() + Send + Sync>) -> Self {
         Self {
             done: Arc::default(),
@@ -37,7 +37,7 @@ impl Prefetcher {
         }
     }
 
-    /// Read a range for a session, which `drain` names when it is done. Without what this returns nobody wants it.
+    /// Prefetches a range for a session, which `drain` returns on completion. Dropping the result cancels the read.
     pub fn submit(&self, session_id: SessionId, slice: FileSlice) -> Arc<()> {
         let wish = Arc::new(());
         let wanted = Arc::downgrade(&wish);
@@ -59,7 +59,7 @@ impl Prefetcher {
         wish
     }
 
-    /// The sessions whose range was read, or could not be.
+    /// Returns the sessions whose prefetch has completed or failed.
     pub fn drain(&self) -> Vec<(SessionId, io::Result<()>)> {
         std::mem::take(&mut lock(&self.done))
     }

@@ -1,4 +1,4 @@
-//! What the control plane must know, in one queue that wakes it once for however much there is.
+//! The queue of notifications for the control plane, with one wakeup for any number of them.
 
 use std::collections::HashMap;
 use std::io;
@@ -14,17 +14,17 @@ use ottla_plane::session::pipeline::ControlRequest;
 use ottla_record::types::TopicPartition;
 use parking_lot::Mutex;
 
-/// With so much in the queue, nobody is accepted, and who sends control requests is not read.
+/// At this queue size, accepting pauses and connections that send control requests are not read.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
-/// What anything in the queue counts at least.
+/// The minimum accounted size of an entry.
 const ENTRY_BYTES: usize = 256;
-/// Refusals of connections that are told of between two looks: the first ones tell the story.
+/// The maximum number of rejected connections reported between two calls of `take`. Later ones are dropped.
 const REFUSED_MAX: usize = 100;
 
 /// A connection was accepted.
 #[derive(Debug)]
 pub struct Opened {
-    /// Names it from now on.
+    /// The connection's id.
     pub session_id: SessionId,
     /// The listener's name.
     pub listener: Arc<str>,
@@ -34,35 +34,35 @@ pub struct Opened {
     pub local: SocketAddr,
 }
 
-/// Nobody was accepted, or somebody was turned away.
+/// Accepting is paused, or a connection was rejected.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Refused {
-    /// Who was turned away.
+    /// The address of the rejected client.
     pub peer: Option<IpAddr>,
-    /// The limit that was reached, or what the system said.
+    /// The limit that was reached, or the OS error.
     pub reason: String,
 }
 
-/// What the control plane must know, to be looked at in the order of the fields: a request must see neither less than its
-/// client was told, nor a connection that is not known yet.
+/// Notifications for the control plane. Process them in field order, so that a request sees every offset already
+/// acknowledged to its client, and its connection is already registered.
 #[derive(Debug, Default)]
 pub struct Notifications {
-    /// Watched partitions whose high watermark moved or whose appends failed, with where it is.
+    /// Watched partitions whose high watermark advanced or whose appends failed, with the high watermark.
     pub moved: HashMap<TopicPartition, i64>,
     /// New connections.
     pub opened: Vec<Opened>,
-    /// Requests that the control plane answers, one a connection at most.
+    /// Requests for the control plane, at most one per connection.
     pub requests: Vec<(SessionId, ControlRequest)>,
-    /// Produce requests about which the transaction coordinator must be asked.
+    /// Produce requests that the transaction coordinator must verify.
     pub unverified: Vec<Unverified>,
-    /// Connections that are over, with why this side ended them, if it did.
+    /// Closed connections, with the reason if the broker closed them.
     pub closed: Vec<(SessionId, Option<String>)>,
-    /// Connections that there are not.
+    /// Rejected connections.
     pub refused: Vec<Refused>,
 }
 
 impl Notifications {
-    /// Whether there is nothing to say.
+    /// Returns whether there are no notifications.
     pub fn is_empty(&self) -> bool {
         self.moved.is_empty()
             && self.opened.is_empty()
@@ -98,7 +98,7 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// An empty one.
+    /// Creates an empty queue.
     pub fn new() -> io::Result<Self> {
         Ok(Self {
             notifications: Mutex::default(),
@@ -107,7 +107,7 @@ impl Queue {
         })
     }
 
-    /// Have the control plane know of something.
+    /// Enqueues notifications and wakes the control plane.
     pub fn add(&self, notifications: Notifications) {
         if notifications.is_empty() {
             return;
@@ -122,13 +122,13 @@ impl Queue {
         }
     }
 
-    /// Make the descriptor readable without a notification.
+    /// Makes the descriptor readable without a notification.
     pub fn notify(&self) {
         self.notifier.notify();
     }
 
-    /// Take everything, but of the requests no more than so many: the descriptor stays readable for the others. An end of
-    /// a connection waits until all requests were taken.
+    /// Takes all notifications, but at most `requests_max` requests. The descriptor stays readable if more remain.
+    /// Closed connections are reported only after all requests were taken.
     pub fn take(&self, requests_max: usize) -> Notifications {
         let mut queued = self.notifications.lock();
         let mut taken = mem::take(&mut *queued);
@@ -143,7 +143,7 @@ impl Queue {
         taken
     }
 
-    /// Whether nothing should be added that can wait.
+    /// Returns whether the queue is full, so that callers should apply backpressure.
     pub fn is_full(&self) -> bool {
         self.size_bytes.load(Ordering::Relaxed) >= BYTES_MAX
     }

@@ -1,7 +1,7 @@
-//! Following other brokers: a thread for each leader with a blocking connection to it, which never meets the interpreter's lock.
+//! Replica fetchers: one thread and one blocking connection per leader. The threads never take the GIL.
 //!
-//! A thread opens plain connections itself. Where brokers use TLS or SASL, the control plane connects and logs in, and hands
-//! the finished `Link` over. A simulation has no threads, and steps the same code.
+//! A thread opens plaintext connections itself. If brokers use TLS or SASL, the control plane connects, authenticates
+//! and passes the finished `Link` to the thread. A simulation has no threads, and steps the same code.
 
 use std::collections::HashMap;
 use std::io;
@@ -22,19 +22,19 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The links that threads have asked the control plane for: the leader's id, host and port.
+/// The links that fetcher threads have requested from the control plane: the leader's id, host and port.
 #[derive(Debug)]
 struct LinkRequests {
     wanted: Mutex<Vec<(i32, String, u16)>>,
     signal: Notifier,
 }
 
-/// What a fetching thread is told.
+/// Pending updates for a fetcher thread.
 #[derive(Debug, Default)]
 struct Inbox {
     address: Option<(String, u16)>,
     followed: Vec<(Arc<Partition>, i32)>,
-    /// The answer to a request for a link.
+    /// The result of a link request.
     link: Option<io::Result<Link>>,
     is_closing: bool,
 }
@@ -56,10 +56,10 @@ impl Shared {
     }
 }
 
-/// The threads that follow other brokers, by leader.
+/// The replica fetcher threads, by leader.
 #[derive(Debug)]
 pub struct ReplicaFetchers {
-    /// What all fetchers share, the throttle among it.
+    /// The options that all fetchers share, including the throttle.
     pub options: FetcherOptions,
     broker_epochs: Arc<BrokerEpochs>,
     state: Mutex<State>,
@@ -72,14 +72,15 @@ pub struct ReplicaFetchers {
 struct State {
     leaders: HashMap<i32, Arc<Shared>>,
     threads: Vec<(i32, JoinHandle<()>)>,
-    /// In place of threads.
+    /// The fetchers, if they run without threads.
     stepped: Vec<FetcherThread>,
     addresses: HashMap<i32, (String, u16)>,
     is_closed: bool,
 }
 
 impl ReplicaFetchers {
-    /// No thread runs until a partition is followed. Without threads the owner calls `step`, and gives the links.
+    /// Creates the fetchers. No thread runs until a partition is followed. Without threads, the caller calls `step` and
+    /// supplies the links.
     pub fn new(options: FetcherOptions, broker_epochs: Arc<BrokerEpochs>, has_threads: bool) -> Self {
         Self {
             options,
@@ -91,8 +92,8 @@ impl ReplicaFetchers {
         }
     }
 
-    /// Leave connecting to the control plane; call this before `follow`. Returns a descriptor that is readable when
-    /// `take_link_requests` has something.
+    /// Delegates connecting to the control plane. Call this before `follow`. Returns a descriptor that is readable when
+    /// `take_link_requests` has requests.
     pub fn delegate_links(&self) -> io::Result<RawFd> {
         let requests = LinkRequests {
             wanted: Mutex::default(),
@@ -106,7 +107,7 @@ impl ReplicaFetchers {
             .as_raw_fd())
     }
 
-    /// The leaders to connect to, with host and port. Each request needs one call of `give_link`.
+    /// Returns the leaders to connect to, with host and port. Each request needs one call of `give_link`.
     pub fn take_link_requests(&self) -> Vec<(i32, String, u16)> {
         self.link_requests.get().map_or_else(Vec::new, |requests| {
             requests.signal.clear();
@@ -114,14 +115,14 @@ impl ReplicaFetchers {
         })
     }
 
-    /// Answer a request for a link.
+    /// Completes a link request.
     pub fn give_link(&self, leader_id: i32, link: io::Result<Link>) {
         if let Some(shared) = lock(&self.state).leaders.get(&leader_id) {
             shared.tell(|inbox| inbox.link = Some(link));
         }
     }
 
-    /// Where the brokers are reached.
+    /// Sets the addresses of the brokers.
     pub fn set_addresses(&self, addresses: HashMap<i32, (String, u16)>) {
         let mut state = lock(&self.state);
         for (leader_id, shared) in &state.leaders {
@@ -133,7 +134,7 @@ impl ReplicaFetchers {
         state.addresses = addresses;
     }
 
-    /// Follow a leader for a partition, until its role changes.
+    /// Replicates a partition from a leader, until the partition's role changes.
     pub fn follow(&self, partition: Arc<Partition>, leader_id: i32, leader_epoch: i32) -> io::Result<()> {
         let mut state = lock(&self.state);
         if state.is_closed {
@@ -166,18 +167,18 @@ impl ReplicaFetchers {
         Ok(())
     }
 
-    /// Without threads: step each fetcher once. Returns how long all are idle unless a leader responds.
+    /// Steps each fetcher once when there are no threads. Returns how long all are idle unless a leader responds.
     pub fn step(&self) -> Option<Duration> {
         let mut state = lock(&self.state);
         state.stepped.iter_mut().filter_map(FetcherThread::step).min()
     }
 
-    /// What was found wrong since the last call.
+    /// Returns the warnings since the last call.
     pub fn warnings(&self) -> Vec<String> {
         std::mem::take(&mut lock(&self.warnings))
     }
 
-    /// Have all threads end, and wait for them; nothing is followed any more.
+    /// Stops replication and joins all threads.
     pub fn close(&self) {
         for (leader_id, thread) in self.stop() {
             if thread.join().is_err() {
@@ -200,7 +201,7 @@ impl ReplicaFetchers {
 
 impl Drop for ReplicaFetchers {
     fn drop(&mut self) {
-        // Nobody waits in a destructor: they end by themselves.
+        // A destructor must not block. The threads exit on their own.
         self.stop();
     }
 }
@@ -219,7 +220,7 @@ struct FetcherThread {
     requested: Option<(String, u16)>,
     started: Instant,
     last_active: Instant,
-    /// The last failure was told.
+    /// The last failure was already reported.
     has_failed: bool,
 }
 
@@ -252,7 +253,7 @@ impl FetcherThread {
         }
     }
 
-    /// One round of `run` that does not wait. Returns how long it would have.
+    /// Runs one iteration of `run` without blocking. Returns how long it would have waited.
     fn step(&mut self) -> Option<Duration> {
         let has_more = self.take_updates()?;
         let stepped = self.send_next(has_more).and_then(|wait| {
@@ -265,7 +266,7 @@ impl FetcherThread {
         })
     }
 
-    /// Empty the inbox. Returns whether there are more partitions to follow; None: the fetcher is to end.
+    /// Drains the inbox. Returns whether partitions were added, or `None` if the fetcher must stop.
     fn take_updates(&mut self) -> Option<bool> {
         self.shared.signal.clear();
         let (address, followed, link, is_closing) = {
@@ -296,7 +297,7 @@ impl FetcherThread {
         Some(has_more)
     }
 
-    /// Send the next request, if any. Returns how long to wait for a response or an update; `None`: indefinitely.
+    /// Sends the next request, if any. Returns how long to wait for a response or an update; `None`: indefinitely.
     fn send_next(&mut self, has_more: bool) -> io::Result<Option<Duration>> {
         let (now_ms, broker_epoch) = (self.now_ms(), self.shared.broker_epochs.get(self.fetcher.node_id()));
         if !self.fetcher.is_waiting() && self.connection.as_ref().is_some_and(Link::is_expired) {
@@ -324,7 +325,7 @@ impl FetcherThread {
         Ok(left_ms.map(|left_ms| Duration::from_millis(left_ms.unsigned_abs())))
     }
 
-    /// Wait for the leader, an update or the timeout, and process what the leader sent. Returns whether it sent any.
+    /// Waits for the leader, an update or the timeout, and processes any input. Returns whether there was input.
     fn receive(&mut self, wait_max: Option<Duration>) -> io::Result<bool> {
         let (true, Some(connection)) = (self.wait(wait_max)?, &mut self.connection) else {
             return Ok(false);
@@ -343,7 +344,7 @@ impl FetcherThread {
         Ok(true)
     }
 
-    /// Ask the control plane for a link once there is something to fetch. Returns how long that is not so.
+    /// Requests a link from the control plane once there is something to fetch. Returns the time until then.
     fn request_link(&mut self, requests: &LinkRequests, now_ms: i64) -> Option<Duration> {
         let mut wait = None;
         if self.requested.is_none()
@@ -371,7 +372,7 @@ impl FetcherThread {
         connection.send(request)
     }
 
-    /// Wait for the leader, an update or the timeout. Returns whether the leader sent something.
+    /// Waits for the leader, an update or the timeout. Returns whether the leader sent something.
     fn wait(&self, wait_max: Option<Duration>) -> io::Result<bool> {
         let mut watched = vec![PollFd::new(&self.shared.signal, PollFlags::IN)];
         watched.extend(self.connection.iter().map(|link| PollFd::new(link, PollFlags::IN)));

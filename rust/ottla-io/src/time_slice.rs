@@ -12,29 +12,29 @@ use crate::transfer::{Received, Sent};
 /// The most that one connection may receive in one time slice.
 const SLICE_BYTES_MAX: usize = 1024 * 1024;
 const SLICE_DURATION_MAX: Duration = Duration::from_micros(200);
-/// Requests that are handled between two looks at the clock.
+/// The number of requests handled between two clock checks.
 const REQUESTS_A_STEP: usize = 8;
 /// Size of the buffer that all connections receive into.
 const SCRATCH_BYTES: usize = 256 * 1024;
-/// Bytes behind a request that must wait which are still taken in, so that a client that leaves is noticed. A fetch does
-/// not wait in front of more.
+/// How many bytes are still read after a request that must wait, so that a disconnect is detected. A delayed fetch
+/// completes early if more are buffered.
 const BUFFERED_BYTES_MAX: usize = 64 * 1024;
 
 /// Why a time slice ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SliceEnd {
-    /// Nothing is left to do before something happens.
+    /// No work remains until the next event.
     Done,
     /// The slice's time is used up.
     Again,
-    /// The kernel takes no more output for now. A client that takes no answers is not listened to either.
+    /// The socket's send buffer is full. A client that does not read its responses is not read from either.
     WaitsToSend,
-    /// The connection is over.
+    /// The connection is closed.
     Over,
 }
 
 impl Connections {
-    /// Run one time slice. A panic that a peer's bytes can cause must end one connection, not the broker.
+    /// Runs one time slice. A panic caused by a peer's bytes closes that connection, and does not stop the broker.
     pub(crate) fn run_slice(&mut self, session_id: SessionId, now: Now) {
         if !self.all.contains_key(&session_id) {
             return;
@@ -54,7 +54,7 @@ impl Connections {
         }
     }
 
-    /// Send what is ready, and leave the rest to a time slice. Returns whether nothing is left.
+    /// Sends what is ready, and leaves the rest to a time slice. Returns whether nothing is left.
     pub(crate) fn send_alone(&mut self, session_id: SessionId, now: Now) -> bool {
         let end_of_slice = self.send(session_id, now);
         let session = self.core.session(session_id);
@@ -92,7 +92,7 @@ impl Connections {
         }
     }
 
-    /// Have a handshake thread continue the connection's TLS handshake; None: no handshake is under way.
+    /// Passes the connection's TLS handshake to a handshake thread. Returns `None` if no handshake is in progress.
     fn shake_hands(&mut self, session_id: SessionId) -> Option<SliceEnd> {
         let connection = self.all.get_mut(&session_id)?;
         if !connection.transport.is_handshaking() {
@@ -113,7 +113,7 @@ impl Connections {
         Some(SliceEnd::Done)
     }
 
-    /// Take connections back from the handshake threads.
+    /// Collects the results of the handshake threads.
     pub(crate) fn collect_handshakes(&mut self) {
         for (session_id, result) in self.handshakes.drain() {
             let Some(connection) = self.all.get_mut(&session_id) else {
@@ -134,7 +134,7 @@ impl Connections {
         }
     }
 
-    /// Handle what is buffered, a few requests at a time, and send.
+    /// Handles the buffered requests, a few at a time, and sends the responses.
     fn serve(&mut self, session_id: SessionId, now: Now, started: Instant) -> SliceEnd {
         let mut owed = Vec::new();
         loop {
@@ -166,7 +166,7 @@ impl Connections {
             && last_id != session_id
             && let Some(last) = self.core.session(last_id)
         {
-            // It may send nothing more for long, and would keep the buffer that all receive into.
+            // The previous session may stay idle for a long time, and must not hold on to the shared receive buffer.
             last.frames().release();
         }
         let (Some(connection), Some(session)) = (self.all.get_mut(&session_id), self.core.session(session_id)) else {
@@ -182,7 +182,7 @@ impl Connections {
             self.receive_scratch.reserve(room);
             let received = connection.transport.receive(&mut self.receive_scratch, room);
             if received.is_err() {
-                // What was decrypted before the error must not reach who receives here next.
+                // Bytes decrypted before the error must not leak to the next connection that uses this buffer.
                 self.receive_scratch.clear();
             }
             let received = received?;
@@ -200,7 +200,7 @@ impl Connections {
         Ok(received)
     }
 
-    /// Send what can be sent.
+    /// Sends as much as possible without blocking.
     fn send(&mut self, session_id: SessionId, now: Now) -> SliceEnd {
         let (Some(connection), Some(session)) = (self.all.get_mut(&session_id), self.core.session(session_id)) else {
             return SliceEnd::Over;
@@ -226,7 +226,7 @@ impl Connections {
                 }
                 Ok(Sent::Cold(slice)) => connection.warming = Some(self.prefetcher.submit(session_id, slice)),
                 Err(error) => {
-                    // Who had ended its side before is gone, as most are: nothing went wrong.
+                    // A client that had already closed its side has disconnected normally.
                     if !session.input_ended() {
                         session.abort(format!("sending failed: {error}"));
                     }
@@ -249,7 +249,7 @@ impl Connections {
         session.is_some_and(|session| session.wants_input(BUFFERED_BYTES_MAX))
     }
 
-    /// Whether there may be something to receive, and is room for it.
+    /// Returns whether input may be available and there is buffer space for it.
     fn may_receive(&mut self, session_id: SessionId) -> bool {
         let is_readable = self
             .all
@@ -258,7 +258,7 @@ impl Connections {
         if !is_readable || !self.wants_input(session_id) {
             return false;
         }
-        // Producers and consumers go on while the control plane has too much to do.
+        // Producers and consumers are still served while the control plane is overloaded.
         let asks = |session: &mut ottla_plane::session::pipeline::Session| !session.is_served_here();
         if self.queue.is_full() && self.core.session(session_id).is_some_and(asks) {
             self.held_back.push(session_id);

@@ -19,7 +19,7 @@ use crate::transfer::{Received, Sent};
 const PIECE_BYTES: usize = 128 * 1024;
 /// The most that a handshake receives in one time slice.
 const HANDSHAKE_PIECE_BYTES: usize = 8 * 1024;
-/// What is read ahead if a range is not in memory.
+/// The read-ahead size for a range that is not in the page cache.
 const AHEAD_BYTES: usize = 1024 * 1024;
 
 /// The TLS state of one accepted connection.
@@ -28,17 +28,17 @@ pub struct Tls {
     connection: ServerConnection,
     /// Bytes from the socket; rustls alone would read 4 KiB a call. An idle connection keeps no buffer.
     encrypted: Vec<u8>,
-    /// How many of them rustls has taken.
+    /// How many of those bytes rustls has consumed.
     taken: usize,
     /// The last attempt to receive found the socket empty.
     is_drained: bool,
-    /// Bytes that are decrypted and were not taken.
+    /// The number of decrypted bytes not yet read.
     unread: usize,
     /// The peer sent its last byte.
     is_over: bool,
 }
 
-/// A socket that does not block.
+/// A non-blocking socket.
 struct Raw<'a>(&'a OwnedFd);
 
 impl Write for Raw<'_> {
@@ -59,7 +59,7 @@ impl Write for Raw<'_> {
     }
 }
 
-/// Whether the socket can do no more for now.
+/// Returns whether the operation would block.
 fn is_busy(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::WouldBlock
 }
@@ -78,28 +78,28 @@ impl Tls {
         })
     }
 
-    /// Something encrypted is still to leave.
+    /// Returns whether encrypted bytes are waiting to be sent.
     pub fn has_unsent(&self) -> bool {
         self.connection.wants_write()
     }
 
-    /// The peer's own certificate, in DER, once the handshake is over.
+    /// Returns the peer's leaf certificate in DER, once the handshake is complete.
     pub fn peer_certificate(&self) -> Option<&[u8]> {
         let chain = self.connection.peer_certificates()?;
         chain.first().map(|certificate| &**certificate)
     }
 
-    /// Whether the handshake is still to be completed, and the peer is still there.
+    /// Returns whether the handshake is incomplete and the peer is still connected.
     pub fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking() && !self.is_over
     }
 
-    /// Whether nothing more can be received until the socket becomes readable.
+    /// Returns whether nothing more can be received until the socket becomes readable.
     pub fn is_drained(&self) -> bool {
         self.is_drained
     }
 
-    /// Take some steps of the handshake without waiting. SLOW: signs, and checks signatures.
+    /// Advances the handshake without waiting for the peer. CPU-intensive: it creates and verifies signatures.
     pub fn continue_handshake(&mut self, socket: &OwnedFd) -> io::Result<()> {
         self.flush(socket)?;
         for _ in 0..4 {
@@ -114,7 +114,7 @@ impl Tls {
         Ok(())
     }
 
-    /// Give rustls some more input; false: there is none for now.
+    /// Feeds more input to rustls. Returns false if none is available.
     fn decrypt_some(&mut self, socket: &OwnedFd, piece_bytes: usize) -> io::Result<bool> {
         if self.taken == self.encrypted.len() {
             self.taken = 0;
@@ -138,7 +138,7 @@ impl Tls {
         Ok(true)
     }
 
-    /// As `Transport::receive`.
+    /// See `Transport::receive`.
     pub fn receive(&mut self, socket: &OwnedFd, buffer: &mut BytesMut, bytes_max: usize) -> io::Result<Received> {
         let bytes_max = bytes_max.min(buffer.capacity() - buffer.len());
         let mut received = 0;
@@ -175,14 +175,14 @@ impl Tls {
                 Ok(())
             }
             Err(error) => {
-                // The alert says to the peer what it did wrong, if that still gets through.
+                // Send the TLS alert to the peer, if that is still possible.
                 let _ = self.flush(socket);
                 Err(failure(&error))
             }
         }
     }
 
-    /// Send what is encrypted; false: the kernel's buffer is full.
+    /// Sends the encrypted bytes. Returns false if the socket's send buffer is full.
     fn flush(&mut self, socket: &OwnedFd) -> io::Result<bool> {
         while self.connection.wants_write() {
             match self.connection.write_tls(&mut Raw(socket)) {
@@ -195,7 +195,7 @@ impl Tls {
         Ok(true)
     }
 
-    /// As `Transport::send`.
+    /// See `Transport::send`.
     pub fn send(
         &mut self,
         socket: &OwnedFd,
@@ -215,7 +215,7 @@ impl Tls {
         }
     }
 
-    /// Encrypt the next piece of the output. Returns why no other piece can follow, if so.
+    /// Encrypts the next piece of the output. Returns the reason if no other piece can follow.
     fn encrypt_piece(
         &mut self,
         output: &mut Output,
@@ -256,7 +256,7 @@ impl Tls {
         Ok(None)
     }
 
-    /// Say to the peer that nothing more comes.
+    /// Sends `close_notify` to the peer.
     pub fn close(&mut self, socket: &OwnedFd) {
         self.connection.send_close_notify();
         let _ = self.flush(socket);

@@ -40,7 +40,7 @@ pub struct TlsOptions {
 }
 
 impl TlsOptions {
-    /// The configuration of a listener.
+    /// Builds the configuration of a listener.
     pub fn into_server_config(self, client_auth: ClientAuth) -> Result<ServerConfig, ConfigError> {
         let provider = Arc::new(provider(&self.cipher_suites)?);
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -64,7 +64,7 @@ impl TlsOptions {
         Ok(builder.with_single_cert(chain, PrivateKeyDer::try_from(self.key)?)?)
     }
 
-    /// The configuration of links to other nodes.
+    /// Builds the configuration of links to other nodes.
     pub fn into_client_config(self, check_hostname: bool) -> Result<ClientConfig, ConfigError> {
         let provider = Arc::new(provider(&self.cipher_suites)?);
         let algorithms = provider.signature_verification_algorithms;
@@ -147,7 +147,7 @@ fn versions(names: &[String]) -> Result<Vec<&'static SupportedProtocolVersion>, 
     Ok(known)
 }
 
-/// A provider with the cipher suites of these IANA names, or with all suites if the list is empty.
+/// Returns a provider with the cipher suites of these IANA names, or with all suites if the list is empty.
 #[allow(deprecated)] // rustls prefers aws-lc, which needs a C compiler and CMake wherever a wheel is built
 fn provider(names: &[String]) -> Result<CryptoProvider, ConfigError> {
     let mut provider = rustls::crypto::ring::default_provider();

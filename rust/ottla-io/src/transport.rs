@@ -1,5 +1,5 @@
-//! The bytes of a connection. Nothing here waits, neither for the client nor for a disk: a range of a file is sent only if
-//! the page cache has it; otherwise the caller has it read by another thread and comes back.
+//! Non-blocking I/O on a connection. Nothing here waits for the client or for a disk. A file range is sent only if it
+//! is in the page cache. Otherwise the caller prefetches it on another thread and retries.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -16,26 +16,26 @@ use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags, recv, sendmsg};
 use crate::tls::Tls;
 use crate::transfer::{Received, Sent};
 
-/// Most buffers that one call sends.
+/// The maximum number of buffers per send call.
 const BUFFERS_MAX: usize = 64;
-/// A shorter range of a file is read and sent with the buffers around it: one call less than `sendfile` between two.
+/// A shorter file range is copied and sent with the adjacent buffers, which saves a system call over `sendfile`.
 const COPIED_BYTES_MAX: usize = 16 * 1024;
 /// A range of a file is looked up in the page cache and sent in pieces of this size.
 const PIECE_BYTES: usize = 1024 * 1024;
 
-/// How bytes get to the client and back, over a stream socket that does not block.
+/// A client connection over a non-blocking stream socket.
 #[derive(Debug)]
 pub enum Transport {
-    /// As they are.
+    /// Plaintext.
     Plain(OwnedFd),
     /// Encrypted.
     Tls(Arc<OwnedFd>, Box<Tls>),
-    /// Not at all for now: a handshake thread has the TLS state.
+    /// Temporarily unusable: a handshake thread has the TLS state.
     Lent(Arc<OwnedFd>),
 }
 
 impl Transport {
-    /// What the event loop watches.
+    /// Returns the descriptor that the event loop polls.
     pub fn descriptor(&self) -> RawFd {
         match self {
             Self::Plain(socket) => socket.as_raw_fd(),
@@ -43,7 +43,7 @@ impl Transport {
         }
     }
 
-    /// Whether the TLS handshake is under way.
+    /// Returns whether the TLS handshake is in progress.
     pub fn is_handshaking(&self) -> bool {
         match self {
             Self::Plain(_) => false,
@@ -52,7 +52,7 @@ impl Transport {
         }
     }
 
-    /// Take the TLS state out for a handshake thread, unless one has it.
+    /// Takes the TLS state out for a handshake thread, unless it is already lent.
     pub fn lend(&mut self) -> Option<(Weak<OwnedFd>, Box<Tls>)> {
         let Self::Tls(socket, _) = self else { return None };
         let lent = Self::Lent(Arc::clone(socket));
@@ -62,19 +62,19 @@ impl Transport {
         }
     }
 
-    /// Undo `lend`.
+    /// Undoes `lend`.
     pub fn take_back(&mut self, tls: Box<Tls>) {
         if let Self::Lent(socket) = self {
             *self = Self::Tls(Arc::clone(socket), tls);
         }
     }
 
-    /// Whether something is still to leave that is in no output any more.
+    /// Returns whether the TLS layer has buffered bytes that are not sent yet.
     pub fn has_unsent(&self) -> bool {
         matches!(self, Self::Tls(_, tls) if tls.has_unsent())
     }
 
-    /// The certificate that the client has shown, in DER.
+    /// Returns the client's certificate in DER.
     pub fn peer_certificate(&self) -> Option<&[u8]> {
         match self {
             Self::Plain(_) | Self::Lent(_) => None,
@@ -82,14 +82,14 @@ impl Transport {
         }
     }
 
-    /// Nothing more is sent.
+    /// Ends the output. Nothing may be sent afterwards.
     pub fn close(&mut self) {
         if let Self::Tls(socket, tls) = self {
             tls.close(socket);
         }
     }
 
-    /// Receive into the spare capacity of `buffer`, at most `bytes_max`.
+    /// Receives at most `bytes_max` bytes into the spare capacity of `buffer`.
     pub fn receive(&mut self, buffer: &mut BytesMut, bytes_max: usize) -> io::Result<Received> {
         let socket = match self {
             Self::Plain(socket) => &*socket,
@@ -102,7 +102,7 @@ impl Transport {
         match retry_on_intr(|| recv(socket, &mut *spare, RecvFlags::DONTWAIT).map(|(_, received)| received)) {
             Ok(0) => Ok(Received::EndOfInput),
             Ok(received) => {
-                // SAFETY: the kernel has just initialised so many bytes of the spare capacity.
+                // SAFETY: the kernel has just initialised `received` bytes of the spare capacity.
                 unsafe { buffer.advance_mut(received) };
                 Ok(Received::Bytes(received))
             }
@@ -111,8 +111,8 @@ impl Transport {
         }
     }
 
-    /// Send until the output is empty, the kernel's buffer is full or a range is not in memory. `is_warm`: the first range
-    /// was read a moment ago, and is sent wherever it is. `scratch` is working memory.
+    /// Sends until the output is empty, the socket's buffer is full or a range is not in the page cache. With
+    /// `is_warm`, the first range was just prefetched and is sent without that check. `scratch` is working memory.
     pub fn send(&mut self, output: &mut Output, mut is_warm: bool, scratch: &mut Vec<u8>) -> io::Result<Sent> {
         let socket = match self {
             Self::Plain(socket) => socket,
@@ -246,7 +246,7 @@ fn send_file(socket: &OwnedFd, slice: FileSlice, is_warm: bool) -> io::Result<Pr
     }
 }
 
-/// Read the rest of a small range if that needs no disk; false if it would.
+/// Reads the rest of a small range from the page cache. Returns false if that would need disk I/O.
 fn read_cached(slice: &FileSlice, skipped: usize, into: &mut [u8]) -> io::Result<bool> {
     match slice.file.read_cached_at(into, slice.position + skipped as u64)? {
         Some(read) if read < into.len() => Err(io::ErrorKind::UnexpectedEof.into()),

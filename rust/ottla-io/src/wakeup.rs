@@ -1,4 +1,4 @@
-//! Wakes the I/O thread: at the cost of a system call only if it sleeps.
+//! Wakes the I/O thread. This costs a system call only if the thread is sleeping.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -8,7 +8,7 @@ const ASLEEP: u8 = 0;
 const AWAKE: u8 = 1;
 const CALLED: u8 = 2;
 
-/// Shared by the I/O thread and everybody who has something for it.
+/// Shared by the I/O thread and all threads that queue work for it.
 #[derive(Debug)]
 pub struct Wakeup {
     waker: Waker,
@@ -23,25 +23,25 @@ impl Wakeup {
         }
     }
 
-    /// Request another iteration of the I/O thread. Queue the work before calling this.
+    /// Requests another iteration of the I/O thread. Queue the work before calling this.
     pub fn wake(&self) {
         if self.state.swap(CALLED, Ordering::AcqRel) == ASLEEP {
             self.ring();
         }
     }
 
-    /// End the thread's wait, be it the next one.
+    /// Interrupts the thread's current or next wait.
     pub fn ring(&self) {
-        // It fails only where the counter is full: the wait ends by that.
+        // This fails only if the counter is full, which also ends the wait.
         let _ = self.waker.wake();
     }
 
-    /// For the thread, before it looks at what there is to do.
+    /// Called by the I/O thread before it checks for work.
     pub fn begin_iteration(&self) {
         self.state.swap(AWAKE, Ordering::AcqRel);
     }
 
-    /// For the thread: it is about to wait. False: there is something new to do.
+    /// Called by the I/O thread before it sleeps. Returns false if new work has arrived.
     pub fn may_sleep(&self) -> bool {
         let (success, failure) = (Ordering::AcqRel, Ordering::Acquire);
         self.state.compare_exchange(AWAKE, ASLEEP, success, failure).is_ok()

@@ -1,4 +1,4 @@
-//! Clients on real sockets, a log directory whose disk is simulated, and a control plane that is a test.
+//! Tests with clients on real sockets and a simulated disk. The test acts as the control plane.
 
 #[path = "../../ottla-plane/tests/data_plane/support.rs"]
 #[allow(dead_code)]
@@ -55,7 +55,7 @@ fn log_dir(waker: Arc<dyn Fn() + Send + Sync>) -> Arc<LogDir> {
 }
 
 impl Broker {
-    /// One that serves a topic to whoever connects.
+    /// Starts a broker that serves one topic to every client.
     fn start() -> Self {
         Self::start_with(Admission::Everything)
     }
@@ -101,7 +101,7 @@ impl Broker {
         Client(socket)
     }
 
-    /// Wait until there is news of which something can be made.
+    /// Waits for notifications for which `look` returns a value.
     fn find<T>(&self, mut look: impl FnMut(Notifications) -> Option<T>) -> T {
         let started = Instant::now();
         loop {
@@ -148,7 +148,7 @@ impl Client {
         self.0.write_all(request).expect("a connection");
     }
 
-    /// Correlation id, and what follows.
+    /// Returns the correlation id and the rest of the response.
     fn receive(&mut self) -> (i32, Vec<u8>) {
         let mut size = [0; 4];
         self.0.read_exact(&mut size).expect("an answer");
@@ -175,7 +175,7 @@ impl Client {
         }
     }
 
-    /// Whether nothing comes for a moment.
+    /// Returns whether nothing arrives within a short wait.
     fn is_silent(&mut self) -> bool {
         self.0
             .set_read_timeout(Some(Duration::from_millis(100)))
@@ -190,7 +190,7 @@ impl Client {
 fn who_produces_and_who_consumes_do_not_notice_that_the_control_plane_is_busy() {
     let broker = Broker::start();
     for number in 0..20 {
-        // Newcomers included.
+        // New connections are served too.
         assert_eq!(broker.connect().produce(1), number);
     }
     let mut consumer = broker.connect();
@@ -203,7 +203,7 @@ fn who_produces_and_who_consumes_do_not_notice_that_the_control_plane_is_busy() 
     let mut producer = broker.connect();
     assert_eq!(producer.produce(2), 20);
     assert_eq!(fetch_result(&consumer.receive().1).batches(), [20]);
-    // One wake-up for all that there is to know.
+    // One wakeup covers all notifications.
     let notifications = broker.plane.take(100);
     assert_eq!(notifications.opened.len(), 22);
     assert!(
@@ -252,7 +252,7 @@ fn what_stands_behind_a_control_request_waits_for_its_answer() {
     );
     broker.answer(broker.request());
     assert_eq!(client.receive().0, 3);
-    broker.plane.send(answered + 100, Command::reply(1, None)); // somebody who is gone
+    broker.plane.send(answered + 100, Command::reply(1, None)); // a session that does not exist
 }
 
 #[test]

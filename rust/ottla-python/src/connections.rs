@@ -1,4 +1,4 @@
-//! Connections as Python sees them: what it is told of them, and what it has for them.
+//! Converts connection notifications and commands between Rust and Python.
 
 use std::net::SocketAddr;
 use std::os::fd::{BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -12,7 +12,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-/// What every response header begins with.
+/// The size of the first field of every response header.
 const CORRELATION_ID_BYTES: usize = 4;
 
 pub type RequestTuple = (u64, i16, i16, i32, Option<String>, Py<PyBytes>);
@@ -29,7 +29,7 @@ pub type NotificationsTuple = (
     Vec<(Option<String>, String)>,
 );
 
-/// An answer that the data plane gives again without asking.
+/// A response that the data plane reuses without calling the control plane.
 #[pyclass(frozen, module = "ottla._native")]
 #[derive(Debug)]
 pub struct CachedAnswer(Arc<CacheUse>);
@@ -45,14 +45,14 @@ impl CachedAnswer {
     }
 }
 
-/// A socket that Python has let go of. Raises: `OSError` (there is no such descriptor).
+/// Takes ownership of a socket that Python has detached. Raises `OSError` if the descriptor is not open.
 pub fn taken_over(fd: RawFd) -> PyResult<OwnedFd> {
     if fd < 0 {
         return Err(PyValueError::new_err("a descriptor is not negative"));
     }
-    // SAFETY: it is looked at only to find out whether it is open.
+    // SAFETY: the descriptor is only used to check whether it is open.
     rustix::io::fcntl_getfd(unsafe { BorrowedFd::borrow_raw(fd) }).map_err(std::io::Error::from)?;
-    // SAFETY: it is open, and the caller says that it belongs to nobody else.
+    // SAFETY: the descriptor is open, and the caller guarantees that it has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
@@ -96,7 +96,7 @@ fn tuple(py: Python<'_>, request: ControlRequest) -> RequestTuple {
     )
 }
 
-/// The notifications, as `DataPlane.take` returns them.
+/// Converts notifications to the tuple that `DataPlane.take` returns.
 pub fn notifications_tuple(py: Python<'_>, notifications: Notifications) -> NotificationsTuple {
     let Notifications {
         moved,
@@ -133,7 +133,7 @@ pub fn notifications_tuple(py: Python<'_>, notifications: Notifications) -> Noti
     )
 }
 
-/// A response to cache, and Python's handle to it. Raises `ValueError` if the response has no correlation id.
+/// Returns a response to cache, and Python's handle to it. Raises `ValueError` if it has no correlation id.
 pub fn cached_response(
     py: Python<'_>,
     request: RequestTuple,

@@ -1,4 +1,4 @@
-//! `DataPlane`: convert, call `ottla_plane::data_plane` under the lock of the I/O thread, convert.
+//! `DataPlane`: the Python binding of `ottla_plane::data_plane`, which it calls under the I/O thread's lock.
 
 #![allow(clippy::needless_pass_by_value)] // arguments come from Python as owned values
 
@@ -41,7 +41,7 @@ use crate::replicated::ReplicatedPlane;
 use crate::simulation::{SimulatedDisk, file_system};
 use crate::tls::TlsSettings;
 
-/// Threads that check large compressed batches, at most; there is no use in more than the machine has cores.
+/// The maximum number of threads that validate large compressed batches. The core count also limits it.
 const CHECK_THREADS_MAX: usize = 4;
 
 #[pyclass(frozen, extends = ReplicatedPlane, module = "ottla._native")]
@@ -49,12 +49,12 @@ const CHECK_THREADS_MAX: usize = 4;
 pub struct DataPlane {
     pub plane: Arc<Plane>,
     pub log_dirs: Vec<Arc<LogDir>>,
-    /// Path and reason of those that could not be opened.
+    /// The path and error of each log directory that could not be opened.
     offline_log_dirs: Vec<(String, String)>,
     was_clean: Vec<bool>,
     placement: Placement,
     fetchers: Arc<ReplicaFetchers>,
-    /// False on a simulated disk, where the owner steps.
+    /// False on a simulated disk, where the caller drives the plane with `step`.
     has_threads: bool,
 }
 
@@ -338,7 +338,7 @@ impl DataPlane {
         };
         let opened = py.detach(|| {
             let partition_count = |dir| match self.log_dirs.len() {
-                1 => 0, // nothing to compare, and counting takes the lock for long
+                1 => 0, // nothing to compare, and counting holds the lock for a long time
                 _ => self.plane.lock().core.partition_count(dir),
             };
             let (opened, log_dir) = self
@@ -542,7 +542,7 @@ impl DataPlane {
         let log_dirs = self.log_dirs.iter().enumerate().filter(|(index, _)| is_wanted(*index));
         let log_dirs: Vec<_> = log_dirs.map(|(_, dir)| dir).collect();
         let closed = py.detach(|| {
-            // Every one is closed, whatever becomes of the others; the first error is reported.
+            // Close every partition even if some fail, and report the first error.
             let mut results: Vec<_> = partitions.iter().map(|partition| partition.close()).collect();
             results.extend(log_dirs.iter().map(|dir| dir.close()));
             results.into_iter().collect::<Result<(), Error>>()
@@ -557,7 +557,7 @@ impl DataPlane {
 
 impl Drop for DataPlane {
     fn drop(&mut self) {
-        // `stop` waits for the thread; nobody may wait here.
+        // `stop` joins the thread, and a destructor must not block.
         self.plane.stop_nowait();
     }
 }

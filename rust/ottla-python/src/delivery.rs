@@ -1,4 +1,4 @@
-//! What becomes of a producer's records: an outcome a batch, and deliveries that point into it.
+//! The results of produced records: one outcome per batch, and deliveries that refer to it.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,24 +11,24 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 pub enum State {
-    /// With the event that tasks wait for, if there are any.
+    /// Holds the event that tasks wait on, if any are waiting.
     Waiting(Option<Py<PyAny>>),
     Acknowledged {
         base_offset: i64,
         log_append_time_ms: i64,
     },
     Failed(Py<PyAny>),
-    /// The broker found the batch too large: two halves, and the index where the second begins.
+    /// The batch was too large for the broker and was split: the index where the second half begins, and both halves.
     Split(i32, [Arc<Outcome>; 2]),
 }
 
-/// What becomes of one batch.
+/// The result of one batch.
 pub struct Outcome {
     pub topic: Py<PyString>,
     pub partition: i32,
     pub wait: Arc<Py<PyAny>>,
     pub state: Mutex<State>,
-    /// Records whose deliveries somebody waited for.
+    /// The number of records whose deliveries were awaited.
     pub heard: AtomicI64,
 }
 
@@ -56,7 +56,7 @@ impl Outcome {
 pub struct Delivery {
     outcome: Arc<Outcome>,
     index: i32,
-    /// More than one for what `append_many` took; `index` is that of the last then.
+    /// The number of records: more than one after `append_many`, in which case `index` refers to the last.
     #[pyo3(get)]
     count: i32,
     timestamp_ms: i64,
@@ -84,7 +84,7 @@ impl Delivery {
         }
     }
 
-    /// Where the record is now: halves of a batch have outcomes of their own.
+    /// Returns the record's current outcome and index. The halves of a split batch have separate outcomes.
     fn resolve(&self) -> (Arc<Outcome>, i32) {
         let (mut outcome, mut index) = (Arc::clone(&self.outcome), self.index);
         loop {
@@ -152,7 +152,7 @@ impl Delivery {
         let State::Split(second_at, halves) = &*state else {
             return Vec::new();
         };
-        // Which of the batch's records are meant is not known any more: all are, and the error of any counts.
+        // The exact records are no longer known, so cover the whole batch and report an error in any part.
         let part = |half: &Arc<Outcome>, last: i32| Self::new(Arc::clone(half), last, i32::MAX / 2, -1);
         vec![part(&halves[0], second_at - 1), part(&halves[1], 0)]
     }

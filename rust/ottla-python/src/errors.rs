@@ -1,4 +1,4 @@
-//! Errors of the core as Python's.
+//! Converts Rust errors to Python exceptions.
 
 use ottla_log::error::Error;
 use pyo3::exceptions::PyOSError;
@@ -9,7 +9,7 @@ use pyo3::types::PyType;
 static KAFKA_ERROR: PyOnceLock<Py<PyType>> = PyOnceLock::new();
 static ERROR_CODE: PyOnceLock<Py<PyType>> = PyOnceLock::new();
 
-/// `ottla.errors.KafkaError` with a code of the wire.
+/// Creates an `ottla.errors.KafkaError` from a protocol error code.
 pub fn kafka_error(py: Python<'_>, code: i16, message: &str) -> PyErr {
     let make = || -> PyResult<PyErr> {
         let code = ERROR_CODE.import(py, "ottla.errors", "ErrorCode")?.call1((code,))?;
@@ -21,7 +21,7 @@ pub fn kafka_error(py: Python<'_>, code: i16, message: &str) -> PyErr {
     make().unwrap_or_else(|error| error)
 }
 
-/// An error of the core: `OSError` where it comes from the system, else `KafkaError`.
+/// Converts an error to `OSError` if it comes from the OS, and otherwise to `KafkaError`.
 pub fn into_py(py: Python<'_>, error: &Error) -> PyErr {
     match error {
         Error::Storage { source, .. } => match source.raw_os_error() {

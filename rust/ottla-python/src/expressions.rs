@@ -1,4 +1,4 @@
-//! Regular expressions of clients.
+//! Regular expressions supplied by clients.
 
 use ottla_plane::expressions;
 use pyo3::exceptions::PyValueError;
@@ -11,7 +11,7 @@ pub struct Expressions(expressions::Expressions);
 #[pymethods]
 impl Expressions {
     #[new]
-    #[allow(clippy::needless_pass_by_value)] // taken over from Python
+    #[allow(clippy::needless_pass_by_value)] // Python passes owned values
     fn new(expressions: Vec<PyBackedStr>) -> PyResult<Self> {
         expressions::Expressions::new(expressions.iter().map(|expression| &**expression))
             .map(Self)

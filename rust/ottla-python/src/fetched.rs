@@ -1,4 +1,4 @@
-//! The records that `ottla.client`'s consumer hands out: each is its batch and an index, fields are made when read.
+//! The records that `ottla.client`'s consumer returns. Each holds its batch and an index, and creates fields lazily.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ impl ConsumerRecord {
 impl ConsumerRecord {
     #[new]
     #[pyo3(signature = (*, topic, partition, offset, timestamp_ms, key, value, headers=Vec::new(), leader_epoch=-1, decoded=None))]
-    #[allow(clippy::needless_pass_by_value, clippy::too_many_arguments)] // taken over from Python; keyword-only there
+    #[allow(clippy::needless_pass_by_value, clippy::too_many_arguments)] // Python passes owned values; keyword-only there
     fn new(
         topic: Py<PyString>,
         partition: i32,

@@ -26,7 +26,7 @@ pub struct FetchedRecords {
 #[pymethods]
 impl FetchedRecords {
     #[new]
-    #[allow(clippy::needless_pass_by_value)] // taken over from Python
+    #[allow(clippy::needless_pass_by_value)] // Python passes owned values
     fn new(
         py: Python<'_>,
         topic: Py<PyString>,
@@ -36,7 +36,7 @@ impl FetchedRecords {
         aborted: Vec<(i64, i64)>,
     ) -> Self {
         let read = || read_fetched(&data, fetch_offset, &aborted, EXPANSION_LIMIT_BYTES);
-        // Plain records are read sooner than a busy application gives the GIL back.
+        // Parsing small uncompressed data is faster than reacquiring the GIL from a busy application.
         let fetched = if data.len() < 2 << 20 && !is_compressed(&data) {
             read()
         } else {

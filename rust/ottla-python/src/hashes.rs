@@ -26,7 +26,7 @@ pub fn murmur3_128<'py>(py: Python<'py>, mut data: &[u8]) -> PyResult<Bound<'py,
     Ok(PyBytes::new(py, &hash.rotate_left(64).to_be_bytes()))
 }
 
-/// The unsigned 64-bit hash of `data` with seed 0. `algorithm` is `xxh64` or `xxh3_64`.
+/// Returns the unsigned 64-bit hash of `data` with seed 0. `algorithm` is `xxh64` or `xxh3_64`.
 #[pyfunction]
 pub fn xxhash(data: &[u8], algorithm: &str) -> PyResult<u64> {
     match algorithm {

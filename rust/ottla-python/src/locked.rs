@@ -1,10 +1,10 @@
-//! The lock of the I/O thread, for those who hold Python's.
+//! Acquires the I/O thread's lock from a thread that holds the GIL.
 
 use ottla_io::{Connections, Plane};
 use pyo3::prelude::*;
 
-/// Do something under the lock. Where it has to be waited for, other threads of the interpreter go on meanwhile; nothing of
-/// Python's may be touched by `act`, whose garbage collector might call the plane.
+/// Runs `act` under the lock, and releases the GIL if the lock is contended. `act` must not touch Python objects,
+/// because the garbage collector could re-enter the plane.
 pub fn locked<T: Send>(py: Python<'_>, plane: &Plane, act: impl FnOnce(&mut Connections) -> T + Send) -> T {
     if let Some(mut connections) = plane.try_lock() {
         return act(&mut connections);

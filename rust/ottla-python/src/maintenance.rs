@@ -15,7 +15,7 @@ use crate::data_plane::DataPlane;
 use crate::errors::into_py;
 use crate::locked::locked;
 
-/// Topic, partition, and what there is to say of it.
+/// Topic, partition and a value.
 type Named<T> = (String, i32, T);
 
 #[pyclass(frozen, module = "ottla._native")]
@@ -36,7 +36,7 @@ impl LogMaintenance {
         })
     }
 
-    /// Without the GIL: a step works for a while.
+    /// Runs `work` without the GIL, because a cleaner step can be slow.
     fn with_cleaner<T: Send>(&self, py: Python<'_>, work: impl FnOnce(&mut LogCleaner) -> T + Send) -> T {
         py.detach(|| work(&mut self.cleaner.lock().unwrap_or_else(PoisonError::into_inner)))
     }

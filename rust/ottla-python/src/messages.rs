@@ -1,4 +1,4 @@
-//! Messages and records of internal topics for Python: `ottla_record::message` with Python's objects.
+//! Binds `ottla_record::message` to Python objects, for protocol messages and records of internal topics.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -13,7 +13,7 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyByteArray, PyBytes, PyDict, PyString, PyTuple, PyType};
 
-/// Structs that are made or written before other Python threads may run: well under a millisecond.
+/// The number of structs decoded or encoded before the GIL is released: well under a millisecond of work.
 const STRUCTS_PER_SLICE: u32 = 1 << 10;
 const MESSAGE_BYTES: usize = 256;
 
@@ -37,10 +37,10 @@ struct StructShape<'py> {
     defaults: Bound<'py, PyDict>,
 }
 
-/// A Python class whose instances have slots, are made without arguments and are never changed once they are made.
+/// An immutable Python class with slots, whose instances are created without arguments.
 struct Class {
     target: Py<PyType>,
-    /// Names of the fields on the wire, and what they hold where nothing else is said.
+    /// The names and default values of the fields on the wire.
     fields: Vec<(Py<PyString>, Py<PyAny>)>,
     /// Fields that may be absent, and those that this version does not have.
     optional: Vec<(Py<PyString>, Py<PyAny>)>,
@@ -102,7 +102,7 @@ fn kind(field: &FieldShape<'_>) -> PyResult<Kind<Class>> {
     })
 }
 
-/// What can go wrong between bytes and objects.
+/// An encoding or decoding error.
 enum Failure {
     Message(MessageError),
     Python(PyErr),
@@ -120,7 +120,7 @@ impl From<PyErr> for Failure {
     }
 }
 
-/// Python's objects, as the core makes them and looks into them.
+/// Creates and inspects Python objects for the codec.
 struct Objects<'py> {
     py: Python<'py>,
     errors: &'static Errors,
@@ -136,7 +136,7 @@ impl<'py> Objects<'py> {
         })
     }
 
-    /// A message may be large: let others have their turn, as the interpreter would.
+    /// Releases the GIL periodically, as the interpreter does, because a message may be large.
     fn count(&self) {
         self.structs.set(self.structs.get() + 1);
         if self.structs.get().is_multiple_of(STRUCTS_PER_SLICE) {
@@ -167,7 +167,7 @@ impl Errors {
         })
     }
 
-    /// A code that this release does not know is an unknown error, not a broken message: brokers may be newer.
+    /// Maps an unrecognized code to the unknown error instead of failing, because brokers may be newer.
     fn member(&self, code: i16) -> &Py<PyAny> {
         self.members.get(&code).unwrap_or(&self.unknown)
     }
@@ -222,7 +222,7 @@ impl<'py> Build for Objects<'py> {
             Atom::Uuid(id) if id == [0; 16] => py.None().into_bound(py),
             Atom::Uuid(id) => uuid_class(py)?.call1((py.None(), PyBytes::new(py, &id)))?,
             Atom::String(text) => {
-                // Safety: the pointer and the length are those of a slice. What is not UTF-8 is replaced, as in Java.
+                // Safety: the pointer and the length are those of a slice. Invalid UTF-8 is replaced, as in Java.
                 unsafe {
                     let replace = c"replace".as_ptr();
                     let made = ffi::PyUnicode_DecodeUTF8(text.as_ptr().cast(), text.len() as isize, replace);
@@ -327,7 +327,7 @@ impl MessageCodec {
 impl MessageCodec {
     #[new]
     #[pyo3(signature = (shape, what, *, items_max=None))]
-    #[allow(clippy::needless_pass_by_value)] // taken over from Python
+    #[allow(clippy::needless_pass_by_value)] // Python passes owned values
     fn new(shape: StructShape<'_>, what: String, items_max: Option<usize>) -> PyResult<Self> {
         Ok(Self {
             what,
@@ -340,7 +340,7 @@ impl MessageCodec {
         self.read(py, &mut Reader::new(body).limit_items(self.items_max))
     }
 
-    #[allow(clippy::needless_pass_by_value)] // taken over from Python
+    #[allow(clippy::needless_pass_by_value)] // Python passes owned values
     fn decode_buffer<'py>(&self, py: Python<'py>, body: PyBuffer<u8>) -> PyResult<Bound<'py, PyAny>> {
         if !body.is_c_contiguous() || body.len_bytes() == 0 {
             return self.decode(py, &body.to_vec(py)?);

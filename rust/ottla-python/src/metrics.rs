@@ -1,4 +1,4 @@
-//! The data plane's counters as Python has them (`DataPlaneMetrics`).
+//! Converts the data plane's counters for Python (`DataPlaneMetrics`).
 
 use ottla_io::Plane;
 use ottla_plane::data_plane::metrics::{ApiMetrics, LATENCY_BUCKETS_US};
@@ -7,7 +7,7 @@ use pyo3::types::PyDict;
 
 use crate::locked::locked;
 
-/// All counters since the start.
+/// Returns all counters since startup.
 pub fn as_dict<'py>(py: Python<'py>, plane: &Plane) -> PyResult<Bound<'py, PyDict>> {
     let (metrics, counts) = locked(py, plane, |all| {
         let core = &all.core;

@@ -1,4 +1,4 @@
-//! `LogMove`: a partition on its way to another log directory.
+//! `LogMove`: a partition that is being moved to another log directory.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -1,4 +1,4 @@
-//! Configuration by Kafka's keys, as Python hands it over: text by name.
+//! Parses the configuration that Python passes as strings, keyed by Kafka's setting names.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -11,7 +11,7 @@ use pyo3::prelude::*;
 
 use crate::errors::into_py;
 
-/// What the data plane needs of a broker's configuration; other keys are ignored.
+/// Parses the data plane's options from a broker's configuration. Other keys are ignored.
 pub fn parse_options(py: Python<'_>, given: &HashMap<String, String>) -> PyResult<Options> {
     let mut options = Options {
         seed: RandomState::new().hash_one(()),
@@ -23,7 +23,7 @@ pub fn parse_options(py: Python<'_>, given: &HashMap<String, String>) -> PyResul
     Ok(options)
 }
 
-/// How a broker follows others, by its configuration; other keys are ignored.
+/// Parses the replica fetcher options from a broker's configuration. Other keys are ignored.
 pub fn parse_fetcher_options(
     py: Python<'_>,
     node_id: i32,
@@ -39,7 +39,7 @@ pub fn parse_fetcher_options(
     Ok(options)
 }
 
-/// What a partition needs of its topic's configuration.
+/// Parses a partition's settings from its topic's configuration.
 pub fn parse_config(py: Python<'_>, config: &HashMap<String, String>) -> PyResult<(LogConfig, ProduceRules)> {
     let (mut log_config, mut rules) = (LogConfig::default(), ProduceRules::default());
     for (key, value) in config {

@@ -63,7 +63,7 @@ impl PartitionOffsets {
     }
 }
 
-/// An append of which somebody wants to know what becomes.
+/// An append whose result the caller tracks.
 #[pyclass(frozen, module = "ottla._native")]
 #[derive(Debug)]
 pub struct PendingAppend {
@@ -93,7 +93,7 @@ impl Partition {
         Self { plane, core, log_dir }
     }
 
-    /// A batch of this broker's own, checked by the topic's rules.
+    /// Validates a batch that this broker created against the topic's rules.
     fn validated(&self, py: Python<'_>, batch: &[u8], wall_ms: i64) -> PyResult<ValidatedBatch> {
         let rules = locked(py, &self.plane, |all| {
             let entry = all.core.entry(self.core.id());

@@ -1,12 +1,12 @@
-//! What Python says of who may do what, as the core takes it.
+//! Converts authentication states and authorization decisions from Python.
 
 use ottla_plane::data_plane::permissions::Action;
 use ottla_plane::session::admission::Admission;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-/// 0: everything; from 1 on: what is granted to this principal; -1: nothing; -2: nothing, and tokens come; -3: it is
-/// still to be asked whose it is.
+/// Decodes an admission. 0: full access; 1 or more: the permissions of this principal; -1: no access; -2: no access,
+/// and SASL tokens follow; -3: the principal is not identified yet.
 pub fn admission(number: i64) -> PyResult<Admission> {
     match number {
         0 => Ok(Admission::Everything),
@@ -19,7 +19,7 @@ pub fn admission(number: i64) -> PyResult<Admission> {
     }
 }
 
-/// (action, name, whether it is allowed).
+/// Converts (action, name, is allowed) tuples.
 pub fn decisions(decided: Vec<(u8, String, bool)>) -> PyResult<Vec<(Action, String, bool)>> {
     let decided = decided.into_iter().map(|(action, name, is_allowed)| {
         let action = Action::from_number(action).ok_or_else(|| PyValueError::new_err("there is no such action"))?;

@@ -1,6 +1,7 @@
-//! The records of `ottla.client`'s producer: one call takes a record, and one answer settles a batch.
+//! The record path of `ottla.client`'s producer: one call appends a record, and one response completes a batch.
 //!
-//! No Python code runs while the accumulator is locked: it could let another thread in, which would wait for the lock.
+//! No Python code runs while the accumulator is locked. It could switch to another thread, which would block on the
+//! lock.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,7 +20,7 @@ use pyo3::types::{PyBytes, PyIterator, PyString, PyTuple};
 use crate::delivery::{Delivery, Outcome, State, lock};
 use crate::record_fields::{blob, is_buffer, read_headers};
 
-/// So long a producer goes on without letting other tasks run, in microseconds.
+/// The maximum time that a producer runs without yielding to other tasks, in microseconds.
 const CHECKPOINT_AFTER_US: u64 = 1_000;
 
 type Batch = ProducerBatch<Arc<Outcome>>;
@@ -39,7 +40,7 @@ pub struct PendingBatch {
     record_count: i32,
     #[pyo3(get)]
     size_bytes: usize,
-    /// Whether the accumulator has its partition wait for it.
+    /// Whether the accumulator counts the batch as in flight for its partition.
     in_flight: bool,
 }
 
@@ -57,8 +58,8 @@ pub struct RecordAccumulator {
     loans: Mutex<Vec<Loan<Arc<Outcome>>>>,
     compression: Compression,
     started: Instant,
-    /// The last checkpoint, on the monotonic clock and on the wall clock. A record reads only the wall clock, which it
-    /// needs for its timestamp: a clock costs as much as a short record.
+    /// The last checkpoint, on the monotonic clock and on the wall clock. An append reads only the wall clock, which it
+    /// needs for the timestamp, because reading a clock costs as much as appending a short record.
     checkpoint_us: AtomicU64,
     checkpoint_wall_us: AtomicU64,
     unheard: Mutex<Vec<(Arc<Outcome>, i32)>>,
@@ -67,7 +68,7 @@ pub struct RecordAccumulator {
     wait: Arc<Py<PyAny>>,
 }
 
-/// A record that was taken: its batch, its index there and its timestamp; or what has to be seen to before.
+/// An appended record's batch, index and timestamp, or the condition that the caller must resolve first.
 type Taken = Result<(Arc<Outcome>, i32, i64), &'static str>;
 
 #[derive(IntoPyObject)]
@@ -219,7 +220,7 @@ impl RecordAccumulator {
         })
     }
 
-    #[allow(clippy::needless_pass_by_value)] // taken over from Python
+    #[allow(clippy::needless_pass_by_value)] // Python passes owned values
     fn set_leaders(&self, topic: &str, leader_ids: Vec<i32>) {
         lock(&self.inner).set_leaders(topic, &leader_ids);
     }
@@ -325,7 +326,7 @@ impl RecordAccumulator {
             transactional,
             ..lock(&self.sequences).number(&mut batch)
         };
-        // A checksum takes less time than a busy application needs to give the GIL back.
+        // Computing a checksum is faster than reacquiring the GIL from a busy application.
         let sealed = if matches!(self.compression.codec, Codec::None) {
             Ok(())
         } else {
@@ -449,7 +450,7 @@ impl RecordAccumulator {
         };
         let (second_at, halves) = lock(&self.inner).split(&taken, half);
         for half in &halves {
-            // Nobody can tell whose they were: waiting for one record of the whole has to do for all.
+            // It is unknown which half the awaited records are in, so one awaited record counts for both halves.
             half.heard
                 .store(outcome.heard.load(Ordering::Relaxed), Ordering::Relaxed);
         }
@@ -488,7 +489,7 @@ impl RecordAccumulator {
 }
 
 impl RecordAccumulator {
-    /// A record with attributes of its own (`ottla.client.ProducerRecord`).
+    /// Appends a record given as an object (`ottla.client.ProducerRecord`).
     fn take_whole<'py>(&self, topic: Option<&Bound<'py, PyString>>, record: &Bound<'py, PyAny>) -> PyResult<Taken> {
         let field = |name: &str| {
             record.getattr(name).map_err(|_| {

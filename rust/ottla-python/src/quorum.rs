@@ -1,4 +1,4 @@
-//! The metadata quorum for Python: the machine on the event loop, its log in a thread.
+//! The metadata quorum for Python: the state machine runs on the event loop, and its log writer in a thread.
 
 #![allow(clippy::needless_pass_by_value)] // arguments come from Python as owned values
 
@@ -34,7 +34,7 @@ fn into_py(error: &QuorumError) -> PyErr {
     }
 }
 
-/// Proven panics of the machine poison nothing that a later call could misread: it refuses everything after one.
+/// Locks the mutex and ignores poisoning: after a panic, the state machine rejects every call.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! Keys, values and headers of a record that Python hands to the producer.
+//! Keys, values and headers of a record that Python passes to the producer.
 
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
@@ -11,7 +11,7 @@ pub fn is_buffer(object: &Bound<'_, PyAny>) -> bool {
     object.is_instance_of::<PyByteArray>() || object.is_instance_of::<PyMemoryView>()
 }
 
-/// Bytes of any kind, or null.
+/// Extracts a bytes-like object or null.
 #[inline]
 pub fn blob<'py>(object: &Bound<'py, PyAny>, what: &str) -> PyResult<Option<Bound<'py, PyBytes>>> {
     if let Ok(bytes) = object.cast::<PyBytes>() {
@@ -35,7 +35,7 @@ pub fn blob<'py>(object: &Bound<'py, PyAny>, what: &str) -> PyResult<Option<Boun
     )))
 }
 
-/// Pairs, or a mapping.
+/// Extracts headers from pairs or a mapping.
 #[inline]
 pub fn read_headers(headers: &Bound<'_, PyAny>) -> PyResult<Vec<(PyBackedBytes, Option<PyBackedBytes>)>> {
     if headers.cast::<PyTuple>().is_ok_and(PyTupleMethods::is_empty) {

@@ -1,4 +1,4 @@
-//! Record batches for Python: the client and the coordinators build and read them; produce and fetch do not pass here.
+//! Record batches for the Python client and coordinators. The broker's Produce and Fetch paths do not use this.
 
 use std::path::PathBuf;
 
@@ -25,7 +25,7 @@ fn value_error(error: impl std::fmt::Display) -> PyErr {
 #[pyfunction]
 #[pyo3(signature = (records, *, compression="none", level=None, producer_id=-1, producer_epoch=-1, base_sequence=-1,
     transactional=false, base_offset=0, leader_epoch=-1))]
-#[allow(clippy::needless_pass_by_value, clippy::too_many_arguments)] // taken over from Python; keyword-only there
+#[allow(clippy::needless_pass_by_value, clippy::too_many_arguments)] // Python passes owned values; keyword-only there
 pub fn build_batch<'py>(
     py: Python<'py>,
     records: Vec<RecordTuple<'py>>,
@@ -73,7 +73,7 @@ pub fn build_batch<'py>(
     Ok(PyBytes::new(py, &batch))
 }
 
-/// Keys are text in the protocol; bytes that are none pass through as lone surrogates.
+/// Encodes a header key. Keys are UTF-8 in the protocol, and invalid bytes round-trip as lone surrogates.
 pub fn header_key_bytes(key: &Bound<'_, PyString>) -> PyResult<PyBackedBytes> {
     key.call_method1("encode", ("utf-8", "surrogateescape"))?
         .extract()
@@ -134,7 +134,7 @@ pub fn decode_batches(
     for batch in Batches::new(&data) {
         let batch = match batch.map_err(|error| failed.clone().unwrap_or(error.into())) {
             Ok(batch) => batch,
-            // a fetch cuts its last batch at its size limit: the next one brings it whole
+            // A fetch truncates its last batch at the size limit. The next fetch returns the whole batch.
             Err(RecordsError::Batch(BatchError::Truncated { .. })) => break,
             Err(error) => return Err(value_error(error)),
         };
@@ -198,7 +198,7 @@ fn record_tuple<'py>(py: Python<'py>, batch: &BatchView<'_>, record: &Record<'_>
 }
 
 #[pyfunction]
-#[allow(clippy::needless_pass_by_value)] // taken over from Python
+#[allow(clippy::needless_pass_by_value)] // Python passes owned values
 pub fn find_batch(py: Python<'_>, path: PathBuf, start: u64, base_offset: i64) -> PyResult<Option<u64>> {
     let find = || {
         let file = RealFs.open(&path, OpenMode::Read)?;

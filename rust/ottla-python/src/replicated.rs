@@ -1,4 +1,4 @@
-//! What concerns other brokers of a data plane: roles of partitions, peers, and who is in sync.
+//! The replication part of the data plane: partition roles, peers and the ISR.
 
 #![allow(clippy::needless_pass_by_value)] // arguments come from Python as owned values
 
@@ -24,13 +24,13 @@ use crate::tls::TlsSession;
 
 type IsrChangeTuple = (String, i32, i32, i32, Vec<(i32, i64)>);
 
-/// The part of `DataPlane` that knows of other brokers.
+/// The part of `DataPlane` that deals with other brokers.
 #[pyclass(frozen, subclass, module = "ottla._native")]
 #[derive(Debug)]
 pub struct ReplicatedPlane {
     plane: Arc<Plane>,
     fetchers: Arc<ReplicaFetchers>,
-    /// Raised when there is something for `take_isr_changes`.
+    /// Signaled when `take_isr_changes` has changes.
     isr_signal: Arc<Notifier>,
 }
 
@@ -44,7 +44,7 @@ impl ReplicatedPlane {
     }
 }
 
-/// A role that is older than what the partition knows changes nothing.
+/// Ignores the error for a role change with a stale epoch.
 fn unless_old(result: Result<(), Error>) -> Result<(), Error> {
     match result {
         Err(Error::FencedLeaderEpoch { .. }) => Ok(()),
@@ -173,7 +173,7 @@ impl ReplicatedPlane {
         if fd < 0 {
             return Err(PyOSError::new_err("the socket is closed"));
         }
-        // SAFETY: the caller gives the descriptor up.
+        // SAFETY: the caller transfers ownership of the descriptor.
         let socket = unsafe { TcpStream::from_raw_fd(fd) };
         let tls = tls.map(|session| session.take()).transpose()?;
         let lifetime = (lifetime_ms > 0).then(|| Duration::from_millis(lifetime_ms));

@@ -1,4 +1,4 @@
-//! `SimulatedDisk`: what a simulation puts under a node in place of its disk and its threads.
+//! `SimulatedDisk`: replaces a node's disk and threads in a simulation.
 
 #![allow(clippy::needless_pass_by_value)] // arguments come from Python as owned values
 
@@ -15,7 +15,7 @@ use pyo3::prelude::*;
 #[derive(Debug)]
 pub struct SimulatedDisk(SimFs);
 
-/// The simulated file system if there is one, otherwise the machine's.
+/// Returns the simulated file system if there is one, otherwise the real one.
 pub fn file_system(disk: Option<&SimulatedDisk>) -> Arc<dyn LogFs> {
     match disk {
         Some(disk) => Arc::new(disk.0.clone()),

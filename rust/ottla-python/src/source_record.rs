@@ -1,5 +1,5 @@
-//! Records as `ottla.streams` reads them. It reads every field, so one call makes them all. A record owns its fields:
-//! a cache that keeps the record does not keep its batch.
+//! Records for `ottla.streams`. It reads every field, so one call creates them all. A record owns its fields, so
+//! caching the record does not keep its batch alive.
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyString, PyTuple};

@@ -16,7 +16,7 @@ fn wrong(error: &dyn std::fmt::Display) -> PyErr {
     PyValueError::new_err(error.to_string())
 }
 
-/// What a listener speaks TLS with. Connections keep the one that they began with.
+/// A listener's TLS configuration. Connections keep the configuration that they started with.
 #[pyclass(frozen, module = "ottla._native")]
 #[derive(Debug)]
 pub struct TlsSettings {
@@ -59,7 +59,7 @@ impl TlsSettings {
     }
 }
 
-/// How this node speaks TLS when it connects to another.
+/// The TLS configuration for outgoing connections to other nodes.
 #[pyclass(frozen, module = "ottla._native")]
 #[derive(Debug)]
 pub struct TlsClientSettings(Arc<ClientConfig>);
@@ -96,7 +96,7 @@ impl TlsClientSettings {
     }
 }
 
-/// One end of a TLS connection, without a socket. Empty once a fetcher has taken it over.
+/// One end of a TLS connection, without a socket. Empty once it has been transferred to a fetcher.
 #[pyclass(frozen, module = "ottla._native")]
 #[derive(Debug)]
 pub struct TlsSession(Mutex<Option<Connection>>);

@@ -1,7 +1,7 @@
-//! One raft entry is one record batch of Kafka's format: building, checking and reading them.
+//! Builds, validates and reads raft entries. One entry is one record batch in Kafka's format.
 //!
-//! Data batches hold metadata records (null key, the value opaque to us); control batches hold the quorum's own records.
-//! Neither is ever compressed (Kafka: `RaftClient` writes its log with `Compression.NONE`).
+//! Data batches hold metadata records (null key, opaque value). Control batches hold the quorum's own records. Neither
+//! is ever compressed (Kafka: `RaftClient` writes its log with `Compression.NONE`).
 
 use bytes::Bytes;
 use ottla_record::batch::{BatchError, BatchView};
@@ -11,22 +11,22 @@ use ottla_record::records::{Records, RecordsError};
 
 /// The largest batch of the quorum's log (Kafka: `KafkaRaftClient.MAX_BATCH_SIZE_BYTES`).
 pub const MAX_BATCH_BYTES: usize = 8 * 1024 * 1024;
-/// The most that one record takes beside its value: lengths, attributes, deltas, no headers.
+/// The maximum size of a record without its value: lengths, attributes and deltas. Records have no headers.
 pub const RECORD_OVERHEAD_MAX: usize = 24;
 
-/// Compression, a transaction, or timestamps of the append.
+/// Attribute bits that the quorum never sets: compression, transactional and log append time.
 const FOREIGN_ATTRIBUTES: i16 = 0x1f;
 
-/// Reasons to refuse a batch.
+/// Reasons to reject a batch.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
     /// The bytes are not a batch.
     #[error(transparent)]
     Batch(#[from] BatchError),
-    /// The records are not.
+    /// The records are malformed.
     #[error(transparent)]
     Records(#[from] RecordsError),
-    /// A batch, but not one that a quorum's log holds.
+    /// The batch is well formed, but not allowed in a quorum's log.
     #[error("{0}")]
     Shape(&'static str),
 }
@@ -39,7 +39,7 @@ fn options(base_offset: i64, epoch: i32) -> BatchOptions {
     }
 }
 
-/// A batch of metadata records: null keys, all with one timestamp. `values` must not be empty.
+/// Builds a batch of metadata records with null keys and one timestamp. `values` must not be empty.
 ///
 /// # Panics
 /// Never: only compression can fail.
@@ -54,7 +54,7 @@ pub fn data_batch(base_offset: i64, epoch: i32, timestamp_ms: i64, values: &[Byt
     Bytes::from(build_batch(options(base_offset, epoch), values).expect("nothing is compressed"))
 }
 
-/// A control batch of one record.
+/// Builds a control batch of one record.
 ///
 /// # Panics
 /// Never: only compression can fail.
@@ -72,8 +72,8 @@ pub fn control_batch(base_offset: i64, epoch: i32, timestamp_ms: i64, kind: Cont
     Bytes::from(build_batch(options, [record]).expect("nothing is compressed"))
 }
 
-/// The batch that opens a leader's epoch, raft's empty entry of a new leader. Who of the voters granted their votes is
-/// not kept by the consensus: all are named.
+/// Builds the first batch of a leader's epoch, which is raft's empty entry of a new leader. Raft does not keep track of
+/// which voters granted their votes, so the batch lists all of them.
 pub fn leader_change_batch(base_offset: i64, epoch: i32, timestamp_ms: i64, leader_id: i32, voters: &[i32]) -> Bytes {
     let change = LeaderChange {
         leader_id,
@@ -83,10 +83,10 @@ pub fn leader_change_batch(base_offset: i64, epoch: i32, timestamp_ms: i64, lead
     Bytes::from(change.to_batch(base_offset, epoch, timestamp_ms))
 }
 
-/// Checks a batch that came from a disk or another voter: whole, intact, and of a shape that this log can hold.
+/// Checks that a batch from disk or from another voter is complete, intact and allowed in this log.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The first defect found.
 pub fn check(batch: &BatchView<'_>) -> Result<(), EntryError> {
     batch.verify_crc()?;
     let shape = |ok: bool, what: &'static str| if ok { Ok(()) } else { Err(EntryError::Shape(what)) };
@@ -108,10 +108,10 @@ pub fn check(batch: &BatchView<'_>) -> Result<(), EntryError> {
     )
 }
 
-/// The values of an uncompressed batch's records, sharing its memory; empty where null.
+/// Returns the record values of an uncompressed batch without copying. Null values are empty.
 ///
 /// # Errors
-/// The records contradict their lengths or their count.
+/// The records do not match their lengths or their count.
 pub fn values(batch: &Bytes) -> Result<Vec<Bytes>, EntryError> {
     let view = BatchView::parse(batch)?;
     let value = |record: &[u8]| batch.slice_ref(record);
@@ -120,10 +120,10 @@ pub fn values(batch: &Bytes) -> Result<Vec<Bytes>, EntryError> {
         .collect()
 }
 
-/// The control records of a batch: type and value, those without a type left out.
+/// Returns the type and value of each control record in a batch, skipping records without a type.
 ///
 /// # Errors
-/// As [`values`].
+/// See [`values`].
 pub fn control_records(batch: &Bytes) -> Result<Vec<(ControlType, Bytes)>, EntryError> {
     let view = BatchView::parse(batch)?;
     let mut found = Vec::new();

@@ -1,17 +1,17 @@
-//! What can go wrong in the quorum.
+//! Errors of the metadata quorum.
 
 /// An error of the metadata quorum.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum QuorumError {
-    /// Only the active leader takes proposals. Kafka: `NOT_CONTROLLER` (41).
+    /// Only the active leader accepts proposals. Kafka: `NOT_CONTROLLER` (41).
     #[error("node {node_id} is not the active leader of the quorum (leader {leader_id}, epoch {epoch})")]
     NotLeader {
         /// This node.
         node_id: i32,
-        /// The leader it knows, -1 if none.
+        /// The known leader, or -1.
         leader_id: i32,
-        /// Its epoch.
+        /// The current epoch.
         epoch: i32,
     },
     /// A proposal does not fit a batch, or is empty.
@@ -21,18 +21,18 @@ pub enum QuorumError {
     ProposalSize {
         /// Records proposed.
         records: usize,
-        /// Bytes that their batch would take.
+        /// The size of their batch in bytes.
         size_bytes: usize,
         /// The limit.
         limit_bytes: usize,
     },
-    /// A message of another voter is not one of ours, or contradicts itself.
+    /// A message from another voter has an unknown format or is inconsistent.
     #[error("malformed quorum message: {reason}")]
     MalformedMessage {
-        /// What was found against what was expected.
+        /// What was found, and what was expected.
         reason: String,
     },
-    /// A snapshot was asked for at an offset that is not the committed end of a batch, or not newer than the last.
+    /// A snapshot was requested at an offset that is not the end of a committed batch, or not after the last snapshot.
     #[error("no snapshot can end at offset {end_offset}: {reason}")]
     SnapshotOffset {
         /// The offset after the last record of the snapshot.
@@ -40,38 +40,38 @@ pub enum QuorumError {
         /// What is expected.
         reason: &'static str,
     },
-    /// Synced data is gone or changed. The node must not start: what it acknowledged may be lost.
+    /// Synced data is missing or changed. The node must not start, because acknowledged data may be lost.
     #[error("the quorum's {file} is damaged at byte {position}: {reason}")]
     Corrupt {
         /// The file's name.
         file: String,
         /// The first bad byte.
         position: u64,
-        /// What was found against what was expected.
+        /// What was found, and what was expected.
         reason: String,
     },
-    /// A write found no space; the same job may be run again.
+    /// The disk is full. The same job may be retried.
     #[error("no space left for the quorum's log while {doing}")]
     NoSpace {
-        /// What was being done.
+        /// The operation that failed.
         doing: &'static str,
     },
-    /// An operation on files failed. The log must be reopened: what a failed sync left behind is unknown.
+    /// A file operation failed. The log must be reopened, because its state after a failed sync is unknown.
     #[error("storage of the quorum failed while {doing}: {source}")]
     Storage {
-        /// What was being done.
+        /// The operation that failed.
         doing: &'static str,
-        /// The system's word.
+        /// The OS error.
         #[source]
         source: std::io::Error,
     },
-    /// An invariant of the consensus was violated earlier; this instance does nothing any more.
+    /// A raft invariant was violated earlier, and this instance is unusable.
     #[error("the quorum has failed and must be reopened: {reason}")]
     Failed {
         /// The first failure.
         reason: String,
     },
-    /// The configuration cannot work.
+    /// The configuration is invalid.
     #[error("invalid quorum configuration: {reason}")]
     InvalidConfig {
         /// What is wrong.
@@ -80,7 +80,7 @@ pub enum QuorumError {
 }
 
 impl QuorumError {
-    /// A function that names what was being done when the system refused.
+    /// Returns a function that wraps an OS error with the operation that failed.
     pub(crate) fn storage(doing: &'static str) -> impl FnOnce(std::io::Error) -> Self {
         move |source| match source.kind() {
             std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => Self::NoSpace { doing },
@@ -92,7 +92,7 @@ impl QuorumError {
         Self::MalformedMessage { reason: reason.into() }
     }
 
-    /// Whether the same job may be run again: nothing is lost, room is wanted.
+    /// Returns whether the disk is full. No data is lost, and the same job may be retried.
     pub const fn is_no_space(&self) -> bool {
         matches!(self, Self::NoSpace { .. })
     }

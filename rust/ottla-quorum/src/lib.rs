@@ -1,24 +1,24 @@
-//! The metadata quorum: raft over a log in the format of Kafka.
+//! The metadata quorum: raft over a log in Kafka's format.
 //!
-//! One raft entry is one record batch of `__cluster_metadata-0`; raft's term is the batch's leader epoch, the empty entry
-//! of a new leader is Kafka's `LeaderChange` control batch, snapshots are Kafka's checkpoint files. Kafka's own tools read
-//! the directory. A quorum of one voter runs the same code as any other: it elects itself at once, and what it commits
-//! waits for its disk only.
+//! One raft entry is one record batch of `__cluster_metadata-0`. Raft's term is the batch's leader epoch, the empty
+//! entry of a new leader is Kafka's `LeaderChange` control batch, and snapshots are Kafka's checkpoint files. Kafka's
+//! own tools can read the directory. A single voter runs the same code as a larger quorum: it elects itself
+//! immediately, and its commits wait only for its disk.
 //!
 //! ```text
-//!  messages, ticks, proposals ──► Quorum ──► messages that may leave now
+//!  messages, ticks, proposals ──► Quorum ──► messages that can be sent now
 //!                                  │  ▲  └─► events: committed batches, leadership
 //!                           PersistJob │ JobDone
 //!                                  ▼  │
-//!                                LogWriter (a thread): write, sync ── then the messages that rest on it
+//!                                LogWriter (a thread): write, sync ── then the messages that depend on it
 //! ```
 //!
-//! Everything that arrives while a job is being written becomes the next job, so proposals share syncs. [`Quorum`] does no
-//! I/O except to read back old batches of its own log; [`LogWriter`] decides nothing.
+//! Everything that arrives while a job is being written becomes the next job, so proposals share syncs. [`Quorum`] does
+//! no I/O except to read old batches of its own log. [`LogWriter`] only executes jobs.
 //!
-//! Files: [`entry`] batches, [`message`] the wire between voters, [`snapshot`] and [`state`] the files beside the log,
-//! `store` and `table` what raft sees of the log, [`log`] the writer, [`recovery`] opening, [`node`] the machine,
-//! `ready` what it makes of raft's wishes, [`voters`] and `membership` who votes.
+//! Modules: [`entry`] (batches), [`message`] (the wire format between voters), [`snapshot`] and [`state`] (the other
+//! files in the directory), `store` and `table` (raft's view of the log), [`log`] (the writer), [`recovery`] (opening),
+//! [`node`] (the state machine), `ready` (handling of raft's `Ready`), [`voters`] and `membership` (the voter set).
 
 pub mod entry;
 pub mod error;

@@ -1,12 +1,13 @@
-//! The writer of `__cluster_metadata-0`: carries out jobs in order, each durable as a whole before it is reported done.
+//! The writer of `__cluster_metadata-0`. It runs jobs in order, and reports each only when all of it is durable.
 //!
-//! It runs outside the event loop (and without the GIL). Where bytes go was decided before ([`crate::store`]), so a job
-//! that met a full disk can simply be run again. After a failed sync nothing is known of what the disk holds: the
-//! writer then refuses everything until the directory is recovered anew.
+//! It runs outside the event loop, without the GIL. [`crate::store`] has already assigned the file positions, so a job
+//! that hit a full disk can be retried. After a failed sync the disk's contents are unknown, and the writer rejects all
+//! jobs until the directory is recovered again.
 //!
-//! Beside Kafka's files lies `recovery-point`: the offset below which everything was synced. It is written after each
-//! sync and itself synced only now and then, so it may lag and never leads. What is bad below it is corruption, and the node
-//! must not start; what is bad above it may be the torn tail of a write that nobody was told of, and is cut.
+//! In addition to Kafka's files, the directory has `recovery-point`: the offset below which everything was synced. It
+//! is written after each sync but synced only periodically, so it may lag and is never ahead. Invalid data below it is
+//! corruption, and the node must not start. Invalid data above it may be a torn, unacknowledged write, and is
+//! truncated.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -19,29 +20,29 @@ use crate::error::QuorumError;
 use crate::snapshot::{self, SnapshotId, SnapshotMeta};
 use crate::state::VoterState;
 
-/// The file beside the segments that says how far they were synced.
+/// The file that records the offset up to which the segments were synced.
 pub const RECOVERY_POINT_FILE: &str = "recovery-point";
 /// The recovery point itself is synced after this many jobs.
 const JOBS_PER_RECOVERY_POINT_SYNC: u32 = 64;
 /// `writev` takes at most 1024 buffers (`IOV_MAX`).
 const BUFFERS_PER_WRITE: usize = 512;
 
-/// The name of the segment that starts at this offset.
+/// Returns the name of the segment that starts at this offset.
 pub fn segment_file_name(base_offset: i64) -> String {
     format!("{base_offset:020}.log")
 }
 
-/// The base offset in a segment's name.
+/// Parses the base offset from a segment's file name.
 pub(crate) fn segment_of_file_name(name: &str) -> Option<i64> {
     let digits = name.strip_suffix(".log")?;
     if digits.len() == 20 { digits.parse().ok() } else { None }
 }
 
-/// One thing for the writer to do.
+/// One operation of a job.
 #[derive(Debug, Clone)]
 pub(crate) enum Op {
     VoterState(VoterState),
-    /// Cut `segment` at `position` and remove later segments; the log then ends at `end_offset`.
+    /// Truncate `segment` at `position` and remove later segments; the log then ends at `end_offset`.
     Truncate {
         segment: i64,
         position: u64,
@@ -79,13 +80,13 @@ pub struct PersistJob {
     pub(crate) ops: Vec<Op>,
 }
 
-/// What a job that is done brings back.
+/// The result of a completed job.
 #[derive(Debug, Default)]
 pub struct JobDone {
     pub(crate) loaded: Option<(SnapshotId, Bytes)>,
 }
 
-/// `recovery-point`: offset i64, CRC-32C of it.
+/// Reads `recovery-point`: an i64 offset and its CRC-32C.
 pub(crate) fn read_recovery_point(fs: &dyn LogFs, dir: &Path) -> Result<Option<i64>, QuorumError> {
     match fs.read(&dir.join(RECOVERY_POINT_FILE)) {
         Ok(bytes) => Ok(bytes.split_first_chunk::<8>().and_then(|(offset, crc)| {
@@ -96,7 +97,7 @@ pub(crate) fn read_recovery_point(fs: &dyn LogFs, dir: &Path) -> Result<Option<i
     }
 }
 
-/// The writer. One a directory.
+/// The log writer. There is one per directory.
 #[derive(Debug)]
 pub struct LogWriter {
     fs: Arc<dyn LogFs>,
@@ -112,7 +113,7 @@ pub struct LogWriter {
 }
 
 impl LogWriter {
-    /// A writer over a recovered directory whose log ends at `end_offset` and was synced up to `known`.
+    /// Creates a writer for a recovered directory whose log ends at `end_offset` and was synced up to `known`.
     pub(crate) fn new(
         fs: Arc<dyn LogFs>,
         dir: &Path,
@@ -137,7 +138,7 @@ impl LogWriter {
             failed: None,
         };
         if known != Some(end_offset) {
-            // a process that died may have left the tail in the page cache only; from now on it counts as persisted
+            // A crashed process may have left the tail only in the page cache, and from now on it counts as persisted.
             if let Some(segment) = last_segment {
                 writer.open(segment, false)?;
                 writer.unsynced = true;
@@ -149,10 +150,10 @@ impl LogWriter {
         Ok(writer)
     }
 
-    /// SLOW. Carries out a job; everything in it is durable when this returns. Nothing else may run meanwhile.
+    /// Runs a job, and blocks until all of it is durable. Jobs must not run concurrently.
     ///
     /// # Errors
-    /// `NoSpace`: run the same job again later. `Storage`: reopen the quorum. `Failed`: an earlier job did.
+    /// `NoSpace`: retry the same job later. `Storage`: reopen the quorum. `Failed`: an earlier job failed.
     pub fn run(&mut self, job: &PersistJob) -> Result<JobDone, QuorumError> {
         if let Some(reason) = &self.failed {
             return Err(QuorumError::Failed { reason: reason.clone() });
@@ -191,7 +192,7 @@ impl LogWriter {
                     end_offset = Some(*end);
                 }
                 Op::WriteSnapshot { meta, records } => {
-                    // whoever finds this snapshot and a log that ends before it shall know that the log was cut short
+                    // Sync first, so that recovery can treat a log that ends before this snapshot as data loss.
                     self.sync()?;
                     self.set_recovery_point(self.recovery_point.max(meta.id.end_offset), true)?;
                     let bytes = snapshot::encode(meta, records);
@@ -210,7 +211,7 @@ impl LogWriter {
                     segments,
                     snapshots,
                 } => {
-                    // the log is given up: from here on it need not fit the newest snapshot, nor be there
+                    // The log is being discarded: from here on it may be missing, or not match the newest snapshot.
                     self.set_recovery_point(0, true)?;
                     snapshot::write(&*self.fs, &self.dir, *id, file)?;
                     self.delete(segments, snapshots)?;
@@ -235,8 +236,8 @@ impl LogWriter {
         {
             return Ok(Arc::clone(file));
         }
-        // a later segment must never be durable while an earlier one is not: recovery takes a bad batch in any but the
-        // last segment for corruption
+        // A later segment must never be durable before an earlier one: recovery treats an invalid batch in any segment
+        // but the last as corruption.
         self.sync()?;
         let mode = if create { OpenMode::Create } else { OpenMode::ReadWrite };
         let file = self
@@ -257,7 +258,7 @@ impl LogWriter {
             if let Err(error) = file.write_all_at(&buffers, at) {
                 let error = QuorumError::storage("writing the log")(error);
                 if error.is_no_space() {
-                    // the part that was written is taken back, so that other logs may use the room
+                    // Roll back the partial write, so that other logs can use the space.
                     file.truncate(position)
                         .map_err(QuorumError::storage("cutting off a partial write"))?;
                 }
@@ -272,7 +273,7 @@ impl LogWriter {
         if end < self.recovery_point {
             self.set_recovery_point(end, true)?;
         }
-        // from the end backwards, so that a crash leaves no gap
+        // Remove from the end backwards, so that a crash leaves no gap.
         for segment in removed.iter().copied() {
             self.remove(&segment_file_name(segment))?;
             if self.active.as_ref().is_some_and(|(open, _)| *open == segment) {
@@ -288,7 +289,7 @@ impl LogWriter {
         let file = self.open(segment, false)?;
         file.truncate(position)
             .map_err(QuorumError::storage("truncating the log"))?;
-        // before anything is written behind it: new bytes followed by old ones would look like corruption
+        // Sync the truncation before appending: new bytes followed by old ones would look like corruption.
         self.unsynced = true;
         self.sync()
     }
@@ -318,7 +319,7 @@ impl LogWriter {
     }
 
     fn sync(&mut self) -> Result<(), QuorumError> {
-        // ENOSPC from a sync is a lost write like any other error of a sync: never to be tried again
+        // ENOSPC from a sync means a lost write, like any other sync error, and must not be retried.
         let lost = |doing| move |source| QuorumError::Storage { doing, source };
         if let (true, Some((_, file))) = (self.unsynced, &self.active) {
             file.sync_data().map_err(lost("syncing the log"))?;
@@ -350,7 +351,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// SLOW. Makes the recovery point durable: after a clean stop nothing that is bad can be taken for a torn tail.
+    /// Syncs the recovery point, so that corruption after a clean shutdown is not mistaken for a torn tail. Blocking.
     ///
     /// # Errors
     /// `Storage`, or `Failed` if an earlier job failed.

@@ -18,12 +18,13 @@ use crate::types::{Event, Proposed};
 use crate::voters::{self, ANY_DIRECTORY, DirectoryId, KRAFT_VERSION_1, Voter};
 
 impl Quorum {
-    /// QUICK. The latest voter set in the log, or the configured one.
+    /// Returns the latest voter set in the log, or the configured one.
     pub fn voters(&self) -> &[Voter] {
         self.raft.store().history.latest()
     }
 
-    /// QUICK. Another controller connected with this directory, or (None) disconnected. Call before `step` gets its messages.
+    /// Records that a controller connected with this directory, or disconnected (`None`). Call this before passing its
+    /// messages to `step`.
     pub fn set_peer(&mut self, node_id: i32, directory_id: Option<DirectoryId>) {
         match directory_id.filter(|_| voters::are_valid(&[node_id, self.own_id])) {
             Some(directory_id) => self.peers.insert(node_id, directory_id),
@@ -31,7 +32,7 @@ impl Quorum {
         };
     }
 
-    /// QUICK. Proposes the next voter set: one voter more or fewer, or the same voters with directory ids or new endpoints.
+    /// Proposes the next voter set: one voter more or fewer, or the same voters with directory ids or new endpoints.
     ///
     /// # Errors
     /// `NotLeader`; `InvalidConfig` for any other change, or while the last one is not committed; `Failed`.
@@ -73,8 +74,9 @@ impl Quorum {
         Ok(proposed)
     }
 
-    /// QUICK. Disaster recovery: this node becomes the only voter without the others' consent, and campaigns. Batches that
-    /// only the others have are lost. Call right after `open`, and record the result with `propose_voters`.
+    /// Makes this node the only voter without the others' consent, and starts an election. For disaster recovery:
+    /// batches that only the others have are lost. Call right after `open`, and record the result with
+    /// `propose_voters`.
     ///
     /// # Errors
     /// `Failed`.
@@ -111,7 +113,7 @@ impl Quorum {
         (self.is_voter() || is_leaving) && !wins_too_early && !self.is_installing()
     }
 
-    /// The tick of a follower whose campaigns raft must not start: raft knows no directory ids.
+    /// Handles a tick for a follower whose elections raft must not start, because raft does not know directory ids.
     pub(crate) fn tick_observer(&mut self) -> Result<(), QuorumError> {
         self.raft.raft.election_elapsed += 1;
         if !self.raft.raft.pass_election_timeout() {
@@ -125,8 +127,8 @@ impl Quorum {
         self.campaign()
     }
 
-    /// Votes and acknowledgements from a voter's id on another disk do not count. Requests always do: this node's voter
-    /// set may be out of date.
+    /// Returns whether to ignore a vote or acknowledgement, because it comes from a voter's id with another directory.
+    /// Requests are never ignored, because this node's voter set may be out of date.
     pub(crate) fn ignores(&self, message: &Message) -> bool {
         let from = node_id(message.from);
         match message.get_msg_type() {
@@ -149,14 +151,14 @@ impl Quorum {
             self.reported_voters = self.voters().to_vec();
             self.out.events.push(Event::VotersChanged);
         }
-        // raft draws a new time-out with each change of role. The rank among the voters replaces that chance.
+        // Raft picks a new random election timeout at each role change. Replace it with one based on the voter's rank.
         let ticks = self.config.own_election_ticks(self.voters());
         self.raft.raft.set_randomized_election_timeout(ticks);
         let voters: BTreeSet<u64> = self.voters().iter().map(|voter| raft_id(voter.node_id)).collect();
         let known: BTreeSet<u64> = self.peers.keys().chain([&self.own_id]).copied().map(raft_id).collect();
         let tracker = self.raft.raft.prs();
         let members: BTreeSet<u64> = tracker.iter().map(|(id, _)| *id).collect();
-        // Additions come first: raft refuses a configuration without voters.
+        // Additions come first: raft rejects a configuration without voters.
         let added = voters.iter().filter(|id| !tracker.conf().voters().contains(**id));
         let observing = known
             .difference(&voters)
@@ -184,7 +186,7 @@ impl Quorum {
         Ok(())
     }
 
-    /// What a node acknowledged holds only for the disk that it had then.
+    /// Resets the progress of nodes whose directory changed: acknowledgements apply only to the disk that made them.
     fn forget_replaced_disks(&mut self) {
         let mut directories = self.peers.clone();
         let recorded = self.voters().iter().filter(|voter| voter.directory_id != ANY_DIRECTORY);
@@ -202,7 +204,7 @@ impl Quorum {
     }
 }
 
-/// A leader that was removed resigns, and asks the voter with the longest log to campaign at once.
+/// Transfers leadership from a removed leader to the voter with the longest log.
 fn hand_over(node: &mut RawNode<crate::store::Store>, voters: &BTreeSet<u64>) {
     let raft = &mut node.raft;
     let best = voters

@@ -1,6 +1,6 @@
-//! The wire form of messages between voters: bounded, checked before the consensus sees them.
+//! The wire format of messages between voters. Messages are bounded, and validated before raft sees them.
 //!
-//! The consensus library's messages are protobuf structs; foreign bytes never meet a protobuf parser. A frame is
+//! The raft library's messages are protobuf structs, but untrusted bytes never reach a protobuf parser. A frame is
 //!
 //! ```text
 //! version u8 (1) | type u8 | reject u8 | to i32 | from i32 | term u64 | log_term u64 | index u64 | commit u64
@@ -9,8 +9,8 @@
 //! | entries u32, each a whole record batch
 //! ```
 //!
-//! big-endian. An entry is exactly the batch that every voter's log holds: its term is the batch's leader epoch, its index
-//! follows from the message's. Memory is taken for what the frame holds, never for what a length announces.
+//! big-endian. An entry is exactly the batch that every voter's log holds: its term is the batch's leader epoch, and
+//! its index follows from the message's. Allocations are sized by the frame's contents, never by a declared length.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ottla_record::batch::BatchView;
@@ -22,16 +22,16 @@ use crate::snapshot::{self, SnapshotId};
 
 const VERSION: u8 = 1;
 const FIXED_BYTES: usize = 3 + 8 + 8 * 8 + 4;
-/// Most bytes of a read's context; nothing sends any today.
+/// The maximum size of a read request's context, which is currently unused.
 const CONTEXT_BYTES_MAX: usize = 64;
 
-/// Raft's ids start at 1, Kafka's node ids at 0.
+/// Converts a node id to a raft id. Raft's ids start at 1, Kafka's node ids at 0.
 pub fn raft_id(node_id: i32) -> u64 {
     // node ids are not negative: checked when the quorum is configured and when a message is decoded
     node_id as u64 + 1
 }
 
-/// The node id of raft's id; -1 for raft's 0, "nobody".
+/// Converts a raft id to a node id. Raft's 0 (no node) becomes -1.
 pub fn node_id(raft_id: u64) -> i32 {
     raft_id as i32 - 1
 }
@@ -114,7 +114,7 @@ pub fn encode(message: &Message) -> Option<Bytes> {
 
 const ID_BYTES: usize = 12;
 
-/// The `Snapshot::data` of a snapshot file: its id, then the file's bytes.
+/// Builds the `Snapshot::data` of a snapshot file: its id, then the file's bytes.
 pub fn snapshot_data(id: SnapshotId, file: &[u8]) -> Bytes {
     let mut data = BytesMut::with_capacity(ID_BYTES + file.len());
     data.put_i64(id.end_offset);
@@ -123,7 +123,7 @@ pub fn snapshot_data(id: SnapshotId, file: &[u8]) -> Bytes {
     data.freeze()
 }
 
-/// The id and the file in `Snapshot::data`; None if it is too short.
+/// Splits `Snapshot::data` into the id and the file. Returns `None` if it is too short.
 pub fn split_snapshot_data(data: &Bytes) -> Option<(SnapshotId, Bytes)> {
     let mut data = data.clone();
     if data.len() < ID_BYTES {
@@ -136,7 +136,7 @@ pub fn split_snapshot_data(data: &Bytes) -> Option<(SnapshotId, Bytes)> {
     Some((id, data))
 }
 
-/// The `ConfState` of a set of voters.
+/// Builds the `ConfState` of a set of voters.
 pub fn conf_state(voters: &[i32]) -> ConfState {
     ConfState {
         voters: voters.iter().map(|voter| raft_id(*voter)).collect(),
@@ -144,10 +144,10 @@ pub fn conf_state(voters: &[i32]) -> ConfState {
     }
 }
 
-/// Decodes and checks a message of another voter.
+/// Decodes and validates a message from another voter.
 ///
 /// # Errors
-/// `MalformedMessage`: cut short, unknown, trailing bytes, or entries that are not contiguous intact batches.
+/// `MalformedMessage`: truncated, unknown type, trailing bytes, or entries that are not contiguous intact batches.
 pub fn decode(bytes: &Bytes) -> Result<Message, QuorumError> {
     let mut rest = bytes.clone();
     let cut = || QuorumError::malformed("cut short");

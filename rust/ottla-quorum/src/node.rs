@@ -1,4 +1,4 @@
-//! [`Quorum`]: the consensus as a sans-I/O machine.
+//! [`Quorum`]: the consensus protocol as a sans-I/O state machine.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
@@ -35,15 +35,15 @@ pub(crate) struct Batch {
     pub(crate) fresh: bool,
 }
 
-/// How long a snapshot to one follower has been under way.
+/// How long a snapshot to one follower has been in flight.
 #[derive(Default)]
 pub(crate) struct SnapshotPatience {
     pub(crate) waited_ticks: usize,
     pub(crate) failures: u32,
 }
 
-/// One voter. Owns no file handle that writes, no clock and no task: the shell ticks it, feeds it messages and
-/// proposals, runs the jobs that it hands out and sends what it says.
+/// One voter. It has no writable file, clock or task. The runtime passes it ticks, messages and proposals, runs the
+/// jobs that it returns, and sends its messages.
 pub struct Quorum {
     pub(crate) raft: RawNode<Store>,
     pub(crate) own_id: i32,
@@ -65,7 +65,7 @@ pub struct Quorum {
     pub(crate) config: QuorumConfig,
     /// The connected controllers.
     pub(crate) peers: BTreeMap<i32, DirectoryId>,
-    /// The disk that raft's progress of each node describes.
+    /// The directory that raft's progress for each node refers to.
     pub(crate) tracked_directories: BTreeMap<i32, DirectoryId>,
     pub(crate) reported_voters: Vec<Voter>,
     pub(crate) snapshot_patience: BTreeMap<u64, SnapshotPatience>,
@@ -82,12 +82,12 @@ impl std::fmt::Debug for Quorum {
 }
 
 impl Quorum {
-    /// SLOW. Opens (or creates) `dir`, recovers it, and starts. A lone voter campaigns at once, so that its first
-    /// [`Quorum::take_work`] already carries the job that makes it leader.
+    /// Opens or creates `dir` and recovers it. Blocking. A sole voter starts an election immediately, so its first
+    /// [`Quorum::take_work`] already returns the job that makes it leader.
     ///
     /// # Errors
     /// `InvalidConfig`; `Corrupt` if synced data is missing or changed; `Storage`, `NoSpace`.
-    #[allow(clippy::too_many_lines)] // one field after the other
+    #[allow(clippy::too_many_lines)] // mostly field initialization
     pub fn open(
         fs: Arc<dyn LogFs>,
         dir: &Path,
@@ -102,7 +102,7 @@ impl Quorum {
         let last_epoch = found.table.epoch(found.table.last_index()).unwrap_or(0);
         let state = match found.state {
             Some(state) => state,
-            // a lone voter has nobody to vote for but itself; any other might vote twice in one epoch
+            // A sole voter can only vote for itself. Any other voter might vote twice in one epoch.
             None if end_offset == 0 || lone => VoterState {
                 epoch: last_epoch,
                 ..VoterState::INITIAL
@@ -199,14 +199,14 @@ impl Quorum {
         Ok((quorum, writer, found.report))
     }
 
-    /// QUICK. One tick of the logical clock.
+    /// Advances the logical clock by one tick.
     ///
     /// # Errors
     /// `Failed`.
     pub fn tick(&mut self, wall_ms: i64) -> Result<(), QuorumError> {
         self.wall_ms = wall_ms;
         if self.is_installing() {
-            // raft would look for the entries that the snapshot replaces if it campaigned now
+            // An election now would make raft read entries that the snapshot replaces.
             return Ok(());
         }
         if self.leads.is_none() && !(self.is_voter() && self.may_campaign()) {
@@ -219,7 +219,7 @@ impl Quorum {
         })
     }
 
-    /// QUICK. A message of another voter, with the whole of its bytes. One that is stale or not expected is ignored.
+    /// Handles one complete message from another voter. Stale and unexpected messages are ignored.
     ///
     /// # Errors
     /// `MalformedMessage`; `Failed`.
@@ -231,7 +231,7 @@ impl Quorum {
             return Ok(());
         }
         if message.get_msg_type() == MessageType::MsgSnapshot {
-            // raft refuses a snapshot whose configuration lacks the receiver
+            // raft rejects a snapshot whose configuration lacks the receiver
             let members = message.mut_snapshot().mut_metadata().mut_conf_state();
             if !members.voters.contains(&raft_id(self.own_id)) {
                 members.learners.push(raft_id(self.own_id));
@@ -243,7 +243,7 @@ impl Quorum {
         })
     }
 
-    /// What raft takes on trust and would answer with a panic.
+    /// Validates the fields that raft trusts, and would panic on.
     fn check_sender(&self, message: &Message) -> Result<(), QuorumError> {
         if message.to != raft_id(self.own_id) || message.from == message.to {
             return Err(QuorumError::malformed(format!(
@@ -256,7 +256,7 @@ impl Quorum {
         let log = &self.raft.raft.raft_log;
         let known = message.term >= self.raft.raft.term;
         if known && message.get_msg_type() == MessageType::MsgHeartbeat && message.commit > log.last_index() {
-            // the leader knows that this node acknowledged more than it has: its disk lost synced data
+            // This node acknowledged more than it has now, so its disk lost synced data.
             return Err(QuorumError::malformed(format!(
                 "heartbeat commits entry {}, the log ends at {}",
                 message.commit,
@@ -266,7 +266,7 @@ impl Quorum {
         Ok(())
     }
 
-    /// QUICK. Proposes one batch: all of its records are committed, or none is.
+    /// Proposes one batch: all of its records are committed, or none is.
     ///
     /// # Errors
     /// `NotLeader` unless this node has claimed leadership ([`Event::Claimed`]); `ProposalSize`; `Failed`.
@@ -318,11 +318,11 @@ impl Quorum {
         })
     }
 
-    /// QUICK. Asks for a snapshot of everything below `end_offset`, written by the next job. The log before the oldest
-    /// snapshot kept is deleted after that. Answers false if one is still being written.
+    /// Requests a snapshot of everything below `end_offset`, which the next job writes. The log before the oldest
+    /// retained snapshot is then deleted. Returns false if a snapshot is still being written.
     ///
     /// # Errors
-    /// `SnapshotOffset` if no committed batch ends there, or a snapshot as new exists; `Failed`.
+    /// `SnapshotOffset` if no committed batch ends there, or an equal or newer snapshot exists; `Failed`.
     pub fn create_snapshot(
         &mut self,
         end_offset: i64,
@@ -367,8 +367,8 @@ impl Quorum {
         Ok(true)
     }
 
-    /// QUICK. What is to be done. Call after every other call until it brings nothing; hands out a job only while none
-    /// is being run.
+    /// Returns the pending work. After any other call, call this until the result is empty. It returns a job only while
+    /// no other job is running.
     ///
     /// # Errors
     /// `Failed`.
@@ -385,7 +385,7 @@ impl Quorum {
         Ok(std::mem::take(&mut self.out))
     }
 
-    /// QUICK. The job handed out last is durable.
+    /// Reports that the last job is durable.
     ///
     /// # Errors
     /// `Failed`.
@@ -400,7 +400,7 @@ impl Quorum {
         self.finish(batch)
     }
 
-    /// QUICK. A message could not be delivered: the consensus need not wait for its answer.
+    /// Reports that a message could not be delivered, so that raft does not wait for the response.
     ///
     /// # Errors
     /// `Failed`.
@@ -414,9 +414,9 @@ impl Quorum {
         })
     }
 
-    /// QUICK. The connection to a voter ended. If that one led, this node no longer defends it against candidates, which
-    /// check-quorum would do for a whole election time-out; returns whether it did. A leader that lives is believed again
-    /// with its next message.
+    /// Reports that the connection to a voter closed, and returns whether that voter was the leader. If so, this node
+    /// stops rejecting candidates, which check-quorum would do for a whole election timeout. A leader that is still
+    /// alive is recognized again with its next message.
     ///
     /// # Errors
     /// `Failed`.
@@ -431,7 +431,7 @@ impl Quorum {
         Ok(led)
     }
 
-    /// QUICK. Asks the others for their votes now, unless this node knows of a leader. Those that hear one refuse.
+    /// Starts an election now, unless this node knows a leader. Voters that still hear from a leader reject it.
     ///
     /// # Errors
     /// `Failed`.
@@ -442,7 +442,7 @@ impl Quorum {
         self.drive(RawNode::campaign)
     }
 
-    /// QUICK. What this node knows of the quorum.
+    /// Returns this node's view of the quorum.
     pub fn status(&self) -> QuorumStatus {
         let store = self.raft.store();
         let progress = |voter: &i32| {

@@ -1,5 +1,5 @@
-//! What raft has ready: entries and votes become jobs, committed entries become events, messages wait for what they
-//! rest on.
+//! Handles raft's `Ready`: entries and votes become jobs, committed entries become events, and messages wait for the
+//! writes that they depend on.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -21,14 +21,14 @@ use crate::types::{CommittedBatch, Event, Outgoing};
 const SNAPSHOT_FAILURES_COUNTED_MAX: u32 = 5;
 
 impl Quorum {
-    /// raft sends a follower nothing more after a snapshot until it is told how that went. A snapshot, or the answer to
-    /// it, may be lost without anybody noticing: after a while it counts as failed, after longer each time.
+    /// Fails snapshot transfers after a timeout that grows with each failure. Raft sends a follower nothing more until
+    /// the transfer's result is reported, and a snapshot or its response can be lost silently.
     pub(crate) fn give_up_lost_snapshots(&mut self) -> Result<(), QuorumError> {
         let mut lost = Vec::new();
         let peers = self.raft.raft.prs().iter();
         for (peer, progress) in peers {
             if self.leads.is_none() || progress.state != ProgressState::Snapshot {
-                // an acknowledgement ends the patience, a failure that was reported does not
+                // An acknowledgement resets the backoff, and a reported failure does not.
                 if progress.state == ProgressState::Replicate {
                     self.snapshot_patience.remove(peer);
                 } else if let Some(patience) = self.snapshot_patience.get_mut(peer) {
@@ -55,7 +55,7 @@ impl Quorum {
         })
     }
 
-    /// Whether another voter's snapshot is being written.
+    /// Returns whether another voter's snapshot is being written.
     pub(crate) fn is_installing(&self) -> bool {
         !self.snapshot_records.is_empty()
     }
@@ -72,7 +72,7 @@ impl Quorum {
         QuorumError::Failed { reason }
     }
 
-    /// raft panics where an invariant does not hold (its `fatal!`); that ends this instance, not the process.
+    /// Turns a raft panic (its `fatal!` on a violated invariant) into a failure of this instance, not of the process.
     pub(crate) fn judge(&mut self, result: std::thread::Result<Result<(), QuorumError>>) -> Result<(), QuorumError> {
         match result {
             Ok(Ok(())) => Ok(()),
@@ -107,8 +107,8 @@ impl Quorum {
         self.judge(result)
     }
 
-    /// After anything that may have changed the role: a new leader has just appended its empty entry, which becomes
-    /// Kafka's `LeaderChange` batch.
+    /// Handles a possible role change. A new leader has just appended its empty entry, which becomes Kafka's
+    /// `LeaderChange` batch.
     pub(crate) fn note_role(&mut self) {
         let raft = &self.raft.raft;
         let epoch = raft.term as i32;
@@ -210,7 +210,7 @@ impl Quorum {
         Ok(())
     }
 
-    /// What is being written now is replaced from here on by what comes next: its end is no proof for the new entries.
+    /// Caps the index that the running job will report as persisted, because later entries are being replaced.
     pub(crate) fn cap_in_flight(&mut self, index: u64) {
         if let Some(batch) = &mut self.in_flight {
             batch.last_index = batch.last_index.min(index);

@@ -1,17 +1,18 @@
-//! Opening `__cluster_metadata-0`: every batch is read and checked, indexes are counted out, a torn tail is cut.
+//! Recovery of `__cluster_metadata-0`: validates every batch, computes raft indexes, and truncates a torn tail.
 //!
-//! Raft's index of a batch is its place in the log, counted from the newest snapshot (whose header carries its index) or
+//! Raft's index of a batch is its position in the log, counted from the newest snapshot (whose header has its index) or
 //! from the start. The rules:
 //!
-//! - a bad batch in the last segment, at or above the recovery point: a write that was never acknowledged, cut off; without
-//!   any recovery point, as in another program's log, only what is shown to be a torn write;
-//! - a bad batch anywhere else, a log that ends below the recovery point, a gap between snapshot and log: refused;
-//! - a bad newest snapshot: the one before it serves, if the log still holds everything since; refused otherwise;
-//! - a gap between segments below the newest snapshot: the rest of an interrupted deletion, its older part is dropped;
-//! - a gap between segments at or above the recovery point, which the writer lowers before it removes segments from the
-//!   end: the rest of an interrupted truncation, its newer part is dropped;
-//! - a log that does not fit the newest snapshot while the recovery point is 0, which the writer sets before it replaces a
-//!   log by another voter's snapshot: the rest of an interrupted installation, dropped.
+//! - An invalid batch in the last segment, at or above the recovery point, was never acknowledged and is truncated.
+//!   Without a recovery point, as in a log from another program, only a provably torn write is truncated.
+//! - An invalid batch anywhere else, a log that ends below the recovery point, or a gap between snapshot and log is an
+//!   error.
+//! - If the newest snapshot is corrupt, the previous one is used, provided that the log still has everything after it.
+//! - A gap between segments below the newest snapshot is left by an interrupted deletion. The older part is dropped.
+//! - A gap between segments at or above the recovery point is left by an interrupted truncation, because the writer
+//!   lowers the recovery point before it removes segments from the end. The newer part is dropped.
+//! - A log that does not match the newest snapshot while the recovery point is 0 is left by an interrupted snapshot
+//!   installation, which first sets the recovery point to 0. The log is dropped.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -30,10 +31,10 @@ use crate::table::{Base, Row, Segment, Table};
 use crate::types::QuorumConfig;
 use crate::voters::{self, ANY_DIRECTORY, Voter, VoterHistory};
 
-/// What was found wrong on open, and mended.
+/// What recovery found and repaired.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct RecoveryReport {
-    /// Bytes of a torn tail that were cut off.
+    /// The number of bytes truncated from a torn tail.
     pub torn_bytes: u64,
     /// Snapshots that were unreadable and not needed.
     pub corrupt_snapshots: Vec<String>,
@@ -53,7 +54,8 @@ pub(crate) struct Recovered {
 }
 
 impl Recovered {
-    /// Takes the configured voters. A node with fixed voters refuses the log of another quorum: it must not decide alone.
+    /// Applies the configured voters. A node with static voters rejects another quorum's log, because it must not
+    /// commit on its own.
     ///
     /// # Errors
     /// `InvalidConfig`.
@@ -75,7 +77,7 @@ struct Recovery<'a> {
     fs: &'a dyn LogFs,
     dir: &'a Path,
     cached_bytes: usize,
-    /// The recovery point; 0 also where there is none: then nothing is known to have been synced.
+    /// The recovery point, or 0 if there is none and nothing is known to be synced.
     synced_end: i64,
     /// Another program wrote the log: there is no recovery point.
     is_foreign: bool,
@@ -91,10 +93,10 @@ fn corrupt(file: String, position: u64, reason: String) -> QuorumError {
     QuorumError::Corrupt { file, position, reason }
 }
 
-/// SLOW. Reads the directory, creating it if absent, and mends what a crash may leave.
+/// Reads the directory, creating it if absent, and repairs the effects of a crash. Blocking.
 ///
 /// # Errors
-/// `Corrupt` for anything a crash cannot leave; `Storage`.
+/// `Corrupt` for any state that a crash cannot explain; `Storage`.
 pub(crate) fn recover(fs: &dyn LogFs, dir: &Path, cached_bytes: usize) -> Result<Recovered, QuorumError> {
     let storage = QuorumError::storage;
     fs.create_dir_all(dir).map_err(storage("creating the directory"))?;
@@ -117,7 +119,7 @@ pub(crate) fn recover(fs: &dyn LogFs, dir: &Path, cached_bytes: usize) -> Result
     segments.sort_unstable();
     let recovery_point = read_recovery_point(fs, dir)?;
     if recovery_point.is_none() {
-        // the directory may be new, and what is synced in it is worth nothing while its own name is not
+        // The directory may be new, and its files are not durable until its own entry is synced.
         let parent = dir
             .parent()
             .filter(|parent| !parent.as_os_str().is_empty())
@@ -163,7 +165,7 @@ pub(crate) fn recover(fs: &dyn LogFs, dir: &Path, cached_bytes: usize) -> Result
 type Loaded = Option<(SnapshotMeta, Vec<Bytes>)>;
 
 impl Recovery<'_> {
-    /// The newest readable snapshot, and the newest of all if that is another. At most one may be unreadable.
+    /// Returns the newest readable snapshot, and the newest one if it is unreadable. At most one may be unreadable.
     fn load_newest_snapshot(
         &mut self,
         snapshots: &mut Vec<SnapshotId>,
@@ -264,8 +266,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Whether bytes that do not go on with another program's log are a write that was interrupted: nobody knows how much
-    /// of it was synced, so it has to be shown.
+    /// Decides whether invalid bytes in another program's log are a torn write. There is no recovery point, so the
+    /// bytes themselves must prove it.
     fn judge(&self, base_offset: i64, content: &Bytes, position: u64) -> Result<Verdict, QuorumError> {
         if BatchView::parse(&content[position as usize..]).is_ok_and(|batch| batch.verify_crc().is_ok()) {
             return Ok(Verdict::Corrupt("its checksum is good".to_owned()));
@@ -314,7 +316,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Puts snapshot and log together and counts indexes out.
+    /// Combines the snapshot and the log, and computes the raft indexes.
     fn join(
         &mut self,
         newest: Option<&SnapshotMeta>,
@@ -373,7 +375,8 @@ impl Recovery<'_> {
                     corrupt(meta.id.file_name(), 0, reason)
                 })?;
                 if log_start > 0 {
-                    // the epoch of what came before is gone with it; raft needs it, so the first batch takes that place
+                    // Raft needs the epoch before the first entry, which is no longer known, so the first batch becomes
+                    // the base.
                     self.table.start_after_first();
                 }
                 Ok(())

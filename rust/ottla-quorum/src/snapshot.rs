@@ -1,16 +1,16 @@
 //! Snapshot files: `<20-digit end offset>-<10-digit epoch>.checkpoint`, in Kafka's format.
 //!
-//! A snapshot is a log of its own, offsets from 0: a control batch with a `SnapshotHeader` record, data batches, a control
-//! batch with a `SnapshotFooter` record. It stands for every record below its end offset; its epoch is that of the last
-//! of them (Kafka: `RecordsSnapshotWriter`, `Snapshots`).
+//! A snapshot is a separate log with offsets from 0: a control batch with a `SnapshotHeader` record, data batches, and
+//! a control batch with a `SnapshotFooter` record. It replaces every record below its end offset, and has the epoch of
+//! the last of them (Kafka: `RecordsSnapshotWriter`, `Snapshots`).
 //!
-//! Raft counts entries where Kafka counts records, and after the log before a snapshot is gone nobody can count them
-//! again. So the header, whose format has room for tagged fields that other readers skip, carries raft's index and the
-//! voters under one tag of our own. Every other index follows by counting batches from there. Apache Kafka's own snapshots
-//! lack it: any index that is not below the number of batches does for a voter that is alone, and so does the end offset.
+//! Raft counts entries where Kafka counts records, and the entries cannot be recounted once the log before a snapshot
+//! is deleted. So the header stores raft's index and the voters in a custom tagged field, which other readers skip.
+//! Every other index follows by counting batches from there. Apache Kafka's own snapshots lack the field. For a sole
+//! voter any index that is not below the number of batches works, so the end offset is used.
 //!
-//! Kafka keeps the version and the voters of its quorum in control records, without which it does not start again (KIP-853).
-//! A snapshot repeats the ones that hold at its end.
+//! Kafka keeps the version and the voters of its quorum in control records, and cannot restart without them (KIP-853).
+//! A snapshot includes the ones that are current at its end offset.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -30,22 +30,22 @@ const RAFT_TAG: u32 = 10_000;
 const BATCH_TARGET_BYTES: usize = 512 * 1024;
 const SUFFIX: &str = ".checkpoint";
 
-/// Which snapshot: end offset (exclusive) and the epoch of the last record in it.
+/// A snapshot's id: its end offset (exclusive) and the epoch of its last record.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct SnapshotId {
-    /// The offset after the last record that the snapshot stands for.
+    /// The offset after the last record that the snapshot covers.
     pub end_offset: i64,
     /// The leader epoch of that last record.
     pub epoch: i32,
 }
 
 impl SnapshotId {
-    /// The file's name.
+    /// Returns the file name.
     pub fn file_name(self) -> String {
         format!("{:020}-{:010}{SUFFIX}", self.end_offset, self.epoch)
     }
 
-    /// The id in a file's name, if it is a snapshot's.
+    /// Parses a snapshot's file name. Returns `None` for other files.
     pub fn from_file_name(name: &str) -> Option<Self> {
         let (offset, epoch) = name.strip_suffix(SUFFIX)?.split_once('-')?;
         if offset.len() != 20 || epoch.len() != 10 {
@@ -58,7 +58,7 @@ impl SnapshotId {
     }
 }
 
-/// What a snapshot says about itself, besides its records.
+/// A snapshot's metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotMeta {
     /// End offset and epoch.
@@ -67,18 +67,18 @@ pub struct SnapshotMeta {
     pub index: u64,
     /// The voters at that point.
     pub voters: Vec<i32>,
-    /// Timestamp of the last record that it stands for, in Unix ms.
+    /// Timestamp of the last record that it covers, in Unix ms.
     pub last_contained_log_timestamp_ms: i64,
-    /// What Kafka keeps of its quorum.
+    /// Kafka's quorum control records.
     pub kraft: KraftRecords,
 }
 
-/// The newest control records of Kafka that say in which version its quorum is, and who votes.
+/// The newest of Kafka's control records for `kraft.version` and the voter set.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KraftRecords(Vec<(ControlType, Bytes)>);
 
 impl KraftRecords {
-    /// Takes a control record in, if it is of this kind.
+    /// Stores a control record if it is of one of these types.
     pub(crate) fn take_in(&mut self, kind: ControlType, value: &Bytes) {
         if matches!(kind, ControlType::KraftVersion | ControlType::KraftVoters) {
             self.0.retain(|(known, _)| *known != kind);
@@ -87,7 +87,7 @@ impl KraftRecords {
         }
     }
 
-    /// The records for a voter set; none for voters that only the configuration names.
+    /// Builds the records for a voter set. Statically configured voters have none.
     pub(crate) fn of(recorded: Option<&[Voter]>) -> Self {
         let version = (ControlType::KraftVersion, Bytes::from_static(KRAFT_VERSION_1));
         Self(recorded.map_or_else(Vec::new, |set| {
@@ -95,14 +95,14 @@ impl KraftRecords {
         }))
     }
 
-    /// The voters that they name.
+    /// Returns the voters in these records.
     pub(crate) fn voters(&self) -> Option<Vec<Voter>> {
         let (_, value) = self.0.iter().find(|(kind, _)| *kind == ControlType::KraftVoters)?;
         voters::decode(value)
     }
 }
 
-/// The bytes of a snapshot file.
+/// Encodes a snapshot file.
 pub fn encode(meta: &SnapshotMeta, records: &[Bytes]) -> Bytes {
     let mut out = BytesMut::new();
     let mut offset = 0;
@@ -158,10 +158,10 @@ pub fn encode(meta: &SnapshotMeta, records: &[Bytes]) -> Bytes {
     out.freeze()
 }
 
-/// Reads and checks the bytes of a snapshot file: every checksum, contiguous offsets, header first, footer last.
+/// Decodes and validates a snapshot file: every checksum, contiguous offsets, header first, footer last.
 ///
 /// # Errors
-/// `Corrupt`, naming the byte.
+/// `Corrupt`, with the byte position.
 pub fn decode(id: SnapshotId, bytes: &Bytes) -> Result<(SnapshotMeta, Vec<Bytes>), QuorumError> {
     let mut meta: Option<SnapshotMeta> = None;
     let mut kraft = KraftRecords::default();
@@ -244,7 +244,7 @@ fn header(id: SnapshotId, value: &[u8]) -> Result<SnapshotMeta, String> {
     })
 }
 
-/// Writes a snapshot file durably: complete under its name or not there at all.
+/// Writes a snapshot file durably and atomically.
 ///
 /// # Errors
 /// `Storage`, `NoSpace`.
@@ -262,7 +262,7 @@ pub fn write(fs: &dyn LogFs, dir: &Path, id: SnapshotId, bytes: &[u8]) -> Result
     attempt().map_err(QuorumError::storage("writing a snapshot"))
 }
 
-/// Kafka's name of an unfinished snapshot.
+/// Returns Kafka's path for an unfinished snapshot.
 fn part_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".part");

@@ -1,6 +1,6 @@
-//! `quorum-state`: the epoch, the vote and the leader that a voter must not forget.
+//! `quorum-state`: the epoch, vote and leader that a voter must persist.
 //!
-//! The JSON of Kafka's `QuorumStateData` version 0, which is what a quorum of configured voters (kraft.version 0) writes.
+//! The format is the JSON of Kafka's `QuorumStateData` version 0, which a static quorum (kraft.version 0) writes.
 
 use std::path::Path;
 
@@ -12,19 +12,19 @@ use crate::error::QuorumError;
 /// The file's name.
 pub const QUORUM_STATE_FILE: &str = "quorum-state";
 
-/// What a voter must not forget.
+/// A voter's persistent election state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VoterState {
-    /// The epoch (raft: term); never goes back.
+    /// The epoch (raft: term). It never decreases.
     pub epoch: i32,
-    /// Whom this node voted for in that epoch, -1 for nobody.
+    /// The candidate that this node voted for in that epoch, or -1.
     pub voted_id: i32,
-    /// The leader it knew when the file was written, -1 for none. Informative.
+    /// The known leader when the file was written, or -1. Informational only.
     pub leader_id: i32,
 }
 
 impl VoterState {
-    /// A voter that has seen nothing.
+    /// The state of a new voter.
     pub const INITIAL: Self = Self {
         epoch: 0,
         voted_id: -1,

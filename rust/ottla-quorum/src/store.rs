@@ -1,9 +1,8 @@
-//! What raft sees of the log: [`raft::Storage`] over rows in memory and batches in files.
+//! Raft's view of the log: [`raft::Storage`] over rows in memory and batches in files.
 //!
-//! A row a batch says where it ends (Kafka's offset), in which epoch it was written and where its bytes are; its place in
-//! the table is raft's index. The newest batches stay in memory, older ones are read back when a slow follower or a
-//! restart wants them. The store decides where bytes go (segment, position) and the writer only carries it out, so
-//! both always agree on the layout without talking.
+//! Each batch has a row with its end offset, epoch and file position. The row's position in the table is raft's index.
+//! The newest batches stay in memory, and older ones are read from disk for a slow follower or after a restart. The
+//! store assigns segments and positions and the writer only executes the writes, so both always agree on the layout.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -41,7 +40,7 @@ pub(crate) struct Store {
     roll_next: bool,
     pub history: VoterHistory,
     hard_state: HardState,
-    /// Newest last; the newest has its meta.
+    /// Oldest first. Metadata is kept only for the newest.
     snapshots: Vec<SnapshotId>,
     newest: Option<SnapshotMeta>,
     snapshot_file: Option<(SnapshotId, Bytes)>,
@@ -50,7 +49,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Over a recovered log.
+    /// Creates a store for a recovered log.
     pub fn new(
         fs: Arc<dyn LogFs>,
         dir: &Path,
@@ -77,7 +76,7 @@ impl Store {
         }
     }
 
-    /// The snapshots found beside the log, newest last.
+    /// Sets the snapshots found in the directory, oldest first.
     pub fn set_snapshots(&mut self, snapshots: Vec<SnapshotId>, newest: Option<SnapshotMeta>) {
         self.snapshots = snapshots;
         self.newest = newest;
@@ -99,16 +98,16 @@ impl Store {
         self.hard_state = hard_state;
     }
 
-    /// Everything up to this index is on disk.
+    /// Records that everything up to this index is on disk.
     pub fn set_persisted(&mut self, index: u64) {
         self.persisted = index.min(self.table.last_index());
         self.table.evict(self.limits.cached_bytes, self.persisted);
     }
 
-    /// Takes entries that raft wants persisted, cutting off what they replace; returns what the writer must do.
+    /// Appends entries from raft, truncating those that they replace, and adds the writer's operations to `ops`.
     ///
     /// # Errors
-    /// `Failed` if they do not continue the log: offsets and indexes would part ways.
+    /// `Failed` if they do not continue the log, because offsets and indexes would diverge.
     pub fn append(&mut self, entries: &[Entry], ops: &mut Vec<Op>) -> Result<(), QuorumError> {
         let Some(first) = entries.first() else {
             return Ok(());
@@ -251,20 +250,20 @@ impl Store {
         op
     }
 
-    /// The next batch starts a segment, so that what lies before can be deleted.
+    /// Makes the next batch start a new segment, so that the earlier log can be deleted.
     pub fn roll_before_next(&mut self) {
         self.roll_next = true;
     }
 
-    /// A snapshot of this node is durable: drops the log before the oldest snapshot that is kept.
-    /// Returns the files to delete.
+    /// Records that a local snapshot is durable, and drops the log before the oldest retained snapshot. Returns the
+    /// files to delete.
     pub fn snapshot_written(&mut self, meta: SnapshotMeta) -> Option<Op> {
         if self
             .newest
             .as_ref()
             .is_some_and(|newest| newest.id.end_offset >= meta.id.end_offset)
         {
-            // another voter's newer snapshot came in between; this one is only in the way
+            // A newer snapshot from another voter was installed meanwhile, so this one is obsolete.
             return Some(Op::Delete {
                 segments: Vec::new(),
                 snapshots: vec![meta.id],
@@ -293,7 +292,7 @@ impl Store {
         (!segments.is_empty() || !snapshots.is_empty()).then_some(Op::Delete { segments, snapshots })
     }
 
-    /// The snapshot that a follower needs and that is not in memory, once.
+    /// Returns, once, the snapshot that must be loaded for a follower.
     pub fn take_wanted_snapshot(&self) -> Option<SnapshotId> {
         if !self.snapshot_wanted.take() {
             return None;
@@ -302,7 +301,7 @@ impl Store {
         (self.snapshot_file.as_ref().map(|(loaded, _)| *loaded) != Some(id)).then_some(id)
     }
 
-    /// The file of a snapshot was read.
+    /// Stores the contents of a loaded snapshot file.
     pub fn snapshot_loaded(&mut self, id: SnapshotId, file: Bytes) {
         if self.newest.as_ref().map(|meta| meta.id) == Some(id) {
             self.snapshot_file = Some((id, file));

@@ -1,10 +1,10 @@
-//! The table of batches: which index ends at which offset, and where its bytes are.
+//! The table of batches: maps each raft index to its end offset and file position.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// The point before the first row: the last thing that is known of the log before it.
+/// The index, offset and epoch just before the first row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Base {
     pub index: u64,
@@ -62,7 +62,7 @@ impl Table {
         }
     }
 
-    /// Where the batch of this index ends; the base counts.
+    /// Returns the end offset of the batch at this index, which may be the base.
     pub fn end_offset_of(&self, index: u64) -> Option<i64> {
         if index == self.base.index {
             Some(self.base.end_offset)
@@ -71,7 +71,7 @@ impl Table {
         }
     }
 
-    /// The index of the batch that ends at exactly this offset; the base counts.
+    /// Returns the index of the batch that ends at exactly this offset, which may be the base.
     pub fn index_ending_at(&self, end_offset: i64) -> Option<u64> {
         if end_offset == self.base.end_offset {
             return Some(self.base.index);
@@ -91,7 +91,7 @@ impl Table {
         }
     }
 
-    /// Forget batches that are on disk (index <= `persisted`) until at most `cached_bytes` are kept.
+    /// Evicts batches that are on disk (index <= `persisted`) until at most `cached_bytes` are cached.
     pub fn evict(&mut self, cached_bytes: usize, persisted: u64) {
         while self.tail_bytes > cached_bytes && self.last_index() - (self.tail.len() as u64) < persisted {
             let Some(batch) = self.tail.pop_front() else { break };
@@ -115,7 +115,7 @@ impl Table {
         }
     }
 
-    /// Forgets every row after this index.
+    /// Removes every row after this index.
     pub fn truncate_after(&mut self, index: u64) {
         while self.last_index() > index {
             self.rows.pop_back();
@@ -125,7 +125,7 @@ impl Table {
         }
     }
 
-    /// The batch of this index, if it is in memory.
+    /// Returns the batch at this index, if it is cached.
     pub fn cached(&self, index: u64) -> Option<&Bytes> {
         let first = self.last_index() + 1 - self.tail.len() as u64;
         self.tail.get(usize::try_from(index.checked_sub(first)?).ok()?)

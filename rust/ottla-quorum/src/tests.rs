@@ -1,4 +1,4 @@
-//! A lone voter over a real directory.
+//! Tests of a sole voter on a real directory.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -71,7 +71,7 @@ impl Lone {
         proposed
     }
 
-    /// The records known, a snapshot first.
+    /// Returns the known records, starting with those of the snapshot.
     fn records(&self) -> Vec<String> {
         let text = |record: &Bytes| String::from_utf8(record.to_vec()).unwrap();
         let mut all = Vec::new();

@@ -1,4 +1,4 @@
-//! What goes into and comes out of a [`crate::Quorum`].
+//! The inputs and outputs of a [`crate::Quorum`].
 
 use bytes::Bytes;
 
@@ -8,18 +8,18 @@ use crate::log::PersistJob;
 use crate::snapshot::SnapshotMeta;
 use crate::voters::{self, ANY_DIRECTORY, DirectoryId, Voter};
 
-/// How a voter behaves. Ticks are what the shell's timer makes them.
+/// A voter's configuration. The runtime's timer defines the length of a tick.
 #[derive(Clone, Debug)]
 pub struct QuorumConfig {
-    /// This node (Kafka: `node.id`). It observes while it is no voter.
+    /// This node's id (Kafka: `node.id`). The node is an observer while it is not a voter.
     pub node_id: i32,
-    /// This node's directory. `ANY_DIRECTORY`: the voters are fixed, and a log that names others is refused.
+    /// This node's directory. With `ANY_DIRECTORY` the voters are static, and a log with other voters is rejected.
     pub directory_id: DirectoryId,
-    /// The voters until the log names some (Kafka: `controller.quorum.voters`).
+    /// The voters to use until the log has a voter set (Kafka: `controller.quorum.voters`).
     pub voters: Vec<i32>,
     /// Decides which voter campaigns first; the same on every voter.
     pub seed: u64,
-    /// A follower that hears nothing for this many ticks (and up to twice that, by its rank) campaigns.
+    /// A follower starts an election after this many ticks without a leader (up to twice that, depending on its rank).
     pub election_ticks: usize,
     /// Ticks between a leader's heartbeats; less than a third of `election_ticks`.
     pub heartbeat_ticks: usize,
@@ -34,7 +34,7 @@ pub struct QuorumConfig {
 }
 
 impl QuorumConfig {
-    /// Kafka's defaults for a node of a set of voters.
+    /// Returns Kafka's defaults for a node with these voters.
     pub fn new(node_id: i32, voters: Vec<i32>) -> Self {
         Self {
             node_id,
@@ -68,8 +68,8 @@ impl QuorumConfig {
         Ok(())
     }
 
-    /// Distinct for every voter, so that two never campaign in step: it replaces the consensus library's
-    /// random time-out, because the simulation owns chance.
+    /// Returns this voter's election timeout, which differs between voters to avoid split votes. It replaces the raft
+    /// library's random timeout, so that simulations are deterministic.
     pub(crate) fn own_election_ticks(&self, voters: &[Voter]) -> usize {
         let mix = |voter: i32| {
             let mixed =
@@ -106,12 +106,12 @@ pub struct CommittedBatch {
     pub records: Vec<Bytes>,
 }
 
-/// What the application learns, in order.
+/// An event for the application. Events are ordered.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// Start from these records: they stand for everything below the snapshot's end offset.
+    /// Replace the state with these records, which cover everything below the snapshot's end offset.
     Snapshot {
-        /// What it stands for.
+        /// The snapshot's metadata.
         meta: SnapshotMeta,
         /// Its records.
         records: Vec<Bytes>,
@@ -120,7 +120,7 @@ pub enum Event {
     Committed(CommittedBatch),
     /// [`crate::Quorum::voters`] has changed.
     VotersChanged,
-    /// Who leads has changed. -1: nobody is known to lead.
+    /// The leader has changed. Its id is -1 if no leader is known.
     LeaderChanged {
         /// The leader.
         leader_id: i32,
@@ -132,17 +132,17 @@ pub enum Event {
         /// The epoch that it leads.
         epoch: i32,
     },
-    /// This node, which had claimed, leads no more: what it proposed and did not see committed may or may not be.
+    /// This node is no longer the active leader. The outcome of its pending proposals is unknown.
     Resigned {
         /// The epoch that it led.
         epoch: i32,
     },
 }
 
-/// What is to be done now; see [`Quorum::take_work`].
+/// Pending work for the runtime. See [`Quorum::take_work`].
 #[derive(Debug, Default)]
 pub struct Work {
-    /// To be sent, in any order, lost or not.
+    /// Messages to send. They may be reordered or lost.
     pub messages: Vec<Outgoing>,
     /// For the application, in order.
     pub events: Vec<Event>,
@@ -150,7 +150,7 @@ pub struct Work {
     pub job: Option<PersistJob>,
 }
 
-/// Where a proposal stands in the log if it is committed.
+/// The position of a proposal in the log, if it is committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Proposed {
     /// Offset of the first record.
@@ -170,7 +170,7 @@ pub struct VoterProgress {
     pub log_end_offset: i64,
 }
 
-/// A picture of the quorum as this node knows it.
+/// This node's view of the quorum.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct QuorumStatus {
     /// The leader, -1 if unknown.

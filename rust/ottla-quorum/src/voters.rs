@@ -8,7 +8,7 @@ use crate::entry;
 
 /// The id of the directory that holds a node's metadata log. A node with a new disk has a new one.
 pub type DirectoryId = [u8; 16];
-/// The directory id of a voter that only the configuration names. It matches every directory.
+/// The directory id of a statically configured voter. It matches every directory.
 pub const ANY_DIRECTORY: DirectoryId = [0; 16];
 /// `KRaftVersionRecord` for kraft.version 1. Kafka reads voters from the log only at that version.
 pub(crate) const KRAFT_VERSION_1: &[u8] = &[0, 0, 0, 1, 0];
@@ -48,13 +48,13 @@ pub(crate) fn node_ids(voters: &[Voter]) -> Vec<i32> {
     voters.iter().map(|voter| voter.node_id).collect()
 }
 
-/// At least one id, all distinct, all usable by raft.
+/// Returns whether the ids are non-empty, distinct and usable by raft.
 pub(crate) fn are_valid(ids: &[i32]) -> bool {
     let is_valid = |(at, id): (usize, &i32)| (0..i32::MAX).contains(id) && !ids[..at].contains(id);
     !ids.is_empty() && ids.iter().enumerate().all(is_valid)
 }
 
-/// The value of a `VotersRecord`.
+/// Encodes the value of a `VotersRecord`.
 pub(crate) fn encode(voters: &[Voter]) -> Bytes {
     let mut out = Writer::default();
     out.i16(0);
@@ -79,7 +79,7 @@ pub(crate) fn encode(voters: &[Voter]) -> Bytes {
     Bytes::from(out.into_bytes())
 }
 
-/// The voters in a `VotersRecord`; None if it is malformed.
+/// Decodes the voters in a `VotersRecord`. Returns `None` if it is malformed.
 pub(crate) fn decode(value: &[u8]) -> Option<Vec<Voter>> {
     let mut reader = Reader::new(value);
     reader.i16().ok()?;
@@ -109,13 +109,13 @@ fn read_voter(reader: &mut Reader<'_>) -> Result<Voter, WireError> {
 /// The voter sets in the log, oldest first, each with the offset at which its batch ends.
 #[derive(Debug, Default)]
 pub(crate) struct VoterHistory {
-    /// These vote until the log has a `VotersRecord`.
+    /// The voters to use until the log has a `VotersRecord`.
     pub configured: Vec<Voter>,
     recorded: Vec<(i64, Vec<Voter>)>,
 }
 
 impl VoterHistory {
-    /// The recorded set of the log that ends at `end_offset`.
+    /// Returns the recorded voter set as of `end_offset`.
     pub fn recorded_at(&self, end_offset: i64) -> Option<&[Voter]> {
         let found = self.recorded.iter().rev().find(|(at, _)| *at <= end_offset);
         found.map(|(_, voters)| voters.as_slice())
@@ -129,7 +129,7 @@ impl VoterHistory {
         self.at(i64::MAX)
     }
 
-    /// Where the batch with the latest set ends; 0 if there is none.
+    /// Returns the end offset of the batch with the latest voter set, or 0 if there is none.
     pub fn changed_at(&self) -> i64 {
         self.recorded.last().map_or(0, |(at, _)| *at)
     }
@@ -148,7 +148,7 @@ impl VoterHistory {
         }
     }
 
-    /// A snapshot replaces the log.
+    /// Resets the history when a snapshot replaces the log.
     pub fn reset(&mut self, end_offset: i64, voters: Option<Vec<Voter>>) {
         self.recorded = voters.map(|voters| (end_offset, voters)).into_iter().collect();
     }

@@ -1,4 +1,4 @@
-//! `JoinGroup`, `SyncGroup` and Heartbeat; the leader gives everybody the same few bytes.
+//! The classic protocol: `JoinGroup`, `SyncGroup` and Heartbeat. The leader assigns every member the same few bytes.
 
 use crate::wire::{Answer, Fields};
 use crate::{Member, Wish};
@@ -19,7 +19,7 @@ enum Asked {
     Heartbeat,
 }
 
-/// A member by the classic protocol.
+/// A member that uses the classic protocol.
 pub struct ClassicMember {
     group: String,
     topic: String,
@@ -62,7 +62,7 @@ impl ClassicMember {
             .frame()
     }
 
-    /// Errors: the answer ends too early.
+    /// Fails if the response is truncated.
     fn sync(&mut self, answer: &mut Answer<'_>) -> Result<Vec<u8>, String> {
         self.asked = Asked::Sync;
         let count = answer.int32()?;
@@ -103,7 +103,7 @@ impl Member for ClassicMember {
             (Asked::Join, code @ (0 | MEMBER_ID_REQUIRED)) => {
                 self.generation = answer.int32()?;
                 answer.string()?; // the protocol
-                answer.string()?; // the leader, who alone is told the members
+                answer.string()?; // the leader; only its response lists the members
                 answer.string()?.clone_into(&mut self.id);
                 Ok(Wish::Ask(if code == 0 {
                     self.sync(&mut answer)?
@@ -128,7 +128,7 @@ impl Member for ClassicMember {
         self.is_assigned.then_some(self.generation)
     }
 
-    /// All are in the same generation.
+    /// Checks that all members are in the same generation.
     fn are_settled(members: &[Self], _partitions: usize) -> Result<bool, String> {
         Ok(members
             .iter()

@@ -1,4 +1,4 @@
-//! `ConsumerGroupHeartbeat` (KIP-848). What a member is to give up it gives up at once, and says so.
+//! `ConsumerGroupHeartbeat` (KIP-848). A member revokes partitions immediately and acknowledges the revocation.
 
 use std::collections::BTreeSet;
 use std::process;
@@ -9,16 +9,16 @@ use crate::{Member, Wish};
 const CONSUMER_GROUP_HEARTBEAT: (i16, i16) = (68, 1);
 const REBALANCE_TIMEOUT_MS: i32 = 60_000;
 
-/// Topic ids with partitions, as the broker gave them.
+/// Topic ids with partitions, as assigned by the broker.
 type Assignment = Vec<([u8; 16], Vec<i32>)>;
 
-/// A member by the protocol of KIP-848.
+/// A member that uses the KIP-848 protocol.
 pub struct ConsumerMember {
     group: String,
     topic: String,
     id: String,
     epoch: i32,
-    /// What it was given last, while the broker has not heard that it has it.
+    /// The latest assignment, until the member has acknowledged it to the broker.
     taking: Option<BTreeSet<i32>>,
     owned: BTreeSet<i32>,
 }
@@ -116,7 +116,7 @@ impl Member for ConsumerMember {
         (self.epoch > 0 && self.taking.is_none()).then_some(self.epoch)
     }
 
-    /// All are in the same epoch, and have the same share of the partitions, of which each has one owner.
+    /// Checks that all members are in the same epoch with equal shares, and that each partition has one owner.
     fn are_settled(members: &[Self], partitions: usize) -> Result<bool, String> {
         let fair = partitions / members.len();
         let epoch = members[0].epoch();
@@ -176,7 +176,7 @@ mod tests {
             .int32(1)
             .int32(2);
         assert!(took.ends_with(&listed.no_tags().no_tags().0));
-        // The broker does not know yet.
+        // The assignment is not acknowledged yet.
         assert_eq!((member.epoch(), member.owned.len()), (None, 0));
         assert_eq!(member.take(&told(1, None)), Ok(Wish::Wait));
         assert_eq!((member.epoch(), member.owned.len()), (Some(1), 3));

@@ -1,4 +1,4 @@
-//! Members' connections, led by one thread.
+//! Drives the connections of all members from one thread.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -13,17 +13,17 @@ const API_VERSIONS: (i16, i16) = (18, 0);
 const BEAT: Duration = Duration::from_millis(20);
 const SETTLE_MAX: Duration = Duration::from_secs(60);
 
-/// Has all members join at once, each with a connection of its own, over which the broker has answered before.
+/// Joins all members at once, each over its own connection that has already completed a request.
 ///
-/// Returns the time from the first request until all were settled. Errors: a connection ends, an answer has no place here,
-/// or it takes more than a minute.
+/// Returns the time from the first request until the group is stable. Fails if a connection closes, a response is
+/// unexpected, or it takes more than a minute.
 pub fn lead<M: Member>(port: u16, members: &mut [M], partitions: usize) -> io::Result<Duration> {
     let mut connections = Vec::new();
     let mut buffer = vec![0; 64 << 10];
     for _ in &*members {
         let mut connection = TcpStream::connect(("127.0.0.1", port))?;
         connection.set_nodelay(true)?;
-        // As every client does first: by then the broker has accepted the connection.
+        // Every client starts with this request. The response proves that the broker has accepted the connection.
         connection.write_all(&Fields::request(API_VERSIONS.0, API_VERSIONS.1).frame())?;
         receive(&mut connection, &mut buffer)?;
         connections.push(connection);
@@ -36,9 +36,9 @@ pub fn lead<M: Member>(port: u16, members: &mut [M], partitions: usize) -> io::R
             revents: 0,
         })
         .collect();
-    // Made before: what is asked first comes at once.
+    // Built in advance, so that the first requests arrive together.
     let first: Vec<Vec<u8>> = members.iter_mut().map(Member::enter).collect();
-    // All wait equally long, so that the first to wait is the first to go on.
+    // All members wait equally long, so a FIFO queue is ordered by deadline.
     let mut resting: VecDeque<(Instant, usize)> = VecDeque::new();
     let began = Instant::now();
     for (connection, frame) in connections.iter_mut().zip(first) {
@@ -71,7 +71,7 @@ pub fn lead<M: Member>(port: u16, members: &mut [M], partitions: usize) -> io::R
 }
 
 fn wait_for_answers(polled: &mut [libc::pollfd], wait: Duration) -> io::Result<()> {
-    // A millisecond more than too little: it is asked again then.
+    // Round up, so that the wait does not end before the deadline.
     let wait_ms = wait.as_micros().div_ceil(1000) as i32;
     // SAFETY: the pointer and the count are those of one slice, which outlives the call.
     if unsafe { libc::poll(polled.as_mut_ptr(), polled.len() as libc::nfds_t, wait_ms) } < 0 {
@@ -80,7 +80,7 @@ fn wait_for_answers(polled: &mut [libc::pollfd], wait: Duration) -> io::Result<(
     Ok(())
 }
 
-/// Reads one answer; returns it without its length. Brokers write answers whole, and there is one at a time.
+/// Reads one response and returns it without the length prefix. At most one request is in flight.
 fn receive<'a>(connection: &mut TcpStream, buffer: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
     let mut count = 0;
     loop {

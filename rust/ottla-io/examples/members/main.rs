@@ -1,13 +1,13 @@
-//! Members of a group that join at once, as a load for brokers: prints how long it took until all were settled.
+//! A load generator: the members of a group join at once, and the program prints how long the rebalance took.
 //!
-//! They send the requests that real consumers send, in the same order, from one light process: what is measured is the
-//! broker, not its clients. A member that has nothing to say sends its next heartbeat after 20 ms; real ones wait for
-//! seconds, and that would be all that there is to see of a rebalance.
+//! One lightweight process sends the same requests as real consumers, in the same order, so the result measures the
+//! broker and not its clients. An idle member sends its next heartbeat after 20 ms. Real consumers wait for seconds,
+//! which would dominate the rebalance time.
 //!
 //! `cargo run --release -p ottla-io --example members -- classic|KIP-848 PORT GROUP TOPIC MEMBERS PARTITIONS`
 //!
-//! Prints JSON: `seconds` from the first request until all were settled, and `members`, each with its id and its epoch (a
-//! generation in the classic protocol).
+//! Prints JSON: `seconds` from the first request until the group is stable, and `members`, each with its id and its
+//! epoch (a generation in the classic protocol).
 #![allow(clippy::print_stdout, reason = "a program that measures brokers")]
 
 mod classic;
@@ -33,17 +33,17 @@ pub enum Wish {
 
 /// A member, without I/O.
 pub trait Member {
-    /// What it asks for first.
+    /// Returns the member's first request.
     fn enter(&mut self) -> Vec<u8>;
-    /// It has waited, and says that it is there.
+    /// Returns the next heartbeat request.
     fn beat(&mut self) -> Vec<u8>;
-    /// Takes the answer to its last request, without its length. Errors: an answer that has no place here.
+    /// Handles the response to the last request, given without the length prefix. Fails if it is unexpected.
     fn take(&mut self, answer: &[u8]) -> Result<Wish, String>;
-    /// Its member id.
+    /// Returns the member id.
     fn id(&self) -> &str;
-    /// The generation, or the member's epoch, in which it has its assignment.
+    /// Returns the generation or member epoch of the current assignment.
     fn epoch(&self) -> Option<i32>;
-    /// Whether all have what they are to have in the end. Errors: they never may have that.
+    /// Returns whether all members have their final assignment. Fails if the state is invalid.
     fn are_settled(members: &[Self], partitions: usize) -> Result<bool, String>
     where
         Self: Sized;

@@ -1,4 +1,4 @@
-//! Kafka's frames, as far as members need them.
+//! The subset of Kafka's wire format that members need.
 
 const CLIENT_ID: &str = "bench";
 
@@ -25,7 +25,7 @@ impl Fields {
         self.bytes(&value.to_be_bytes())
     }
 
-    /// A string, or what else has a length of 16 bits.
+    /// Writes a string with a 16-bit length prefix.
     pub fn string(self, text: &str) -> Self {
         self.int16(text.len() as i16).bytes(text.as_bytes())
     }
@@ -38,7 +38,7 @@ impl Fields {
         self.int32(raw.len() as i32).bytes(raw)
     }
 
-    /// The length of what follows in a flexible version, plus one; 0 is null.
+    /// Writes a compact length (flexible versions): the length plus one, or 0 for null.
     pub fn compact(self, length: Option<usize>) -> Self {
         let mut left = length.map_or(0, |length| length + 1);
         let mut written = self;
@@ -57,7 +57,7 @@ impl Fields {
         self.bytes(&[0])
     }
 
-    /// A request with its length in front.
+    /// Returns the request with its length prefix.
     pub fn frame(mut self) -> Vec<u8> {
         let length = self.0.len() as i32 - 4;
         self.0[..4].copy_from_slice(&length.to_be_bytes());
@@ -65,7 +65,7 @@ impl Fields {
     }
 }
 
-/// Reads one answer, field by field. Errors: it ends too early.
+/// Reads one response field by field. Methods fail if it is truncated.
 pub struct Answer<'a>(pub &'a [u8]);
 
 impl<'a> Answer<'a> {
@@ -91,7 +91,7 @@ impl<'a> Answer<'a> {
         self.array().map(i32::from_be_bytes)
     }
 
-    /// A string; an empty one where it is null.
+    /// Reads a string. Null becomes the empty string.
     pub fn string(&mut self) -> Result<&'a str, String> {
         let length = self.int16()?.max(0);
         text(self.bytes(length as usize)?)
@@ -102,7 +102,7 @@ impl<'a> Answer<'a> {
         self.bytes(length as usize)
     }
 
-    /// A length of a flexible version; 0 where it is null.
+    /// Reads a compact length (flexible versions). Null becomes 0.
     pub fn compact(&mut self) -> Result<usize, String> {
         let mut value = 0;
         for shift in (0..35).step_by(7) {

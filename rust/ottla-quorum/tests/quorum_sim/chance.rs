@@ -1,4 +1,4 @@
-//! Chance from a seed (`SplitMix64`), so that a failing run can be run again.
+//! A seeded random number generator (`SplitMix64`), so that a failing run is reproducible.
 
 #[derive(Debug, Clone)]
 pub struct Chance(u64);
@@ -16,7 +16,7 @@ impl Chance {
         mixed ^ (mixed >> 31)
     }
 
-    /// Below `bound`, which is not 0.
+    /// Returns a number below `bound`, which must not be 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
@@ -25,12 +25,12 @@ impl Chance {
         low + self.below(high - low + 1)
     }
 
-    /// True `percent` times in a hundred.
+    /// Returns true with a probability of `percent` percent.
     pub fn percent(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
-    /// A generator of its own for one concern.
+    /// Returns an independent generator.
     pub fn fork(&mut self) -> Self {
         Self::new(self.next())
     }

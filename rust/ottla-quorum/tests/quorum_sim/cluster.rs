@@ -17,7 +17,7 @@ const TICK_MS: u64 = 100;
 const CAMPAIGN_PAUSE_MS: u64 = 100;
 const DIR: &str = "/__cluster_metadata-0";
 
-/// What may go wrong, in percent.
+/// Fault probabilities in percent.
 #[derive(Debug, Clone)]
 pub struct Faults {
     pub loss: u64,
@@ -28,7 +28,7 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// One delay for all: messages stay in order, as on a connection.
+    /// No faults and a constant delay, so messages stay in order, as on a connection.
     pub const NONE: Self = Self {
         loss: 0,
         duplicate: 0,
@@ -46,7 +46,7 @@ enum What {
         bytes: Bytes,
     },
     Persist(usize),
-    /// A connection to a voter ended, as far as this node can see.
+    /// This node observes that its connection to a voter closed.
     Lost {
         at: usize,
         voter: usize,
@@ -70,7 +70,7 @@ pub struct Node {
     disk: SimFs,
     config: QuorumConfig,
     running: Option<Running>,
-    /// Changes with each start, so that events of the past find nobody.
+    /// Changes with each restart, so that stale events are ignored.
     life: u64,
     /// Data records known, with their offsets.
     pub state: Vec<Bytes>,
@@ -197,7 +197,7 @@ impl Cluster {
         self.drain(at);
     }
 
-    /// The process dies, or the whole machine; it stays down until `start`.
+    /// Crashes the process or the whole host. The node stays down until `start`.
     pub fn crash(&mut self, at: usize) {
         self.nodes[at].running = None;
         self.nodes[at].life += 1;
@@ -214,7 +214,7 @@ impl Cluster {
         }
     }
 
-    /// Runs one event. Invariants are checked as things are learnt.
+    /// Runs one event, and checks the invariants on its results.
     pub fn step(&mut self) {
         let Some(Reverse((due_ms, _, life, what))) = self.schedule.pop() else {
             panic!("seed {}: nothing left to happen", self.seed);
@@ -256,7 +256,7 @@ impl Cluster {
         }
     }
 
-    /// As the shell does it: who has lost the leader asks for votes, one after the other.
+    /// Mimics the runtime: the nodes that lost the leader start elections one after another.
     fn lose(&mut self, at: usize, voter: usize, life: u64) {
         let mut led = false;
         self.with(at, |running| {
@@ -270,7 +270,7 @@ impl Cluster {
         }
     }
 
-    /// The node that leads and has claimed it.
+    /// Returns the active leader.
     pub fn leader(&self) -> Option<usize> {
         let leads = |node: &Node| node.running.as_ref().is_some_and(|running| running.claimed.is_some());
         self.nodes.iter().position(leads)
@@ -503,7 +503,7 @@ impl Cluster {
         }
     }
 
-    /// No more faults; everything runs.
+    /// Disables faults and starts all nodes.
     pub fn heal(&mut self) {
         self.mischief = false;
         self.faults = Faults::NONE;
@@ -533,7 +533,7 @@ impl Cluster {
             .map_or(0, |last| last.last_offset + 1)
     }
 
-    /// Everybody knows everything, and somebody leads.
+    /// Returns whether there is a leader and every node has the whole log.
     pub fn has_converged(&self, since: i64) -> bool {
         let end = self.committed_end();
         let knows = |node: &Node| {
@@ -545,7 +545,7 @@ impl Cluster {
         end > since && self.nodes.iter().all(knows) && self.nodes.iter().any(leads)
     }
 
-    /// Runs until everybody knows everything, a proposal made after this call included.
+    /// Runs until every node has the whole log, including a proposal made after this call.
     pub fn run_until_converged(&mut self, events_max: u64) {
         let since = self.committed_end();
         for _ in 0..events_max {

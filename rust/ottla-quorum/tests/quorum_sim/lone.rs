@@ -33,7 +33,7 @@ impl Lone {
         Ok((lone, report))
     }
 
-    /// Does everything that is to be done; what is committed afterwards was acknowledged.
+    /// Runs all pending work. Everything committed afterwards counts as acknowledged.
     fn settle(&mut self) -> Result<(), QuorumError> {
         loop {
             let work = self.quorum.take_work()?;
@@ -52,7 +52,7 @@ impl Lone {
         }
     }
 
-    /// A step: two batches in one job, then perhaps a snapshot.
+    /// Runs one step: two batches in one job, sometimes followed by a snapshot.
     fn step(&mut self, step: u64) -> Result<(), QuorumError> {
         for part in 0..2 {
             let record = Bytes::from(format!("{step}.{part} {}", "x".repeat(90)));

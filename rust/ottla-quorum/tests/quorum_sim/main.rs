@@ -1,8 +1,9 @@
-//! The quorum under crashes, power failures, full disks and a bad network: one leader an epoch, committed logs agree,
-//! the high watermark never goes back, acknowledged proposals survive, and after healing there is progress.
+//! Simulates the quorum under crashes, power failures, full disks and network faults. Checks that each epoch has one
+//! leader, committed logs agree, the high watermark never decreases, acknowledged proposals survive, and the quorum
+//! makes progress once the faults stop.
 //!
-//! A failing run names its seed: `OTTLA_SIM_SEED=<seed> cargo test -p ottla-quorum --test quorum_sim` runs it alone, for
-//! each number of voters. `OTTLA_SIM_RUNS` is the number of seeds otherwise.
+//! A failing run prints its seed. `OTTLA_SIM_SEED=<seed> cargo test -p ottla-quorum --test quorum_sim` runs only that
+//! seed, for each number of voters. Otherwise `OTTLA_SIM_RUNS` sets the number of seeds.
 
 mod chance;
 mod cluster;
@@ -128,6 +129,6 @@ fn a_lone_voter_survives_a_crash_at_every_single_change_of_its_disk() {
 fn a_flipped_bit_anywhere_is_harmless_or_refused_by_name() {
     let (harmless, refused) = lone::flip_everywhere();
     println!("{refused} flips refused, {harmless} harmless");
-    // most bytes are those of snapshots, each of which the other one and the log can replace
+    // Most bytes are in snapshots, and either snapshot can be replaced by the other one and the log.
     assert!(refused > 2_000);
 }

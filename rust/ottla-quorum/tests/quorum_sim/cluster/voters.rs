@@ -1,4 +1,4 @@
-//! An operator who adds and removes voters, and replaces their disks, at any moment.
+//! A simulated operator that adds and removes voters, and replaces their disks, at any time.
 
 use ottla_log::sim_fs::SimFs;
 use ottla_quorum::{QuorumError, Voter, message};
@@ -6,7 +6,7 @@ use ottla_quorum::{QuorumError, Voter, message};
 use super::{Cluster, What};
 
 impl Cluster {
-    /// A node has started: it and the others tell each other their directory ids.
+    /// Exchanges directory ids between a node that has started and the others.
     pub(super) fn connect(&mut self, at: usize) {
         for other in (0..self.nodes.len()).filter(|other| *other != at) {
             for (node, peer) in [(at, other), (other, at)] {
@@ -64,7 +64,7 @@ impl Cluster {
             return false;
         };
         self.crash(at);
-        // Its connections end with it.
+        // Its connections close too.
         self.schedule.retain(|event| match &event.0.3 {
             What::Message { to, bytes } => {
                 *to != at && message::decode(bytes).unwrap().from != message::raft_id(at as i32)
