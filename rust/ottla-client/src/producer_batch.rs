@@ -147,7 +147,7 @@ impl<H> ProducerBatch<H> {
         let mut input = Reader::new(frame);
         let is_written = usize::try_from(input.i32().ok()?) == Ok(input.left())
             && input.i32().ok()? == correlation_id
-            && input.take(2, "one topic, behind no tagged fields").ok()? == [0, 2]
+            && input.take(2, "one topic and no tagged fields").ok()? == [0, 2]
             && input.string(true, "name").ok()? == &*self.topic
             && input.uvarint().ok()? == 2
             && input.i32().ok()? == self.partition

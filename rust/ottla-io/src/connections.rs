@@ -375,7 +375,7 @@ impl Connections {
             connection.transport.is_handshaking() && now.now_ms - connection.last_active_ms > HANDSHAKE_MS_MAX
         });
         for session_id in late.map(|(session_id, _)| *session_id).collect::<Vec<_>>() {
-            self.abort(session_id, "the TLS handshake took too long".to_owned());
+            self.abort(session_id, "the TLS handshake timed out".to_owned());
             self.end(session_id);
         }
         if idle_ms_max < 0 {

@@ -38,7 +38,7 @@ impl Link {
 
     /// Connects without TLS.
     pub(crate) fn connect((host, port): &(String, u16), timeout: Duration) -> io::Result<Self> {
-        let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+        let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name did not resolve to an address");
         for address in (host.as_str(), *port).to_socket_addrs()? {
             match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT.min(timeout)) {
                 Ok(socket) => return Self::new(socket, None, None).blocking(timeout),
@@ -110,7 +110,7 @@ fn frame_size(received: &[u8]) -> io::Result<Option<usize>> {
     let size = usize::try_from(i32::from_be_bytes(*size)).ok();
     size.filter(|size| *size <= FRAME_BYTES_MAX)
         .map(Some)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the leader's answer has no sensible size"))
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the leader's response has an invalid size"))
 }
 
 /// Returns the bytes to send: pending handshake messages and alerts, then `plain` encrypted.

@@ -143,7 +143,7 @@ impl Plane {
     /// An OS error, or the thread was already started.
     pub fn start(self: &Arc<Self>, monotonic_ns: i64) -> io::Result<()> {
         let poller = self.poller.lock().take();
-        let poller = poller.ok_or_else(|| io::Error::other("the I/O thread was started before"))?;
+        let poller = poller.ok_or_else(|| io::Error::other("the I/O thread is already started"))?;
         self.lock().clock = Clock::Running {
             started: Instant::now(),
             started_ns: monotonic_ns,
@@ -219,7 +219,9 @@ impl Plane {
     pub fn step(&self, now_ms: i64, wall_ms: i64) -> io::Result<()> {
         let mut poller = self.poller.lock();
         let Some(Poller { poll, events }) = poller.as_mut() else {
-            return Err(io::Error::other("the I/O thread serves"));
+            return Err(io::Error::other(
+                "cannot step the data plane while the I/O thread is running",
+            ));
         };
         poll.poll(events, Some(Duration::ZERO))?;
         self.lock().clock = Clock::Told { now_ms, wall_ms };

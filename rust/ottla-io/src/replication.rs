@@ -182,7 +182,7 @@ impl ReplicaFetchers {
     pub fn close(&self) {
         for (leader_id, thread) in self.stop() {
             if thread.join().is_err() {
-                let warning = format!("the thread that followed broker {leader_id} panicked");
+                let warning = format!("the replica fetcher thread for broker {leader_id} panicked");
                 lock(&self.warnings).push(warning);
             }
         }
@@ -391,7 +391,7 @@ impl FetcherThread {
             let (leader_id, at) = (self.shared.leader_id, self.address.as_ref());
             let at = at.map_or_else(String::new, |(host, port)| format!(" at {host}:{port}"));
             lock(&self.shared.warnings).push(format!(
-                "broker {leader_id}{at} cannot be followed at the moment: {error}"
+                "cannot replicate from broker {leader_id}{at}, retrying: {error}"
             ));
         }
     }

@@ -109,7 +109,7 @@ impl Tls {
         }
         // A peer that connects and leaves without a byte is a health check, not a failure.
         if self.is_over && self.connection.is_handshaking() && self.connection.protocol_version().is_some() {
-            return Err(io::Error::other("the peer left in the middle"));
+            return Err(io::Error::other("the peer disconnected during the handshake"));
         }
         Ok(())
     }

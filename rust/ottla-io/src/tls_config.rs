@@ -142,7 +142,7 @@ fn versions(names: &[String]) -> Result<Vec<&'static SupportedProtocolVersion>, 
     });
     let known: Vec<_> = known.collect();
     if known.is_empty() {
-        return Err("there are TLSv1.2 and TLSv1.3".into());
+        return Err("no supported TLS protocol is enabled: use TLSv1.2 or TLSv1.3".into());
     }
     Ok(known)
 }
@@ -157,7 +157,7 @@ fn provider(names: &[String]) -> Result<CryptoProvider, ConfigError> {
             names.contains(&name)
         });
         if provider.cipher_suites.is_empty() {
-            return Err("there is none of the cipher suites".into());
+            return Err("none of the configured cipher suites is supported".into());
         }
     }
     Ok(provider)

@@ -48,7 +48,7 @@ pub fn decode_rows<'a>(text: &'a str, version: &str) -> Result<Vec<&'a str>, Str
         .parse()
         .map_err(|_| format!("count is {count:?}, expected a number"))?;
     if !text.ends_with('\n') {
-        return Err("the last line is cut".to_owned());
+        return Err("the last line is truncated".to_owned());
     }
     let rows: Vec<&str> = lines.filter(|line| !line.trim().is_empty()).collect();
     if rows.len() != expected {

@@ -46,7 +46,7 @@ pub fn judge(
     // An interrupted write of this broker never leaves the start of another format, not even an incomplete one.
     if let Some(magic) = later_magic(&head[..read], next_offset) {
         return Ok(Verdict::Corrupt(format!(
-            "this looks like format v{magic}, which a later version writes, and is left as it is"
+            "this looks like format v{magic}, which a later version writes, and is left unchanged"
         )));
     }
     let Some(behind) = find_batch(file, bad_at + 1, size_bytes, next_offset, on_reached)? else {

@@ -41,7 +41,7 @@ impl EpochCache {
                 })
                 .ok_or_else(|| format!("row {row:?}, expected `epoch start_offset`"))?;
             if !cache.assign(entry.epoch, entry.start_offset) {
-                return Err(format!("row {row:?} does not ascend"));
+                return Err(format!("row {row:?} is out of order"));
             }
         }
         Ok(cache)

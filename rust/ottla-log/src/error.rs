@@ -16,7 +16,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// The disk is full. Appends are rejected until space is freed; other operations continue.
-    #[error("no space left in {dir}: appends to {topic_partition} wait for room")]
+    #[error("no space left in {dir}: appends to {topic_partition} are rejected until space is freed")]
     NoSpace {
         /// The log directory that is full.
         dir: String,
@@ -32,7 +32,7 @@ pub enum Error {
         reason: String,
     },
     /// The log has discarded earlier appends, and the appender has not been notified yet.
-    #[error("the log of {topic_partition} has lost what was appended before")]
+    #[error("the log of {topic_partition} has discarded earlier appends")]
     LogCut {
         /// The partition concerned.
         topic_partition: TopicPartition,
@@ -44,7 +44,7 @@ pub enum Error {
         topic_partition: TopicPartition,
     },
     /// A file is corrupt.
-    #[error("{file} is damaged at byte {position}: {reason}")]
+    #[error("{file} is corrupt at byte {position}: {reason}")]
     Corrupt {
         /// The file, relative to its log directory.
         file: String,
@@ -106,13 +106,13 @@ pub enum Error {
         topic_partition: TopicPartition,
     },
     /// This broker does not lead the partition.
-    #[error("this broker does not lead {topic_partition}")]
+    #[error("this broker is not the leader of {topic_partition}")]
     NotLeader {
         /// The partition concerned.
         topic_partition: TopicPartition,
     },
     /// Fewer replicas are in sync than `min.insync.replicas` requires.
-    #[error("{in_sync} replicas of {topic_partition} are in sync, and min.insync.replicas asks for {required}")]
+    #[error("{in_sync} replicas of {topic_partition} are in sync, but min.insync.replicas requires {required}")]
     NotEnoughReplicas {
         /// The partition concerned.
         topic_partition: TopicPartition,

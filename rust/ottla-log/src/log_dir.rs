@@ -112,7 +112,7 @@ fn keep_space_back(queue: &WriteQueue, path: &Path, reserved_bytes: u64, is_rele
     if is_released {
         let (dir, file) = (path.display(), reserve_file::RESERVE_FILE);
         queue.warn(&format!(
-            "{dir} is full: the space kept back in {file} is used for this start"
+            "{dir} is full: the space reserved in {file} was released for this startup"
         ));
     }
     if reserved_bytes > 0 {
@@ -138,7 +138,7 @@ impl LogDir {
             .map_err(Error::storage("creating the log directory"))?;
         let file_lock = take_lock(&**fs, path)?;
         let is_released = options.reserved_bytes > 0
-            && reserve_file::release_if_full(&**fs, path).map_err(Error::storage("making room on a full disk"))?;
+            && reserve_file::release_if_full(&**fs, path).map_err(Error::storage("freeing space on a full disk"))?;
         let meta = match meta::read(&**fs, path)? {
             Some(found) if found.cluster_id != options.meta.cluster_id || found.node_id != options.meta.node_id => {
                 return Err(Error::DirectoryMismatch {

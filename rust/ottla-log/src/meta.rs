@@ -65,7 +65,7 @@ pub(crate) fn read(fs: &dyn LogFs, dir: &Path) -> Result<Option<LogDirMeta>> {
         cluster_id: value("cluster.id").ok_or_else(|| malformed("cluster.id is missing"))?,
         node_id: value("node.id")
             .and_then(|id| id.parse().ok())
-            .ok_or_else(|| malformed("node.id is missing or no number"))?,
+            .ok_or_else(|| malformed("node.id is missing or not a number"))?,
         directory_id: value("directory.id").unwrap_or_default(),
     }))
 }

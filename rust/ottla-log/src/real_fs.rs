@@ -1,5 +1,8 @@
 //! The host's real file system.
-#![allow(clippy::disallowed_methods, reason = "this is the door that the rule points to")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "this is the file system implementation that the rule refers to"
+)]
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};

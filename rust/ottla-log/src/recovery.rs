@@ -79,8 +79,9 @@ pub struct RecoveryReport {
 impl RecoveryReport {
     /// Reports a legacy message format, once per file and format.
     fn note_old_format(&mut self, file: &str, magic: i8) {
-        let note =
-            format!("{file} holds messages of format v{magic}, from before Kafka 0.11: they are served as they are");
+        let note = format!(
+            "{file} holds messages of format v{magic}, from before Kafka 0.11: they are served without conversion"
+        );
         if !self.notes.contains(&note) {
             self.notes.push(note);
         }
@@ -95,7 +96,7 @@ impl RecoveryReport {
                 size_bytes,
                 reason,
             } = tail;
-            format!("{size_bytes} bytes were cut off {file} at {position}: {reason}")
+            format!("{size_bytes} bytes were truncated from {file} at {position}: {reason}")
         });
         cut.chain(self.notes.iter().cloned())
     }
@@ -216,7 +217,7 @@ impl Loader<'_> {
         if tail.next_offset < log_start_offset {
             // Like Kafka, restart the log at the log start offset: everything below it is already deleted.
             self.report.notes.push(format!(
-                "the log ends at {}, below its start offset {log_start_offset}, and starts over there",
+                "the log ends at {}, below its start offset {log_start_offset}, and restarts at that offset",
                 tail.next_offset
             ));
             for (segment, _) in &segments {
@@ -437,13 +438,13 @@ impl Loader<'_> {
             match written.and_then(|()| file.sync_data()) {
                 // On some file systems overwriting needs free space. The truncation frees some.
                 Err(error) if is_no_space(&error) => {}
-                written => written.map_err(Error::storage("spoiling a torn write"))?,
+                written => written.map_err(Error::storage("invalidating a torn write"))?,
             }
         }
         // Otherwise complete batches from the torn write could later be mistaken for the continuation of new appends.
         file.truncate(bad_at)
             .and_then(|()| file.sync_data())
-            .map_err(Error::storage("cutting off a torn write"))?;
+            .map_err(Error::storage("truncating a torn write"))?;
         self.report.cut.push(CutTail {
             file: name,
             position: bad_at,

@@ -57,7 +57,7 @@ pub fn rewrite_unsynced(files: &Files, dir: &Path, recovery_point: i64) -> Resul
         }
         Ok(())
     };
-    rewrite().map_err(Error::storage("writing again what was not synced"))
+    rewrite().map_err(Error::storage("rewriting unsynced data"))
 }
 
 /// Truncates a log to `offset`, or to the start of the batch that contains it. The segment that contains the offset is
@@ -105,7 +105,7 @@ pub fn cut_at(files: &Files, dir: &Arc<Path>, offset: i64) -> Result<()> {
         file.sync_data()?;
         files.fs.sync_dir(dir)
     };
-    cut().map_err(Error::storage("cutting a log"))
+    cut().map_err(Error::storage("truncating a log"))
 }
 
 /// Removes all segments of a log, newest first, and its producer snapshots and leader epochs.

@@ -311,7 +311,7 @@ impl Segment {
             Some(rows) if rows.is_sane(self.base_offset) => Ok(rows.iter().collect()),
             _ => {
                 let path = self.path(AbortedTxnRow::SUFFIX);
-                let reason = format!("the transaction index {} is damaged", path.display());
+                let reason = format!("the transaction index {} is corrupt", path.display());
                 Err(io::Error::new(io::ErrorKind::InvalidData, reason))
             }
         }

@@ -431,7 +431,7 @@ impl WriteQueue {
         if is_no_space(error) {
             if !self.full.swap(true, Ordering::Relaxed) {
                 self.warn(&format!(
-                    "{} is full: records are refused until there is room",
+                    "{} is full: records are rejected until space is freed",
                     self.dir.display()
                 ));
                 self.watch_for_room();
@@ -486,7 +486,7 @@ impl WriteQueue {
         let has_room: io::Result<bool> = has_room;
         if has_room.unwrap_or(false) {
             self.full.store(false, Ordering::Relaxed);
-            self.warn(&format!("{} has room again", self.dir.display()));
+            self.warn(&format!("{} has free space again", self.dir.display()));
         }
     }
 

@@ -147,7 +147,7 @@ impl LogCleaner {
                 }
                 let abandoned = job.abandon(files);
                 if partition.is_online() {
-                    abandoned.map_err(Error::storage("removing what the cleaner left"))?;
+                    abandoned.map_err(Error::storage("removing the cleaner's temporary files"))?;
                     Err(error)
                 } else {
                     // The partition and its files were deleted during the round.
@@ -165,7 +165,7 @@ impl LogCleaner {
         match self.current.take() {
             Some((_, mut job)) => job
                 .abandon(&self.dir.files)
-                .map_err(Error::storage("removing what the cleaner left")),
+                .map_err(Error::storage("removing the cleaner's temporary files")),
             None => Ok(()),
         }
     }

@@ -525,7 +525,7 @@ impl Partition {
         if policy.compact && !policy.delete {
             return Err(Error::PolicyViolation {
                 topic_partition: self.topic_partition.clone(),
-                reason: "records of a topic that is only compacted cannot be deleted",
+                reason: "records cannot be deleted from a topic whose cleanup.policy does not include delete",
             });
         }
         let high_watermark = state.high_watermark.offset;

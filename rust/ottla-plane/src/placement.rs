@@ -54,7 +54,11 @@ impl Placement {
         };
         let mut left: Vec<usize> = (0..log_dirs.len()).collect();
         loop {
-            let log_dir = left.iter().copied().min_by_key(rank).expect("one is left to be asked");
+            let log_dir = left
+                .iter()
+                .copied()
+                .min_by_key(rank)
+                .expect("a candidate directory remains");
             left.retain(|dir| *dir != log_dir);
             let dir = &log_dirs[log_dir];
             let error = match self.make(dir, log_dir, options, wall_ms) {
@@ -68,7 +72,7 @@ impl Placement {
             }
             let path = dir.path().display();
             dir.warn(&format!(
-                "{topic_partition} is made elsewhere, as {path} does not take it: {error}"
+                "{topic_partition} is created in another log directory, because {path} failed: {error}"
             ));
         }
     }

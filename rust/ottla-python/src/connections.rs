@@ -48,7 +48,7 @@ impl CachedAnswer {
 /// Takes ownership of a socket that Python has detached. Raises `OSError` if the descriptor is not open.
 pub fn taken_over(fd: RawFd) -> PyResult<OwnedFd> {
     if fd < 0 {
-        return Err(PyValueError::new_err("a descriptor is not negative"));
+        return Err(PyValueError::new_err("a file descriptor must not be negative"));
     }
     // SAFETY: the descriptor is only used to check whether it is open.
     rustix::io::fcntl_getfd(unsafe { BorrowedFd::borrow_raw(fd) }).map_err(std::io::Error::from)?;
@@ -141,7 +141,7 @@ pub fn cached_response(
 ) -> PyResult<(CachedResponse, CachedAnswer)> {
     let (_, api_key, api_version, _, client_id, body) = request;
     let response = response.get(CORRELATION_ID_BYTES..);
-    let response = response.ok_or_else(|| PyValueError::new_err("a response begins with a correlation id"))?;
+    let response = response.ok_or_else(|| PyValueError::new_err("a response must begin with a correlation id"))?;
     let state = Arc::new(CacheUse::default());
     let cached_response = CachedResponse {
         api_key,

@@ -192,7 +192,7 @@ impl Delivery {
         match (self.place(), self.error(py)) {
             (Some((offset, _)), _) => format!("<Delivery to {at}, written at offset {offset}>"),
             (_, Some(error)) => format!("<Delivery to {at}, failed: {}>", error.bind(py)),
-            _ => format!("<Delivery to {at}, under way>"),
+            _ => format!("<Delivery to {at}, pending>"),
         }
     }
 }

@@ -98,7 +98,7 @@ fn kind(field: &FieldShape<'_>) -> PyResult<Kind<Class>> {
         "uuid" => Kind::Uuid,
         "string" => Kind::String,
         "bytes" | "records" => Kind::Bytes,
-        other => return Err(PyValueError::new_err(format!("no type {other:?}"))),
+        other => return Err(PyValueError::new_err(format!("unknown field type {other:?}"))),
     })
 }
 

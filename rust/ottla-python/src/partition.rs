@@ -83,7 +83,11 @@ impl PendingAppend {
             AppendState::Committed => Ok(true),
             AppendState::Pending | AppendState::Written => Ok(false),
             AppendState::Failed => Err(kafka_error(py, KAFKA_STORAGE_ERROR, "the write to the log failed")),
-            AppendState::Deposed => Err(kafka_error(py, NOT_LEADER_OR_FOLLOWER, "this broker leads no more")),
+            AppendState::Deposed => Err(kafka_error(
+                py,
+                NOT_LEADER_OR_FOLLOWER,
+                "this broker is no longer the leader of the partition",
+            )),
         }
     }
 }

@@ -15,14 +15,14 @@ pub fn admission(number: i64) -> PyResult<Admission> {
         -3 => Ok(Admission::Unidentified),
         _ => u32::try_from(number)
             .map(Admission::Granted)
-            .map_err(|_| PyValueError::new_err(format!("there is no admission {number}"))),
+            .map_err(|_| PyValueError::new_err(format!("invalid admission {number}"))),
     }
 }
 
 /// Converts (action, name, is allowed) tuples.
 pub fn decisions(decided: Vec<(u8, String, bool)>) -> PyResult<Vec<(Action, String, bool)>> {
     let decided = decided.into_iter().map(|(action, name, is_allowed)| {
-        let action = Action::from_number(action).ok_or_else(|| PyValueError::new_err("there is no such action"))?;
+        let action = Action::from_number(action).ok_or_else(|| PyValueError::new_err("unknown action"))?;
         Ok((action, name, is_allowed))
     });
     decided.collect()

@@ -47,7 +47,7 @@ pub struct PendingBatch {
 impl PendingBatch {
     fn take(&self) -> PyResult<Batch> {
         let batch = lock(&self.batch).take();
-        batch.ok_or_else(|| PyValueError::new_err("the batch is settled, or in use"))
+        batch.ok_or_else(|| PyValueError::new_err("the batch is already completed or in use"))
     }
 }
 
@@ -196,8 +196,11 @@ impl RecordAccumulator {
         on_earlier: Py<PyAny>,
         wait: Py<PyAny>,
     ) -> PyResult<Self> {
-        let codec = Codec::from_name(compression)
-            .ok_or_else(|| PyValueError::new_err(format!("no codec {compression:?}: none, gzip, snappy, lz4, zstd")))?;
+        let codec = Codec::from_name(compression).ok_or_else(|| {
+            PyValueError::new_err(format!(
+                "unknown codec {compression:?}: use none, gzip, snappy, lz4 or zstd"
+            ))
+        })?;
         let options = AccumulatorOptions {
             batch_bytes_max,
             memory_bytes_max,

@@ -31,7 +31,7 @@ pub fn blob<'py>(object: &Bound<'py, PyAny>, what: &str) -> PyResult<Option<Boun
     };
     let kind = object.get_type().name()?;
     Err(PyTypeError::new_err(format!(
-        "a {what} is bytes or None, not {kind}{hint}"
+        "a {what} must be bytes or None, not {kind}{hint}"
     )))
 }
 
@@ -52,10 +52,10 @@ pub fn read_headers(headers: &Bound<'_, PyAny>) -> PyResult<Vec<(PyBackedBytes, 
     for item in items.try_iter()? {
         let (name, value): (Bound<'_, PyAny>, Bound<'_, PyAny>) = item?
             .extract()
-            .map_err(|_| PyTypeError::new_err("headers are pairs of a name and bytes or None"))?;
+            .map_err(|_| PyTypeError::new_err("headers must be pairs of a name and bytes or None"))?;
         let name = name
             .cast_into::<PyString>()
-            .map_err(|_| PyTypeError::new_err("the name of a header is a str"))?;
+            .map_err(|_| PyTypeError::new_err("the name of a header must be a str"))?;
         let value = blob(&value, "header")?.map(PyBackedBytes::from);
         read.push((header_key_bytes(&name)?, value));
     }

@@ -38,7 +38,7 @@ pub fn build_batch<'py>(
     base_offset: i64,
     leader_epoch: i32,
 ) -> PyResult<Bound<'py, PyBytes>> {
-    let codec = Codec::from_name(compression).ok_or_else(|| value_error(format!("no codec {compression:?}")))?;
+    let codec = Codec::from_name(compression).ok_or_else(|| value_error(format!("unknown codec {compression:?}")))?;
     let mut builder = BatchBuilder::new(BatchOptions {
         base_offset,
         partition_leader_epoch: leader_epoch,

@@ -16,7 +16,7 @@ pub enum QuorumError {
     },
     /// A proposal does not fit a batch, or is empty.
     #[error(
-        "a proposal of {records} records in {size_bytes} bytes: 1 or more records in at most {limit_bytes} bytes fit a batch"
+        "invalid proposal of {records} records in {size_bytes} bytes: a batch needs 1 or more records and at most {limit_bytes} bytes"
     )]
     ProposalSize {
         /// Records proposed.
@@ -41,7 +41,7 @@ pub enum QuorumError {
         reason: &'static str,
     },
     /// Synced data is missing or changed. The node must not start, because acknowledged data may be lost.
-    #[error("the quorum's {file} is damaged at byte {position}: {reason}")]
+    #[error("the quorum's {file} is corrupt at byte {position}: {reason}")]
     Corrupt {
         /// The file's name.
         file: String,

@@ -260,7 +260,7 @@ impl LogWriter {
                 if error.is_no_space() {
                     // Roll back the partial write, so that other logs can use the space.
                     file.truncate(position)
-                        .map_err(QuorumError::storage("cutting off a partial write"))?;
+                        .map_err(QuorumError::storage("truncating a partial write"))?;
                 }
                 return Err(error);
             }

@@ -54,7 +54,7 @@ impl Quorum {
         if !voters::are_valid(&voters::node_ids(next))
             || missing(next, self.voters()) + missing(self.voters(), next) > 1
         {
-            return refuse("voters change one at a time, have distinct ids, and at least one stays");
+            return refuse("voters must change one at a time and have distinct ids, and at least one must remain");
         }
         if self.raft.store().history.recorded_at(i64::MAX).is_none() {
             let kind = ControlType::KraftVersion;

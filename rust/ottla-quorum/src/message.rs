@@ -150,7 +150,7 @@ pub fn conf_state(voters: &[i32]) -> ConfState {
 /// `MalformedMessage`: truncated, unknown type, trailing bytes, or entries that are not contiguous intact batches.
 pub fn decode(bytes: &Bytes) -> Result<Message, QuorumError> {
     let mut rest = bytes.clone();
-    let cut = || QuorumError::malformed("cut short");
+    let cut = || QuorumError::malformed("truncated");
     if rest.len() < FIXED_BYTES {
         return Err(cut());
     }
@@ -207,18 +207,18 @@ pub fn decode(bytes: &Bytes) -> Result<Message, QuorumError> {
 }
 
 fn read_snapshot(message: &mut Message, rest: &mut Bytes) -> Result<(), QuorumError> {
-    let present = rest.try_get_u8().map_err(|_| QuorumError::malformed("cut short"))?;
+    let present = rest.try_get_u8().map_err(|_| QuorumError::malformed("truncated"))?;
     let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
     if (present == 1) != is_snapshot || present > 1 {
         return Err(QuorumError::malformed(
-            "a snapshot belongs into an install-snapshot message, and only there",
+            "a snapshot is required in an install-snapshot message, and not allowed in others",
         ));
     }
     if !is_snapshot {
         return Ok(());
     }
     if rest.len() < ID_BYTES + 4 {
-        return Err(QuorumError::malformed("cut short"));
+        return Err(QuorumError::malformed("truncated"));
     }
     let id = SnapshotId {
         end_offset: rest.get_i64(),
@@ -226,7 +226,7 @@ fn read_snapshot(message: &mut Message, rest: &mut Bytes) -> Result<(), QuorumEr
     };
     let size = rest.get_u32() as usize;
     if size > rest.len() {
-        return Err(QuorumError::malformed("snapshot cut short"));
+        return Err(QuorumError::malformed("truncated snapshot"));
     }
     let file = rest.split_to(size);
     let (meta, _) = snapshot::decode(id, &file).map_err(|error| QuorumError::malformed(error.to_string()))?;
@@ -247,9 +247,9 @@ fn read_snapshot(message: &mut Message, rest: &mut Bytes) -> Result<(), QuorumEr
 }
 
 fn read_entries(message: &mut Message, rest: &mut Bytes) -> Result<(), QuorumError> {
-    let count = rest.try_get_u32().map_err(|_| QuorumError::malformed("cut short"))?;
+    let count = rest.try_get_u32().map_err(|_| QuorumError::malformed("truncated"))?;
     if count > 0 && message.get_msg_type() != MessageType::MsgAppend {
-        return Err(QuorumError::malformed("entries belong into append messages"));
+        return Err(QuorumError::malformed("entries are only allowed in append messages"));
     }
     let mut previous: Option<(i64, i32)> = None;
     for nth in 1..=u64::from(count) {
@@ -258,7 +258,7 @@ fn read_entries(message: &mut Message, rest: &mut Bytes) -> Result<(), QuorumErr
         let (base_offset, epoch) = (view.base_offset(), view.partition_leader_epoch());
         let follows = previous.is_none_or(|(offset, before)| offset == base_offset && before <= epoch);
         if !follows || epoch as u64 > message.term || (epoch as u64) < message.log_term {
-            return Err(QuorumError::malformed("entries do not follow one another"));
+            return Err(QuorumError::malformed("entries are not contiguous"));
         }
         previous = Some((view.next_offset(), epoch));
         let size = view.size_bytes();

@@ -111,7 +111,7 @@ impl Quorum {
                 return Err(QuorumError::Corrupt {
                     file: crate::state::QUORUM_STATE_FILE.to_owned(),
                     position: 0,
-                    reason: "it is missing beside a log".to_owned(),
+                    reason: "the file is missing, but the log is not empty".to_owned(),
                 });
             }
         };
@@ -336,13 +336,13 @@ impl Quorum {
         let refuse = |reason| Err(QuorumError::SnapshotOffset { end_offset, reason });
         let store = self.raft.store();
         if end_offset > self.high_watermark {
-            return refuse("that is beyond what was delivered");
+            return refuse("it is beyond the last delivered batch");
         }
         if store
             .newest_snapshot()
             .is_some_and(|newest| newest.id.end_offset >= end_offset)
         {
-            return refuse("a snapshot as new exists");
+            return refuse("an equal or newer snapshot exists");
         }
         let Some(index) = store.table().index_ending_at(end_offset).filter(|index| *index > 0) else {
             return refuse("no batch ends there");
@@ -392,7 +392,7 @@ impl Quorum {
     pub fn on_persisted(&mut self, done: JobDone) -> Result<(), QuorumError> {
         self.check_failed()?;
         let Some(batch) = self.in_flight.take() else {
-            return Err(self.fail("a job was reported done that was never handed out".to_owned()));
+            return Err(self.fail("a job was reported done, but none was running".to_owned()));
         };
         if let Some((id, file)) = done.loaded {
             self.raft.mut_store().snapshot_loaded(id, file);

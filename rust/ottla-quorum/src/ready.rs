@@ -87,7 +87,7 @@ impl Quorum {
                     .downcast_ref::<String>()
                     .cloned()
                     .or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-                Err(self.fail(text.unwrap_or_else(|| "the consensus panicked".to_owned())))
+                Err(self.fail(text.unwrap_or_else(|| "raft panicked".to_owned())))
             }
         }
     }

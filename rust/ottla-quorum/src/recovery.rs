@@ -147,7 +147,7 @@ pub(crate) fn recover(fs: &dyn LogFs, dir: &Path, cached_bytes: usize) -> Result
     recovery.join(newest.as_ref().map(|(meta, _)| meta), unreadable.as_ref())?;
     if let Some((id, error)) = unreadable {
         fs.remove_file(&dir.join(id.file_name()))
-            .map_err(storage("removing a damaged snapshot"))?;
+            .map_err(storage("removing a corrupt snapshot"))?;
         recovery.report.corrupt_snapshots.push(error.to_string());
     }
     let state = VoterState::read(fs, dir)?;
@@ -307,7 +307,7 @@ impl Recovery<'_> {
             file.truncate(position)?;
             file.sync_data()
         };
-        cut().map_err(QuorumError::storage("cutting a torn tail"))?;
+        cut().map_err(QuorumError::storage("truncating a torn tail"))?;
         self.report.torn_bytes += size_bytes - position;
         self.table.segments.push_back(Segment {
             base_offset,
@@ -352,7 +352,11 @@ impl Recovery<'_> {
 
     fn gap(&self, from: i64) -> QuorumError {
         let file = segment_file_name(self.table.base.end_offset);
-        corrupt(file, 0, format!("nothing holds the records from offset {from} on"))
+        corrupt(
+            file,
+            0,
+            format!("no snapshot or segment has the records from offset {from}"),
+        )
     }
 
     fn join_snapshot(&mut self, meta: &SnapshotMeta) -> Result<(), QuorumError> {

@@ -228,7 +228,7 @@ fn a_torn_tail_is_cut_but_synced_data_must_be_there() {
         .err()
         .unwrap()
         .to_string();
-    assert!(error.contains("00000000000000000000.log is damaged at byte"), "{error}");
+    assert!(error.contains("00000000000000000000.log is corrupt at byte"), "{error}");
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn corruption_in_the_middle_is_rejected_and_named() {
         .err()
         .unwrap()
         .to_string();
-    assert!(error.contains("damaged at byte 91") && error.contains("crc"), "{error}");
+    assert!(error.contains("corrupt at byte 91") && error.contains("crc"), "{error}");
 }
 
 #[test]
@@ -271,7 +271,7 @@ fn of_another_programs_log_only_a_torn_write_is_cut() {
         .unwrap();
     let error = open_as_found().err().unwrap().to_string();
     assert!(
-        error.contains("damaged at byte 91") && error.contains("a whole batch follows"),
+        error.contains("corrupt at byte 91") && error.contains("a whole batch follows"),
         "{error}"
     );
     assert_eq!(log.size_bytes().unwrap(), size);

@@ -63,7 +63,7 @@ impl QuorumConfig {
             return invalid("voters must be distinct and not negative");
         }
         if self.heartbeat_ticks == 0 || self.election_ticks < 3 * self.heartbeat_ticks {
-            return invalid("election_ticks must be at least three times heartbeat_ticks, and those at least 1");
+            return invalid("election_ticks must be at least three times heartbeat_ticks, which must be at least 1");
         }
         Ok(())
     }

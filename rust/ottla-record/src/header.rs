@@ -65,7 +65,7 @@ pub enum TimestampType {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
     /// The bytes end before the batch does: a truncated tail, or a short read.
-    #[error("batch cut short: {needed} bytes needed, {available} available")]
+    #[error("truncated batch: {needed} bytes needed, {available} available")]
     Truncated {
         /// Bytes required for the batch, or for its first fields.
         needed: usize,
@@ -73,7 +73,7 @@ pub enum BatchError {
         available: usize,
     },
     /// The length field is too small for a batch.
-    #[error("batch length field is {length}: no batch is that short")]
+    #[error("batch length field is {length}, below the minimum")]
     InvalidLength {
         /// The value of the length field.
         length: i32,

@@ -109,7 +109,7 @@ impl Scanner {
                     self.left -= now;
                     if now < count {
                         if last {
-                            return Err(self.malformed("cut in a key, value or header"));
+                            return Err(self.malformed("truncated key, value or header"));
                         }
                         self.stage = Stage::Skip(count - now, then);
                         return Ok(at);

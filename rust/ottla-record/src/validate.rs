@@ -101,7 +101,7 @@ impl ValidatedBatch {
 
     /// Returns the header and payload.
     pub fn view(&self) -> BatchView<'_> {
-        BatchView::parse(&self.bytes).expect("validated when made")
+        BatchView::parse(&self.bytes).expect("validated at construction")
     }
 
     /// Returns the append time for the Produce response if the topic uses `LogAppendTime`, otherwise -1.
@@ -235,7 +235,7 @@ fn check_frame(records: &[u8], context: &ValidateContext) -> Result<usize, Produ
     if magic != MAGIC as u8 {
         return Err(reject(
             INVALID_RECORD,
-            format!("record batches have magic 2, this one has {magic}"),
+            format!("a record batch must have magic 2, not {magic}"),
         ));
     }
     if size_bytes < BATCH_OVERHEAD {
@@ -271,7 +271,7 @@ fn check_header(batch: &BatchView<'_>, context: &ValidateContext) -> Result<(), 
         let offset = batch.base_offset();
         return Err(reject(
             INVALID_RECORD,
-            format!("base offset of a produced batch is 0, this one has {offset}"),
+            format!("the base offset of a produced batch must be 0, not {offset}"),
         ));
     }
     check_size(batch.size_bytes(), context)?;
@@ -285,7 +285,7 @@ fn check_header(batch: &BatchView<'_>, context: &ValidateContext) -> Result<(), 
         ));
     }
     if client && batch.is_control() {
-        return Err(reject(INVALID_RECORD, "clients do not write control records"));
+        return Err(reject(INVALID_RECORD, "clients must not write control records"));
     }
     if client && batch.has_producer_id() && batch.base_sequence() < 0 {
         let (producer_id, sequence) = (batch.producer_id(), batch.base_sequence());
@@ -478,7 +478,7 @@ impl RecordFault {
                 let now = context.wall_ms;
                 format!("timestamp {timestamp} is not within [now - {before} ms, now + {after} ms]; now is {now}")
             }
-            Self::LogAppendTime => "LogAppendTime is for the broker to set".to_owned(),
+            Self::LogAppendTime => "only the broker may set LogAppendTime".to_owned(),
         }
     }
 }

@@ -60,7 +60,7 @@ def test_what_cannot_be_made_in_one_is_made_in_another(directories: Directories)
     assert [directories.make() for _ in range(4)] == ["a"] * 4
     told = directories.plane.warnings()
     assert len(told) == 1, "a directory that failed is not asked again and again"
-    assert "t2-0 is made elsewhere" in told[0]
+    assert "t2-0 is created in another" in told[0]
     give_back(directories.paths[1])
     assert directories.make(START_MS + SHUNNED_FOR_MS - 1) == "a"
     assert [directories.make(START_MS + SHUNNED_FOR_MS) for _ in range(5)] == ["b"] * 5
@@ -93,7 +93,7 @@ def test_what_could_only_be_begun_is_taken_back(directories: Directories) -> Non
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
     assert not any((path / "t1-0").exists() for path in directories.paths)
-    assert len([line for line in directories.plane.warnings() if "t1-0 is made elsewhere" in line]) == 1
+    assert len([line for line in directories.plane.warnings() if "t1-0 is created in another" in line]) == 1
 
 
 def test_what_stands_there_already_is_not_made_elsewhere_however_often_it_is_tried(directories: Directories) -> None:

@@ -314,7 +314,7 @@ async def test_cancelling_leaves_clients_usable(servers: str, topic: str) -> Non
 
 async def test_bad_input_is_told_at_once(servers: str, topic: str) -> None:
     async with Producer(servers) as producer:
-        with pytest.raises(TypeError, match="a value is bytes or None, not str: encode it"):
+        with pytest.raises(TypeError, match="a value must be bytes or None, not str: encode it"):
             await producer.send(topic, "text")  # type: ignore[arg-type]
         with pytest.raises(TypeError, match="a key is bytes"):
             await producer.send(topic, b"", key=1)  # type: ignore[arg-type]

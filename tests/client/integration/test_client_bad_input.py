@@ -179,7 +179,7 @@ def test_wrong_values_leave_clients_usable(broker: EmbeddedBroker) -> None:
     with pytest.raises(TypeError, match="value_serializer"):
         Producer(servers, value_serializer="json")
     with Producer(servers, value_serializer=json.dumps) as producer:
-        with pytest.raises(TypeError, match="a value is bytes or None, not str"):
+        with pytest.raises(TypeError, match="a value must be bytes or None, not str"):
             producer.send(topic, {})
         with pytest.raises(KafkaError, match="no name"):
             producer.send("no name", None)

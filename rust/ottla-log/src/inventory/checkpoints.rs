@@ -200,10 +200,7 @@ fn read_checkpoint(fs: &dyn LogFs, path: &Path, warn: &dyn Fn(&str)) -> OffsetCh
         // Kafka creates these files empty, and fills some of them much later.
         Ok(content) if content.is_empty() => OffsetCheckpoint::new(),
         Ok(content) => checkpoint::decode_offsets(&String::from_utf8_lossy(&content)).unwrap_or_else(|reason| {
-            warn(&format!(
-                "{} is malformed and was passed over: {reason}",
-                path.display()
-            ));
+            warn(&format!("{} is malformed and was ignored: {reason}", path.display()));
             OffsetCheckpoint::new()
         }),
     }

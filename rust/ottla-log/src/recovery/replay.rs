@@ -50,7 +50,7 @@ impl Loader<'_> {
         if !is_complete {
             self.report
                 .notes
-                .push("leader epochs were collected from the whole log".to_owned());
+                .push("leader epochs were rebuilt from the whole log".to_owned());
             snapshot_limit = first_base;
         }
         let unsound = self
@@ -197,7 +197,7 @@ impl Loader<'_> {
                 Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
                 _ => {}
             }
-            self.report.notes.push(format!("{name} is damaged and was made anew"));
+            self.report.notes.push(format!("{name} is corrupt and was rebuilt"));
             unsound.insert(segment.base_offset());
         }
         Ok(unsound)

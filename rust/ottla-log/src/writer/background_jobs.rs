@@ -136,7 +136,7 @@ impl WriteQueue {
                 if let Err(error) = &taken
                     && !is_no_space(error)
                 {
-                    self.warn(&format!("no space is kept back in {}: {error}", self.dir.display()));
+                    self.warn(&format!("could not reserve space in {}: {error}", self.dir.display()));
                 }
                 self.lacks_reserve_file
                     .store(!taken.unwrap_or(false), Ordering::Relaxed);

@@ -16,7 +16,7 @@ const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 const REQUEST_TIMED_OUT: i16 = 7;
 const NOT_ENOUGH_REPLICAS_AFTER_APPEND: i16 = 20;
 const KAFKA_STORAGE_ERROR: i16 = 56;
-const LED_ELSEWHERE: &str = "this broker does not lead the partition any more";
+const LED_ELSEWHERE: &str = "this broker is no longer the leader of the partition";
 
 /// The replicas that a producer waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +93,7 @@ impl DataPlane {
             let error = match state {
                 AppendState::Failed => Some((KAFKA_STORAGE_ERROR, "the write to the log failed")),
                 AppendState::Deposed => Some((NOT_LEADER_OR_FOLLOWER, LED_ELSEWHERE)),
-                _ if lacks_replicas => Some((NOT_ENOUGH_REPLICAS_AFTER_APPEND, "too few replicas are left in sync")),
+                _ if lacks_replicas => Some((NOT_ENOUGH_REPLICAS_AFTER_APPEND, "too few in-sync replicas remain")),
                 _ => None,
             };
             self.settle(session_id, slot_id, id, &appended, error, now);

@@ -57,7 +57,7 @@ impl Options {
                 .ok_or_else(|| Error::InvalidConfig {
                     key: key.to_owned(),
                     value: value.to_owned(),
-                    reason: format!("expected a number from {min} on"),
+                    reason: format!("expected a number of at least {min}"),
                 })
         };
         match key {

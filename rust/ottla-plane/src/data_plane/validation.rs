@@ -59,7 +59,7 @@ impl Check {
         catch_unwind(check).unwrap_or_else(|_| {
             Err(ProduceRejection {
                 code: UNKNOWN_SERVER_ERROR,
-                message: "the check of the records failed unexpectedly".to_owned(),
+                message: "record validation failed unexpectedly".to_owned(),
                 record_errors: Vec::new(),
                 is_of_request: false,
             })

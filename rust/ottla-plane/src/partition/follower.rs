@@ -117,7 +117,7 @@ impl Partition {
         let mut position = 0;
         while let Some(batch) = batches.next() {
             let corrupt = |reason: String| Error::CorruptBatch {
-                file: format!("{} as its leader sent it", self.topic_partition),
+                file: format!("{} as fetched from its leader", self.topic_partition),
                 position: position as u64,
                 reason,
             };
@@ -211,7 +211,7 @@ impl Partition {
             };
             if offset < state.high_watermark.offset {
                 self.dir.warn(&format!(
-                    "{} is cut at {offset}, below its high watermark {}: the leader of epoch {leader_epoch} has no more",
+                    "{} is truncated to {offset}, below its high watermark {}, to match the leader of epoch {leader_epoch}",
                     self.topic_partition, state.high_watermark.offset
                 ));
             }

@@ -88,7 +88,7 @@ impl Partition {
             log.request_sync();
             dir.wait_written(&log.io);
             if log.io.failed_generation().is_some() {
-                let source = std::io::Error::other("the sync of what was found failed");
+                let source = std::io::Error::other("syncing the recovered log failed");
                 return Err(Error::Storage {
                     doing: "opening a log",
                     source,

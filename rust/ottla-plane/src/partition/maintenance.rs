@@ -135,8 +135,7 @@ impl Partition {
         // The last index entries of the segment that was just closed may still have to create their files.
         self.dir.wait_written(&io);
         if let Some(segment) = remaining {
-            self.make_file(&segment)
-                .map_err(Error::storage("beginning a segment"))?;
+            self.make_file(&segment).map_err(Error::storage("rolling a segment"))?;
         }
         let mut state = lock(&self.state);
         self.check_online(&state)?;
@@ -371,7 +370,7 @@ impl Partition {
     /// the cleaned segment and returns `false`. Blocking.
     pub(crate) fn swap_in(&self, group: CleanedGroup) -> Result<bool> {
         let failed = |source| Error::Storage {
-            doing: "putting a cleaned segment in its place",
+            doing: "swapping in a cleaned segment",
             source,
         };
         let _maintenance = lock(&self.maintenance);
@@ -403,7 +402,7 @@ impl Partition {
         let mut unfinished = lock(&self.unfinished_swap);
         if let Some(swap) = &mut *unfinished {
             let finished = swap.group.finish(&self.dir.files, &swap.new);
-            finished.map_err(Error::storage("putting a cleaned segment in its place"))?;
+            finished.map_err(Error::storage("swapping in a cleaned segment"))?;
             *unfinished = None;
             lock(&self.state).log.is_swapping = false;
         }

@@ -198,7 +198,9 @@ impl LogMove {
         let cell = self.target.move_in(name, &self.future, original, end_offset)?;
         match source.move_out(name) {
             Err(error) if source.contains(name) => return Err(error),
-            Err(error) => source.warn(&format!("{name} has moved, and its old files stay: {error}")),
+            Err(error) => source.warn(&format!(
+                "{name} has moved, but its old files could not be removed: {error}"
+            )),
             Ok(()) => {}
         }
         Ok(cell)

@@ -70,7 +70,7 @@ impl FetcherOptions {
             parsed.ok_or_else(|| Error::InvalidConfig {
                 key: key.to_owned(),
                 value: value.to_owned(),
-                reason: format!("expected a number from {min} on"),
+                reason: format!("expected a number of at least {min}"),
             })
         };
         match key {
@@ -410,7 +410,7 @@ fn take_in(
             let place = partition.topic_partition();
             partition
                 .log_dir()
-                .warn(&format!("{place} is not replicated at the moment: {error}"));
+                .warn(&format!("{place} is not being replicated: {error}"));
         }
         Refused
     };

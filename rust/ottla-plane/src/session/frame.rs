@@ -14,13 +14,13 @@ const GROWTH_BYTES_MIN: usize = 64 * 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The size is negative.
-    #[error("a frame announces a negative size ({size})")]
+    #[error("a frame declares a negative size ({size})")]
     Negative {
         /// The announced size.
         size: i32,
     },
     /// The size is above `socket.request.max.bytes`.
-    #[error("a frame announces {size} bytes; socket.request.max.bytes is {max_bytes}")]
+    #[error("a frame declares {size} bytes; socket.request.max.bytes is {max_bytes}")]
     TooLarge {
         /// The announced size.
         size: i32,

@@ -65,7 +65,7 @@ impl Output {
 
     /// Marks the next `bytes` as sent and releases the finished chunks.
     pub fn sent(&mut self, bytes: usize) {
-        assert!(bytes <= self.left_bytes, "more was sent than there was");
+        assert!(bytes <= self.left_bytes, "more bytes were sent than were queued");
         self.left_bytes -= bytes;
         self.sent_of_first += bytes;
         while let Some(first) = self.chunks.front()

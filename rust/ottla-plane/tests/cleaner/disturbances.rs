@@ -86,7 +86,7 @@ fn a_corrupt_log_is_left_alone() {
     assert!(
         error
             .to_string()
-            .contains("t-0/00000000000000000000.log is damaged at byte 0"),
+            .contains("t-0/00000000000000000000.log is corrupt at byte 0"),
         "{error}"
     );
     assert_eq!(clean(&mut bench.cleaner, &bench.partition, WALL_MS), None);

@@ -156,7 +156,7 @@ fn a_start_writes_again_what_a_failed_log_had_not_synced() {
         fs.restart(Crash::ProcessDies);
         fs.inject(fault(".log", Operation::Sync, Effect::Fails(libc::EIO)));
         let refusal = try_open(&open_dir(&fs), "t", small_segments()).unwrap_err();
-        assert!(refusal.to_string().contains("writing again"), "{refusal}");
+        assert!(refusal.to_string().contains("rewriting unsynced"), "{refusal}");
     }
 }
 

@@ -315,7 +315,7 @@ fn a_torn_write_that_was_cut_never_becomes_whole() {
         let told = dir.drain_warnings();
         assert!(
             told.iter()
-                .any(|line| line.contains("t-0") && line.contains("were cut off")),
+                .any(|line| line.contains("t-0") && line.contains("were truncated")),
             "{told:?}"
         );
         drop((dir, partition));

@@ -131,7 +131,7 @@ fn rows_of_zeros_are_made_anew() {
                 let context = || format!("{crash:?}, row {row} of {}", path.display());
                 let notes = partition.recovery_report().notes;
                 let name = path.file_name().unwrap().to_str().unwrap();
-                assert_eq!(notes, [format!("{name} is damaged and was made anew")], "{}", context());
+                assert_eq!(notes, [format!("{name} is corrupt and was rebuilt")], "{}", context());
                 history.check_served(&partition, &context);
                 partition.close().unwrap();
                 dir.close().unwrap();
@@ -218,7 +218,7 @@ fn half_a_row_of_a_closed_segment_has_all_made_anew() {
             let context = || format!("{crash:?}, {}", path.display());
             let name = path.file_name().unwrap().to_str().unwrap();
             let notes = partition.recovery_report().notes;
-            assert_eq!(notes, [format!("{name} is damaged and was made anew")], "{}", context());
+            assert_eq!(notes, [format!("{name} is corrupt and was rebuilt")], "{}", context());
             history.check_served(&partition, &context);
         }
     }

@@ -58,7 +58,7 @@ impl<'a> Lz4Decoder<'a> {
     }
 
     fn take(&mut self, count: usize) -> Result<&'a [u8], String> {
-        let cut = || format!("cut: {count} bytes wanted, {} are left", self.rest.len());
+        let cut = || format!("truncated: {count} bytes needed, {} are left", self.rest.len());
         let (taken, rest) = self.rest.split_at_checked(count).ok_or_else(cut)?;
         self.rest = rest;
         Ok(taken)
@@ -122,7 +122,7 @@ impl Decode for Lz4Decoder<'_> {
         let length = (length & !STORED) as usize;
         if length > frame.block_bytes_max {
             return Err(format!(
-                "a block of {length} bytes, at most {} announced",
+                "a block of {length} bytes exceeds the declared maximum of {}",
                 frame.block_bytes_max
             ));
         }

@@ -28,19 +28,19 @@ impl<'a> SnappyDecoder<'a> {
 
     fn next_block(&mut self) -> Result<&'a [u8], String> {
         while self.rest.starts_with(&MAGIC) {
-            self.rest = self.rest.get(HEADER_BYTES..).ok_or("cut in a stream header")?;
+            self.rest = self.rest.get(HEADER_BYTES..).ok_or("truncated stream header")?;
         }
         let (length, rest) = match self.rest.split_first_chunk::<4>() {
             Some((length, rest)) => (i32::from_be_bytes(*length), rest),
             None if self.rest.is_empty() => return Ok(&[]),
-            None => return Err("cut in a block length".to_owned()),
+            None => return Err("truncated block length".to_owned()),
         };
         let (block, rest) = usize::try_from(length)
             .ok()
             .and_then(|length| rest.split_at_checked(length))
             .ok_or_else(|| format!("a block of {length} bytes, {} are left", rest.len()))?;
         if block.is_empty() {
-            return Err("a block of no bytes".to_owned());
+            return Err("an empty block".to_owned());
         }
         self.rest = rest;
         Ok(block)

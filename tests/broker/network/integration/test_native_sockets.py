@@ -275,7 +275,7 @@ def test_records_sent_with_acks_0_just_before_the_client_left_are_kept(lab: Nati
         (b"\xff\xff\xff\xff", "negative size (-1)"),
         (b"\x7f\xff\xff\xff", "socket.request.max.bytes is 104857600"),
         (b"\0\0\0\0", "malformed request header"),
-        (b"GET / HTTP/1.1\r\n\r\n", "a frame announces 1195725856 bytes"),
+        (b"GET / HTTP/1.1\r\n\r\n", "a frame declares 1195725856 bytes"),
         (b"\0\0\0\x0a\0\x04\0\0\0\0\0\x01\xff\xff", "request of unknown API 4 (version 0)"),
         (b"\0\0\0\x0a\0\x00\0\x02\0\0\0\x01\xff\xff", "Produce version 2 is not supported"),
     ],

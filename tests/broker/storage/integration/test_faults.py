@@ -85,8 +85,8 @@ def test_a_full_disk_refuses_records_and_heals_without_a_restart(small_disk: Pat
         with Wire(broker.port) as again:
             assert again.values("full") == acknowledged
     output = broker.output_path.read_text()
-    assert output.count("records are refused until there is room") == 1
-    assert "has room again" in output
+    assert output.count("records are rejected until space is freed") == 1
+    assert "has free space again" in output
 
 
 def test_a_full_disk_heals_while_groups_go_on_committing(small_disk: Path) -> None:
