@@ -167,7 +167,7 @@ fn step(world: &mut World, clients: &mut [SessionId], input: &mut Input<'_>) {
         10 => {
             answer(world, client);
             let now = world.now();
-            world.plane.hurry(client, now);
+            world.plane.complete_fetch_early(client, now);
         }
         _ => {
             recover(world);

@@ -36,7 +36,7 @@ pub struct AccumulatorOptions {
 
 /// The reason why a record was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refusal {
+pub enum Rejection {
     /// `set_leaders` has not reported any partitions for the topic.
     UnknownTopic,
     /// The topic has no such partition.
@@ -84,7 +84,7 @@ pub struct Accumulator<H> {
     live: BTreeMap<u64, u32>,
     next_serial: u64,
     is_exhausted: bool,
-    rests_until_ms: i64,
+    backoff_until_ms: i64,
     chance: u64,
 }
 
@@ -100,7 +100,7 @@ impl<H> Accumulator<H> {
             live: BTreeMap::new(),
             next_serial: 0,
             is_exhausted: false,
-            rests_until_ms: i64::MAX,
+            backoff_until_ms: i64::MAX,
             chance: seed | 1,
         }
     }
@@ -132,7 +132,7 @@ impl<H> Accumulator<H> {
         for (partition, queue) in topic.queues.iter_mut().enumerate() {
             queue.leader_id = leader_ids.get(partition).copied().unwrap_or(-1);
         }
-        self.rests_until_ms = i64::MAX;
+        self.backoff_until_ms = i64::MAX;
     }
 
     fn find(&mut self, name: &str) -> Option<usize> {
@@ -149,7 +149,7 @@ impl<H> Accumulator<H> {
     /// Appends a record. If that starts a new batch, `handle` creates its handle from the topic and partition.
     ///
     /// # Errors
-    /// See `Refusal`. The record is then not appended.
+    /// See `Rejection`. The record is then not appended.
     pub fn append(
         &mut self,
         topic: &str,
@@ -157,8 +157,8 @@ impl<H> Accumulator<H> {
         record: &NewRecord<'_>,
         now_ms: i64,
         handle: impl FnOnce(&Arc<str>, i32) -> H,
-    ) -> Result<Appended<'_, H>, Refusal> {
-        let index = self.find(topic).ok_or(Refusal::UnknownTopic)?;
+    ) -> Result<Appended<'_, H>, Rejection> {
+        let index = self.find(topic).ok_or(Rejection::UnknownTopic)?;
         let size_bytes = RECORD_OVERHEAD_BYTES
             + record.key.map_or(0, <[u8]>::len)
             + record.value.map_or(0, <[u8]>::len)
@@ -168,20 +168,20 @@ impl<H> Accumulator<H> {
                 .map(|(key, value)| key.len() + value.map_or(0, <[u8]>::len) + 10)
                 .sum::<usize>();
         if size_bytes > self.options.record_bytes_max {
-            return Err(Refusal::TooLarge);
+            return Err(Rejection::TooLarge);
         }
         if self.buffered_bytes >= self.options.memory_bytes_max {
             self.is_exhausted = true;
-            return Err(Refusal::Full);
+            return Err(Rejection::Full);
         }
         let partition = match (partition, record.key) {
-            (Some(partition), _) => usize::try_from(partition).map_err(|_| Refusal::UnknownPartition)?,
+            (Some(partition), _) => usize::try_from(partition).map_err(|_| Rejection::UnknownPartition)?,
             (None, Some(key)) => (murmur2(key) & 0x7fff_ffff) as usize % self.topics[index].partition_count,
             (None, None) => self.stick(index, size_bytes),
         };
         let topic = &mut self.topics[index];
         if partition >= topic.partition_count {
-            return Err(Refusal::UnknownPartition);
+            return Err(Rejection::UnknownPartition);
         }
         let queue = &mut topic.queues[partition];
         let has_room = queue.batches.back().is_some_and(|batch| {
@@ -210,9 +210,9 @@ impl<H> Accumulator<H> {
         } else {
             batch.created_ms + self.options.linger_ms
         };
-        let is_earlier = !queue.in_flight && ready_ms < self.rests_until_ms;
+        let is_earlier = !queue.in_flight && ready_ms < self.backoff_until_ms;
         if is_earlier {
-            self.rests_until_ms = ready_ms;
+            self.backoff_until_ms = ready_ms;
         }
         Ok(Appended {
             handle: &batch.handle,
@@ -263,7 +263,7 @@ impl<H> Accumulator<H> {
                 if queue.leader_id < 0 || self.ready_ms(queue, flush).is_none_or(|ready_ms| ready_ms > now_ms) {
                     continue;
                 }
-                drained.push(self.give_out(t, p));
+                drained.push(self.dispatch(t, p));
             }
         }
         drained
@@ -282,11 +282,11 @@ impl<H> Accumulator<H> {
         if !is_ready || !accepts(queue.leader_id, queue.batches[0].size_bytes()) {
             return None;
         }
-        self.rests_until_ms = i64::MAX; // the sender was not woken for this batch
-        Some(self.give_out(self.last_topic, partition as usize))
+        self.backoff_until_ms = i64::MAX; // the sender was not woken for this batch
+        Some(self.dispatch(self.last_topic, partition as usize))
     }
 
-    fn give_out(&mut self, topic: usize, partition: usize) -> ProducerBatch<H> {
+    fn dispatch(&mut self, topic: usize, partition: usize) -> ProducerBatch<H> {
         let queue = &mut self.topics[topic].queues[partition];
         let mut batch = queue.batches.pop_front().expect("it is ready");
         batch.attempts += 1;
@@ -309,7 +309,7 @@ impl<H> Accumulator<H> {
             .filter_map(|queue| Some(queue.batches.front()?.created_ms + self.options.delivery_timeout_ms))
             .min();
         let next_ms = ready_ms.into_iter().chain(expiry_ms).min();
-        self.rests_until_ms = next_ms.unwrap_or(i64::MAX);
+        self.backoff_until_ms = next_ms.unwrap_or(i64::MAX);
         next_ms
     }
 
@@ -512,7 +512,7 @@ mod tests {
         }
         assert_eq!(
             out.append("t", None, &record(b"v"), 0, |_, _| 0).err(),
-            Some(Refusal::Full)
+            Some(Rejection::Full)
         );
         let batch = out.drain(0, false).remove(0);
         out.release(&batch);
@@ -520,7 +520,7 @@ mod tests {
         let huge = vec![0; 3_000];
         assert_eq!(
             out.append("t", None, &record(&huge), 0, |_, _| 0).err(),
-            Some(Refusal::TooLarge)
+            Some(Rejection::TooLarge)
         );
     }
 
@@ -543,7 +543,7 @@ mod tests {
         out.set_leaders("t", &[]);
         assert_eq!(
             out.append("t", None, &record(b"v"), 0, |_, _| 0).err(),
-            Some(Refusal::UnknownTopic)
+            Some(Rejection::UnknownTopic)
         );
     }
 

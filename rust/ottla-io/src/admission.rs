@@ -34,7 +34,7 @@ impl Default for Limits {
 
 /// When the next connection may be accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Room {
+pub enum Capacity {
     /// Now.
     Now,
     /// At this time (monotonic ms).
@@ -56,9 +56,9 @@ pub struct Admission {
 
 impl Admission {
     /// Returns when the next connection may be accepted.
-    pub fn room(&mut self, now_ms: i64) -> Room {
+    pub fn capacity(&mut self, now_ms: i64) -> Capacity {
         if self.open >= self.limits.connections_max {
-            return Room::Full;
+            return Capacity::Full;
         }
         let began_ms = match self.second_began_ms {
             Some(began_ms) if now_ms - began_ms < SECOND_MS => began_ms,
@@ -68,9 +68,9 @@ impl Admission {
             }
         };
         if self.taken_in_second < self.limits.connections_per_second_max {
-            Room::Now
+            Capacity::Now
         } else {
-            Room::At(began_ms + SECOND_MS)
+            Capacity::At(began_ms + SECOND_MS)
         }
     }
 
@@ -92,7 +92,7 @@ impl Admission {
     }
 
     /// Releases the slot of a closed connection.
-    pub fn give_back(&mut self, ip: IpAddr) {
+    pub fn release(&mut self, ip: IpAddr) {
         self.open -= 1;
         if let Some(count) = self.per_ip.get_mut(&ip) {
             *count -= 1;
@@ -115,22 +115,22 @@ mod tests {
         let mut admission = Admission::default();
         admission.limits.connections_max = 2;
         for _ in 0..2 {
-            assert_eq!(admission.room(0), Room::Now);
+            assert_eq!(admission.capacity(0), Capacity::Now);
             assert!(admission.take(HERE));
         }
-        assert_eq!(admission.room(0), Room::Full);
-        admission.give_back(HERE);
-        assert_eq!(admission.room(0), Room::Now);
+        assert_eq!(admission.capacity(0), Capacity::Full);
+        admission.release(HERE);
+        assert_eq!(admission.capacity(0), Capacity::Now);
     }
 
     #[test]
     fn so_many_are_accepted_in_each_second() {
         let mut admission = Admission::default();
         admission.limits.connections_per_second_max = 1;
-        assert_eq!(admission.room(500), Room::Now);
+        assert_eq!(admission.capacity(500), Capacity::Now);
         assert!(admission.take(HERE));
-        assert_eq!(admission.room(1499), Room::At(1500));
-        assert_eq!(admission.room(1500), Room::Now);
+        assert_eq!(admission.capacity(1499), Capacity::At(1500));
+        assert_eq!(admission.capacity(1500), Capacity::Now);
     }
 
     #[test]
@@ -142,7 +142,7 @@ mod tests {
             [HERE, HERE, THERE, THERE, THERE].map(|ip| admission.take(ip)),
             [true, false, true, true, false]
         );
-        admission.give_back(HERE);
+        admission.release(HERE);
         assert!(admission.take(HERE));
     }
 }

@@ -8,7 +8,7 @@ use ottla_plane::data_plane::Now;
 #[derive(Debug, Clone, Copy)]
 pub enum Clock {
     /// The caller supplies the time with every step.
-    Told {
+    Manual {
         /// Monotonic time.
         now_ms: i64,
         /// Unix time.
@@ -36,7 +36,7 @@ impl Clock {
     /// Returns the current time. `stopwatch` is any earlier instant.
     pub fn now(&self, stopwatch: Instant) -> Now {
         let (now_ms, wall_ms) = match *self {
-            Self::Told { now_ms, wall_ms } => (now_ms, wall_ms),
+            Self::Manual { now_ms, wall_ms } => (now_ms, wall_ms),
             Self::Running {
                 started,
                 started_ns,

@@ -16,13 +16,13 @@ use ottla_plane::session::admission::Admission as LetIn;
 use ottla_plane::session::output::Chunk;
 use rustls::ServerConfig;
 
-use crate::admission::{Admission, Limits, Room};
+use crate::admission::{Admission, Capacity, Limits};
 use crate::clock::Clock;
 use crate::handshakes::Handshakes;
 use crate::inbox::Command;
 use crate::listener::{Accepted, Listener, is_out_of_descriptors};
 use crate::prefetch::Prefetcher;
-use crate::queue::{Notifications, Opened, Queue, Refused};
+use crate::queue::{Notifications, Opened, Queue, RejectedConnection};
 use crate::tls::Tls;
 use crate::transport::Transport;
 
@@ -34,7 +34,7 @@ const LISTENERS_MAX: usize = 1000;
 const ACCEPTS_PER_SLICE: usize = 64;
 /// How long accepting pauses after an OS error.
 const ACCEPT_BACKOFF_MS: i64 = 100;
-const WHEN_ONE_ENDS: i64 = i64::MAX;
+const UNTIL_A_CLOSE: i64 = i64::MAX;
 /// The interval between checks for idle connections.
 const IDLE_CHECK_MS: i64 = 1000;
 /// How long a client may take for its TLS handshake.
@@ -90,7 +90,7 @@ pub struct Connections {
     pub(crate) notifications: Notifications,
     pub(crate) queue: Arc<Queue>,
     /// No more input is read, because the broker is shutting down.
-    pub(crate) is_deaf: bool,
+    pub(crate) is_input_stopped: bool,
     /// When the I/O thread's wait times out (monotonic ms).
     pub(crate) sleeps_until_ms: i64,
 }
@@ -114,14 +114,14 @@ impl Connections {
             send_scratch: Vec::new(),
             prefetcher: Prefetcher::new(Arc::clone(&waker)),
             handshakes: Handshakes::new(waker),
-            clock: Clock::Told { now_ms: 0, wall_ms: 0 },
+            clock: Clock::Manual { now_ms: 0, wall_ms: 0 },
             stopwatch: Instant::now(),
             ready: VecDeque::new(),
             held_back: Vec::new(),
             idle_check_ms: i64::MIN,
             notifications: Notifications::default(),
             queue,
-            is_deaf: false,
+            is_input_stopped: false,
             sleeps_until_ms: i64::MAX,
         }
     }
@@ -133,7 +133,7 @@ impl Connections {
 
     /// Returns the time for clock values supplied by the caller.
     pub fn at(&self, now_ms: i64, wall_ms: i64) -> Now {
-        Clock::Told { now_ms, wall_ms }.now(self.stopwatch)
+        Clock::Manual { now_ms, wall_ms }.now(self.stopwatch)
     }
 
     /// Accepts connections on a socket, over TLS if a configuration is given.
@@ -207,33 +207,33 @@ impl Connections {
             last_active_ms: now_ms,
         };
         self.all.insert(session_id, connection);
-        self.come_again(session_id);
+        self.schedule_slice(session_id);
         Ok(session_id)
     }
 
     /// Accepts pending connections within the limits.
     pub(crate) fn accept(&mut self, now: Now) {
-        if self.is_deaf || now.now_ms < self.accept_from_ms || self.queue.is_full() {
+        if self.is_input_stopped || now.now_ms < self.accept_from_ms || self.queue.is_full() {
             return;
         }
         let mut left = ACCEPTS_PER_SLICE;
         for index in 0..self.listeners.len() {
             while self.listeners[index].is_ready && left > 0 {
-                match self.admission.room(now.now_ms) {
-                    Room::Now => {}
-                    Room::At(from_ms) => {
+                match self.admission.capacity(now.now_ms) {
+                    Capacity::Now => {}
+                    Capacity::At(from_ms) => {
                         self.accept_from_ms = from_ms;
                         return;
                     }
-                    Room::Full => {
-                        self.accept_from_ms = WHEN_ONE_ENDS;
+                    Capacity::Full => {
+                        self.accept_from_ms = UNTIL_A_CLOSE;
                         return;
                     }
                 }
                 left -= 1;
                 match self.listeners[index].accept() {
                     Accepted::Connection(socket, peer) => self.admit(index, socket, peer, now),
-                    Accepted::Nobody => self.listeners[index].is_ready = false,
+                    Accepted::WouldBlock => self.listeners[index].is_ready = false,
                     Accepted::Failed(error) => {
                         self.refuse(None, error.to_string());
                         self.accept_from_ms = now.now_ms + ACCEPT_BACKOFF_MS;
@@ -267,7 +267,7 @@ impl Connections {
         let session_id = match opened {
             Ok(session_id) => session_id,
             Err(error) => {
-                self.admission.give_back(peer.ip());
+                self.admission.release(peer.ip());
                 return self.refuse(Some(peer.ip()), error.to_string());
             }
         };
@@ -285,24 +285,24 @@ impl Connections {
     }
 
     fn refuse(&mut self, peer: Option<IpAddr>, reason: String) {
-        self.notifications.refused.push(Refused { peer, reason });
+        self.notifications.refused.push(RejectedConnection { peer, reason });
     }
 
     /// Executes commands from the control plane.
-    pub(crate) fn carry_out(&mut self, commands: Vec<(SessionId, Command)>, now: Now) {
+    pub(crate) fn execute(&mut self, commands: Vec<(SessionId, Command)>, now: Now) {
         for (session_id, command) in commands {
             let Some(session) = self.core.session(session_id) else {
                 continue; // the client has disconnected
             };
             match command {
-                Command::Reply(request_id, frame) if session.owes(request_id) => {
+                Command::Reply(request_id, frame) if session.is_pending(request_id) => {
                     session.complete(request_id, frame.map(Chunk::Bytes).into_iter().collect());
                     if let Some(connection) = self.all.get_mut(&session_id) {
                         connection.last_active_ms = now.now_ms;
                     }
                 }
                 Command::Reply(..) => continue,
-                Command::Refuse(reason) => session.refuse(reason),
+                Command::Reject(reason) => session.refuse(reason),
                 Command::Close => {
                     self.forget(session_id);
                     continue;
@@ -319,7 +319,7 @@ impl Connections {
                     self.core.on_verified(session_id, request_id, &refused, now);
                 }
             }
-            self.come_again(session_id);
+            self.schedule_slice(session_id);
         }
     }
 
@@ -327,7 +327,7 @@ impl Connections {
     pub fn permit(&mut self, session_id: SessionId, decided: Vec<(Action, String, bool)>) {
         let now = self.now();
         self.core.permit(session_id, decided, now);
-        self.come_again(session_id);
+        self.schedule_slice(session_id);
     }
 
     /// Returns the client's certificate in DER.
@@ -343,7 +343,7 @@ impl Connections {
     }
 
     /// Records the sockets' readiness events.
-    pub(crate) fn note(&mut self, events: &Events) {
+    pub(crate) fn record_events(&mut self, events: &Events) {
         for event in events {
             let Token(token) = event.token();
             if token > WAKEUP.0 - 1 - LISTENERS_MAX {
@@ -360,7 +360,7 @@ impl Connections {
             let is_broken = event.is_error() || event.is_read_closed() || event.is_write_closed();
             connection.is_readable |= event.is_readable() || is_broken;
             connection.is_writable |= event.is_writable() || is_broken;
-            self.come_again(session_id);
+            self.schedule_slice(session_id);
         }
     }
 
@@ -403,7 +403,7 @@ impl Connections {
     /// Returns the next timer deadline (monotonic ms).
     pub(crate) fn next_deadline_ms(&self) -> Option<i64> {
         let is_awaited = self.listeners.iter().any(|listener| listener.is_ready);
-        let accepts = is_awaited && !self.queue.is_full() && self.accept_from_ms != WHEN_ONE_ENDS;
+        let accepts = is_awaited && !self.queue.is_full() && self.accept_from_ms != UNTIL_A_CLOSE;
         let checks = self.has_time_limits() && !self.all.is_empty();
         let deadlines = [
             self.core.next_deadline_ms(),
@@ -414,7 +414,7 @@ impl Connections {
     }
 
     /// Schedules a time slice for a connection.
-    pub(crate) fn come_again(&mut self, session_id: SessionId) {
+    pub(crate) fn schedule_slice(&mut self, session_id: SessionId) {
         if let Some(connection) = self.all.get_mut(&session_id)
             && !connection.is_ready
         {
@@ -438,8 +438,8 @@ impl Connections {
                 .registry
                 .deregister(&mut SourceFd(&connection.transport.descriptor()));
             if let Some(peer) = connection.peer {
-                self.admission.give_back(peer);
-                if self.accept_from_ms == WHEN_ONE_ENDS {
+                self.admission.release(peer);
+                if self.accept_from_ms == UNTIL_A_CLOSE {
                     self.accept_from_ms = i64::MIN;
                 }
             }
@@ -450,9 +450,9 @@ impl Connections {
     /// Stops reading from all connections. Returns whether responses for accepted records are still pending. A producer
     /// that gets no response retries, and after a restart only each producer's last batch is known.
     pub fn stop_receiving(&mut self) -> bool {
-        self.is_deaf = true;
+        self.is_input_stopped = true;
         self.listeners.clear();
-        !self.ready.is_empty() || self.core.owes_acknowledgements()
+        !self.ready.is_empty() || self.core.has_pending_acknowledgements()
     }
 
     /// Closes all connections.

@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use ottla_plane::data_plane::{Refused, SessionId};
+use ottla_plane::data_plane::{RejectedPartition, SessionId};
 use ottla_plane::session::cached_response::CachedResponse;
 use parking_lot::Mutex;
 
@@ -12,7 +12,7 @@ pub enum Command {
     /// Respond to a request with a frame, or with `None` if it has no response. See `Command::reply`.
     Reply(u64, Option<Vec<u8>>),
     /// Close the connection for this reason, after sending the responses that precede the pending control request.
-    Refuse(String),
+    Reject(String),
     /// Close the connection immediately.
     Close,
     /// Start none of its requests until this time (monotonic ms).
@@ -20,7 +20,7 @@ pub enum Command {
     /// Reuse a response for all identical requests.
     CacheResponse(CachedResponse),
     /// The transaction coordinator has verified a Produce request, and rejected these partitions.
-    Verified(u64, Vec<Refused>),
+    Verified(u64, Vec<RejectedPartition>),
 }
 
 impl Command {

@@ -32,7 +32,7 @@ pub enum Accepted {
     /// A new connection. The socket is non-blocking.
     Connection(TcpStream, SocketAddr),
     /// No connection is pending.
-    Nobody,
+    WouldBlock,
     /// The OS is out of resources, or the connection failed before it was accepted.
     Failed(io::Error),
 }
@@ -48,7 +48,7 @@ impl Listener {
                         Err(error) => Accepted::Failed(error),
                     };
                 }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Accepted::Nobody,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Accepted::WouldBlock,
                 // The connection was aborted before it was accepted, or a firewall rule forbids it.
                 Err(error) if is_gone(&error) => {}
                 Err(error) => return Accepted::Failed(error),

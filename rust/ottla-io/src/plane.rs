@@ -88,9 +88,9 @@ impl Plane {
         });
         for log_dir in log_dirs {
             let owner = Arc::downgrade(&plane);
-            log_dir.pass_on_by(Box::new(move || {
+            log_dir.set_completion_handler(Box::new(move || {
                 if let Some(plane) = owner.upgrade() {
-                    plane.pass_on();
+                    plane.process_completions();
                 }
             }));
         }
@@ -224,7 +224,7 @@ impl Plane {
             ));
         };
         poll.poll(events, Some(Duration::ZERO))?;
-        self.lock().clock = Clock::Told { now_ms, wall_ms };
+        self.lock().clock = Clock::Manual { now_ms, wall_ms };
         let wait = self.iterate(events);
         if !self.wakeup.may_sleep() || wait == Some(Duration::ZERO) {
             self.wakeup.ring();
@@ -242,8 +242,8 @@ impl Plane {
         self.wakeup.begin_iteration();
         let mut connections = self.lock();
         let now = connections.now();
-        connections.note(events);
-        connections.carry_out(self.inbox.take(), now);
+        connections.record_events(events);
+        connections.execute(self.inbox.take(), now);
         connections.accept(now);
         connections.collect_handshakes();
         connections.on_time(now);
@@ -257,7 +257,7 @@ impl Plane {
             }
         }
         for session_id in touched {
-            connections.come_again(session_id);
+            connections.schedule_slice(session_id);
         }
         let started = Instant::now();
         for _ in 0..connections.ready.len() {
@@ -275,7 +275,7 @@ impl Plane {
         }
         // One connection's request may complete another's response: a follower's fetch acknowledges produced records.
         for session_id in connections.core.take_touched() {
-            connections.come_again(session_id);
+            connections.schedule_slice(session_id);
         }
         connections.publish();
         if !connections.ready.is_empty() {
@@ -289,12 +289,15 @@ impl Plane {
 
     /// Processes a log writer's completions on the writer's thread, sending responses and serving delayed fetches. The
     /// I/O thread is woken for the remaining work, and gets all of it if it is already busy.
-    fn pass_on(&self) {
+    fn process_completions(&self) {
         if !self.is_running.load(Ordering::Acquire) || self.is_paused.load(Ordering::Acquire) {
             return self.wakeup.wake();
         }
-        let pass_on = AssertUnwindSafe(|| self.try_lock().is_some_and(|mut connections| connections.pass_on()));
-        let is_done = catch_unwind(pass_on).unwrap_or_else(|panic| {
+        let process_completions = AssertUnwindSafe(|| {
+            self.try_lock()
+                .is_some_and(|mut connections| connections.process_completions())
+        });
+        let is_done = catch_unwind(process_completions).unwrap_or_else(|panic| {
             self.keep_panic(panic);
             false
         });
@@ -331,11 +334,11 @@ impl Connections {
     }
 
     /// Sends the responses that a log writer's completions made ready. Returns whether the I/O thread has nothing left.
-    fn pass_on(&mut self) -> bool {
+    fn process_completions(&mut self) -> bool {
         let now = self.now();
         let mut is_done = true;
-        for session_id in self.core.pass_on(now) {
-            is_done &= self.send_alone(session_id, now);
+        for session_id in self.core.process_completions(now) {
+            is_done &= self.send_ready(session_id, now);
         }
         self.publish();
         let is_in_time = self

@@ -19,7 +19,7 @@ const BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The minimum accounted size of an entry.
 const ENTRY_BYTES: usize = 256;
 /// The maximum number of rejected connections reported between two calls of `take`. Later ones are dropped.
-const REFUSED_MAX: usize = 100;
+const REJECTED_MAX: usize = 100;
 
 /// A connection was accepted.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub struct Opened {
 
 /// Accepting is paused, or a connection was rejected.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct RejectedConnection {
     /// The address of the rejected client.
     pub peer: Option<IpAddr>,
     /// The limit that was reached, or the OS error.
@@ -58,7 +58,7 @@ pub struct Notifications {
     /// Closed connections, with the reason if the broker closed them.
     pub closed: Vec<(SessionId, Option<String>)>,
     /// Rejected connections.
-    pub refused: Vec<Refused>,
+    pub refused: Vec<RejectedConnection>,
 }
 
 impl Notifications {
@@ -85,7 +85,7 @@ impl Notifications {
         self.unverified.extend(notifications.unverified);
         self.closed.extend(notifications.closed);
         self.refused.extend(notifications.refused);
-        self.refused.truncate(REFUSED_MAX);
+        self.refused.truncate(REJECTED_MAX);
     }
 }
 

@@ -50,7 +50,7 @@ struct Shared {
 }
 
 impl Shared {
-    fn tell(&self, change: impl FnOnce(&mut Inbox)) {
+    fn update(&self, change: impl FnOnce(&mut Inbox)) {
         change(&mut lock(&self.inbox));
         self.signal.notify();
     }
@@ -118,7 +118,7 @@ impl ReplicaFetchers {
     /// Completes a link request.
     pub fn give_link(&self, leader_id: i32, link: io::Result<Link>) {
         if let Some(shared) = lock(&self.state).leaders.get(&leader_id) {
-            shared.tell(|inbox| inbox.link = Some(link));
+            shared.update(|inbox| inbox.link = Some(link));
         }
     }
 
@@ -128,7 +128,7 @@ impl ReplicaFetchers {
         for (leader_id, shared) in &state.leaders {
             let address = addresses.get(leader_id).cloned();
             if state.addresses.get(leader_id) != address.as_ref() {
-                shared.tell(|inbox| inbox.address = address);
+                shared.update(|inbox| inbox.address = address);
             }
         }
         state.addresses = addresses;
@@ -162,7 +162,7 @@ impl ReplicaFetchers {
             state.leaders.insert(leader_id, shared);
         }
         if let Some(shared) = state.leaders.get(&leader_id) {
-            shared.tell(|inbox| inbox.followed.push((partition, leader_epoch)));
+            shared.update(|inbox| inbox.followed.push((partition, leader_epoch)));
         }
         Ok(())
     }
@@ -193,7 +193,7 @@ impl ReplicaFetchers {
         state.is_closed = true;
         state.stepped.clear();
         for (_, shared) in state.leaders.drain() {
-            shared.tell(|inbox| inbox.is_closing = true);
+            shared.update(|inbox| inbox.is_closing = true);
         }
         std::mem::take(&mut state.threads)
     }
@@ -352,7 +352,7 @@ impl FetcherThread {
         {
             if due_ms > now_ms {
                 wait = Some(Duration::from_millis(due_ms.abs_diff(now_ms)));
-            } else if self.fetcher.forget_unfollowed() {
+            } else if self.fetcher.remove_unfollowed() {
                 lock(&requests.wanted).push((self.shared.leader_id, host.clone(), *port));
                 requests.signal.notify();
                 self.requested.clone_from(&self.address);

@@ -13,7 +13,7 @@ use crate::transfer::{Received, Sent};
 const SLICE_BYTES_MAX: usize = 1024 * 1024;
 const SLICE_DURATION_MAX: Duration = Duration::from_micros(200);
 /// The number of requests handled between two clock checks.
-const REQUESTS_A_STEP: usize = 8;
+const REQUESTS_PER_STEP: usize = 8;
 /// Size of the buffer that all connections receive into.
 const SCRATCH_BYTES: usize = 256 * 1024;
 /// How many bytes are still read after a request that must wait, so that a disconnect is detected. A delayed fetch
@@ -49,26 +49,26 @@ impl Connections {
         }
         match end_of_slice {
             SliceEnd::Done | SliceEnd::WaitsToSend => {}
-            SliceEnd::Again => self.come_again(session_id),
+            SliceEnd::Again => self.schedule_slice(session_id),
             SliceEnd::Over => self.end(session_id),
         }
     }
 
     /// Sends what is ready, and leaves the rest to a time slice. Returns whether nothing is left.
-    pub(crate) fn send_alone(&mut self, session_id: SessionId, now: Now) -> bool {
+    pub(crate) fn send_ready(&mut self, session_id: SessionId, now: Now) -> bool {
         let end_of_slice = self.send(session_id, now);
         let session = self.core.session(session_id);
         let has_more = session.is_some_and(|session| session.can_step()) || self.may_receive(session_id);
         let is_done = end_of_slice != SliceEnd::Over && !(end_of_slice == SliceEnd::Done && has_more);
         if !is_done {
-            self.come_again(session_id);
+            self.schedule_slice(session_id);
         }
         is_done
     }
 
     /// Work left from the previous slice comes first: it may have been all that blocked input.
     fn exchange(&mut self, session_id: SessionId, now: Now) -> SliceEnd {
-        if let Some(end_of_slice) = self.shake_hands(session_id) {
+        if let Some(end_of_slice) = self.offload_handshake(session_id) {
             return end_of_slice;
         }
         let (started, mut received_bytes) = (Instant::now(), 0);
@@ -93,7 +93,7 @@ impl Connections {
     }
 
     /// Passes the connection's TLS handshake to a handshake thread. Returns `None` if no handshake is in progress.
-    fn shake_hands(&mut self, session_id: SessionId) -> Option<SliceEnd> {
+    fn offload_handshake(&mut self, session_id: SessionId) -> Option<SliceEnd> {
         let connection = self.all.get_mut(&session_id)?;
         if !connection.transport.is_handshaking() {
             return None;
@@ -123,8 +123,8 @@ impl Connections {
                 Ok(tls) => {
                     connection.is_readable |= !tls.is_drained();
                     connection.is_writable |= !tls.has_unsent();
-                    connection.transport.take_back(tls);
-                    self.come_again(session_id);
+                    connection.transport.restore_tls(tls);
+                    self.schedule_slice(session_id);
                 }
                 Err(error) => {
                     self.abort(session_id, format!("the handshake failed: {error}"));
@@ -138,11 +138,11 @@ impl Connections {
     fn serve(&mut self, session_id: SessionId, now: Now, started: Instant) -> SliceEnd {
         let mut owed = Vec::new();
         loop {
-            self.core.advance(session_id, REQUESTS_A_STEP, now, &mut owed);
+            self.core.advance(session_id, REQUESTS_PER_STEP, now, &mut owed);
             let requests = owed.drain(..).map(|request| (session_id, request));
             self.notifications.requests.extend(requests);
             if !self.wants_input(session_id) {
-                self.core.hurry(session_id, now);
+                self.core.complete_fetch_early(session_id, now);
             }
             let end_of_slice = self.send(session_id, now);
             let can_step = self.core.session(session_id).is_some_and(|session| session.can_step());
@@ -174,7 +174,7 @@ impl Connections {
         };
         let frames = session.frames();
         let missing_bytes = frames.missing_bytes();
-        let goes_on = frames.goes_on_in(&self.receive_scratch);
+        let goes_on = frames.continues_in(&self.receive_scratch);
         let received = if !goes_on && let Some(spare) = frames.spare(SLICE_BYTES_MAX) {
             connection.transport.receive(spare, missing_bytes)?
         } else {
@@ -242,7 +242,7 @@ impl Connections {
     }
 
     fn wants_input(&mut self, session_id: SessionId) -> bool {
-        if self.is_deaf {
+        if self.is_input_stopped {
             return false;
         }
         let session = self.core.session(session_id);

@@ -132,7 +132,7 @@ impl Tls {
             0 => self.is_over = true,
             taken => {
                 self.taken += taken;
-                self.take_in(socket)?;
+                self.read_socket(socket)?;
             }
         }
         Ok(true)
@@ -166,7 +166,7 @@ impl Tls {
         })
     }
 
-    fn take_in(&mut self, socket: &OwnedFd) -> io::Result<()> {
+    fn read_socket(&mut self, socket: &OwnedFd) -> io::Result<()> {
         match self.connection.process_new_packets() {
             Ok(state) => {
                 self.unread = state.plaintext_bytes_to_read();

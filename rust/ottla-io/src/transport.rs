@@ -63,7 +63,7 @@ impl Transport {
     }
 
     /// Undoes `lend`.
-    pub fn take_back(&mut self, tls: Box<Tls>) {
+    pub fn restore_tls(&mut self, tls: Box<Tls>) {
         if let Self::Lent(socket) = self {
             *self = Self::Tls(Arc::clone(socket), tls);
         }

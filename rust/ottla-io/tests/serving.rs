@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use ottla_io::Plane;
 use ottla_io::admission::Limits;
 use ottla_io::inbox::Command;
-use ottla_io::queue::{Notifications, Refused};
+use ottla_io::queue::{Notifications, RejectedConnection};
 use ottla_log::config::LogConfig;
 use ottla_log::log_dir::{LogDir, LogDirMeta, LogDirOptions};
 use ottla_log::sim_fs::SimFs;
@@ -24,9 +24,9 @@ use ottla_plane::partition::{Partition, PartitionOptions};
 use ottla_plane::session::admission::Admission;
 use ottla_plane::session::pipeline::ControlRequest;
 use ottla_record::types::TopicPartition;
-use support::{Fetch, WALL_MS, fetch_result, one_record, owed_request, produce, produce_result, topic_id};
+use support::{Fetch, WALL_MS, control_request_frame, fetch_result, one_record, produce, produce_result, topic_id};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const TOPIC: &str = "t";
 
 struct Broker {
@@ -97,7 +97,7 @@ impl Broker {
 
     fn connect(&self) -> Client {
         let socket = TcpStream::connect(self.address).expect("somebody listens");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a socket");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("a socket");
         Client(socket)
     }
 
@@ -105,7 +105,7 @@ impl Broker {
     fn find<T>(&self, mut look: impl FnMut(Notifications) -> Option<T>) -> T {
         let started = Instant::now();
         loop {
-            assert!(started.elapsed() < PATIENCE, "no news");
+            assert!(started.elapsed() < TIMEOUT, "no news");
             if self.has_notifications(100)
                 && let Some(found) = look(self.plane.take(100))
             {
@@ -181,7 +181,7 @@ impl Client {
             .set_read_timeout(Some(Duration::from_millis(100)))
             .expect("a socket");
         let read = self.0.read(&mut [0; 1]);
-        self.0.set_read_timeout(Some(PATIENCE)).expect("a socket");
+        self.0.set_read_timeout(Some(TIMEOUT)).expect("a socket");
         read.is_err()
     }
 }
@@ -235,7 +235,14 @@ fn a_fetch_that_finds_nothing_is_answered_when_its_time_is_over() {
 fn what_stands_behind_a_control_request_waits_for_its_answer() {
     let broker = Broker::start();
     let mut client = broker.connect();
-    client.send(&[owed_request(1), produce(2, TOPIC, &one_record(b"x")), owed_request(3)].concat());
+    client.send(
+        &[
+            control_request_frame(1),
+            produce(2, TOPIC, &one_record(b"x")),
+            control_request_frame(3),
+        ]
+        .concat(),
+    );
     let request = broker.request();
     assert_eq!(request.1.correlation_id, 1);
     assert!(client.is_silent());
@@ -264,7 +271,7 @@ fn a_watermark_is_known_before_the_request_of_whoever_was_told_of_it() {
     let mut known = 0;
     for number in 1..100 {
         producer.produce(1);
-        other.send(&owed_request(2));
+        other.send(&control_request_frame(2));
         let request = broker.find(|mut notifications| {
             known = notifications.moved.values().copied().max().unwrap_or(known);
             notifications.requests.pop()
@@ -280,7 +287,7 @@ fn requests_that_are_left_in_the_queue_are_told_of_again() {
     let broker = Broker::start();
     let mut clients: Vec<_> = (0..10).map(|_| broker.connect()).collect();
     for client in &mut clients {
-        client.send(&owed_request(1));
+        client.send(&control_request_frame(1));
     }
     let mut taken = 0;
     while taken < clients.len() {
@@ -327,7 +334,7 @@ fn nobody_is_accepted_past_a_limit() {
     let refused = broker.find(|mut notifications| notifications.refused.pop());
     assert_eq!(
         refused,
-        Refused {
+        RejectedConnection {
             peer: Some(broker.address.ip()),
             reason: "max.connections.per.ip".to_owned()
         }
@@ -363,7 +370,7 @@ fn who_must_say_who_he_is_is_served_only_then() {
 fn nothing_is_taken_from_who_is_muted_until_that_is_over() {
     let broker = Broker::start();
     let mut client = broker.connect();
-    client.send(&owed_request(1));
+    client.send(&control_request_frame(1));
     let (session_id, request) = broker.request();
     let now_ms = broker.plane.lock().now().now_ms;
     let began = Instant::now();
@@ -379,7 +386,7 @@ fn who_waits_for_nothing_is_closed_after_a_while() {
     let broker = Broker::start();
     let (mut idle, mut waiting) = (broker.connect(), broker.connect());
     idle.produce(1);
-    waiting.send(&owed_request(1));
+    waiting.send(&control_request_frame(1));
     let request = broker.request();
     broker.plane.lock().set_limits(Limits {
         idle_ms_max: 100,
@@ -446,7 +453,7 @@ fn without_the_thread_an_owner_steps_with_clocks_of_his_own() {
     .expect("descriptors");
     let (ours, theirs) = std::os::unix::net::UnixStream::pair().expect("descriptors");
     let session_id = plane.lock().open(theirs.into()).expect("a socket");
-    (&ours).write_all(&owed_request(7)).expect("a connection");
+    (&ours).write_all(&control_request_frame(7)).expect("a connection");
     plane.step(1_000, WALL_MS).expect("no thread");
     let request = plane.take(1).requests.pop().expect("a request");
     assert_eq!((request.0, request.1.correlation_id), (session_id, 7));

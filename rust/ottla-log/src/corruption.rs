@@ -33,7 +33,7 @@ pub enum Verdict {
 /// Classifies the invalid bytes at `bad_at`, where a batch at or above `next_offset` was expected.
 ///
 /// `on_reached` is called with the position that the scan has reached.
-pub fn judge(
+pub fn classify(
     file: &dyn LogFile,
     bad_at: u64,
     size_bytes: u64,

@@ -20,7 +20,7 @@ pub(crate) fn is_out_of_files(error: &io::Error) -> bool {
 }
 
 impl DescriptorRetryFs {
-    fn patiently<T>(&self, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    fn with_retry<T>(&self, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match call() {
             Err(error) if is_out_of_files(&error) => {
                 self.open.evict_half();
@@ -33,7 +33,7 @@ impl DescriptorRetryFs {
 
 impl LogFs for DescriptorRetryFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn LogFile>> {
-        self.patiently(|| self.fs.open(path, mode))
+        self.with_retry(|| self.fs.open(path, mode))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -41,7 +41,7 @@ impl LogFs for DescriptorRetryFs {
     }
 
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
-        self.patiently(|| self.fs.read_dir(path))
+        self.with_retry(|| self.fs.read_dir(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -53,15 +53,15 @@ impl LogFs for DescriptorRetryFs {
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.patiently(|| self.fs.remove_dir_all(path))
+        self.with_retry(|| self.fs.remove_dir_all(path))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.patiently(|| self.fs.sync_dir(path))
+        self.with_retry(|| self.fs.sync_dir(path))
     }
 
     fn sync_all(&self, path: &Path) -> io::Result<()> {
-        self.patiently(|| self.fs.sync_all(path))
+        self.with_retry(|| self.fs.sync_all(path))
     }
 
     fn file_size_bytes(&self, path: &Path) -> io::Result<u64> {
@@ -81,6 +81,6 @@ impl LogFs for DescriptorRetryFs {
     }
 
     fn boot_id(&self) -> io::Result<String> {
-        self.patiently(|| self.fs.boot_id())
+        self.with_retry(|| self.fs.boot_id())
     }
 }

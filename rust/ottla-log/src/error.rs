@@ -33,7 +33,7 @@ pub enum Error {
     },
     /// The log has discarded earlier appends, and the appender has not been notified yet.
     #[error("the log of {topic_partition} has discarded earlier appends")]
-    LogCut {
+    AppendsDiscarded {
         /// The partition concerned.
         topic_partition: TopicPartition,
     },
@@ -245,7 +245,7 @@ impl Error {
             Self::Storage { .. }
             | Self::NoSpace { .. }
             | Self::LogOffline { .. }
-            | Self::LogCut { .. }
+            | Self::AppendsDiscarded { .. }
             | Self::LogClosed { .. }
             | Self::Corrupt { .. }
             | Self::MalformedFile { .. }

@@ -241,7 +241,7 @@ impl Log {
         let position = self.active.size_bytes;
         self.index(&batch, position, size_bytes);
         if let Some(completed) = completed {
-            self.note_completed(&completed);
+            self.record_completed(&completed);
         }
         self.next_offset = batch.last_offset + 1;
         if self.recent.len() == RECENT_MAX {
@@ -348,7 +348,7 @@ impl Log {
         active.size_bytes += size_bytes;
     }
 
-    fn note_completed(&mut self, completed: &CompletedTxn) {
+    fn record_completed(&mut self, completed: &CompletedTxn) {
         if completed.aborted {
             self.active.aborted.push(AbortedTxnRow {
                 producer_id: completed.producer_id,

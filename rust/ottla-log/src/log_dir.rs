@@ -108,7 +108,7 @@ fn take_lock(fs: &dyn LogFs, path: &Path) -> Result<Box<dyn Send + Sync>> {
 }
 
 /// Schedules the creation of the reserve file, and warns if it had to be released.
-fn keep_space_back(queue: &WriteQueue, path: &Path, reserved_bytes: u64, is_released: bool) {
+fn reserve_space(queue: &WriteQueue, path: &Path, reserved_bytes: u64, is_released: bool) {
     if is_released {
         let (dir, file) = (path.display(), reserve_file::RESERVE_FILE);
         queue.warn(&format!(
@@ -176,7 +176,7 @@ impl LogDir {
             options.reserved_bytes,
             Arc::clone(&options.waker),
         );
-        keep_space_back(&queue, path, options.reserved_bytes, is_released);
+        reserve_space(&queue, path, options.reserved_bytes, is_released);
         let mut state = DirState::default();
         for entry in fs.read_dir(path).map_err(Error::storage("listing the log directory"))? {
             if entry.is_dir && is_of_deleted(&entry.name) {
@@ -282,12 +282,12 @@ impl LogDir {
         self.queue.drain_completions()
     }
 
-    /// Makes the writer call `pass_on` instead of the waker after it completes the queued jobs. Non-blocking.
+    /// Makes the writer call `process_completions` instead of the waker after it completes the queued jobs. Non-blocking.
     ///
-    /// The writer holds no lock during the call, so `pass_on` may process the completions directly. Only the first
-    /// callback registered takes effect.
-    pub fn pass_on_by(&self, pass_on: Box<dyn Fn() + Send + Sync>) {
-        let _ = self.queue.passes_on.set(pass_on);
+    /// The writer holds no lock during the call, so `process_completions` may process the completions directly. Only
+    /// the first callback registered takes effect.
+    pub fn set_completion_handler(&self, process_completions: Box<dyn Fn() + Send + Sync>) {
+        let _ = self.queue.completion_handler.set(process_completions);
     }
 
     /// Returns the bytes of queued appends that are not written yet, for back-pressure. Non-blocking.
@@ -367,13 +367,13 @@ impl LogDir {
         };
         if all_closed {
             fs.sync_all(&self.path)
-                .inspect_err(|_| self.inventory.note_failed(|_| true))
+                .inspect_err(|_| self.inventory.record_failed(|_| true))
                 .map_err(Error::storage("syncing the log directory"))?;
             for cell in lock(&self.inventory.state).cells.values() {
                 cell.advance_recovery_point(cell.closed_at.load(Ordering::Acquire));
             }
         } else {
-            self.inventory.note_failed(|cell| !cell.is_closed_whole());
+            self.inventory.record_failed(|cell| !cell.is_closed_whole());
         }
         self.write_checkpoints()?;
         if all_closed {
@@ -391,7 +391,7 @@ impl LogDir {
         if let Some(renamed) = self.move_away(topic_partition, DELETED_SUFFIX)? {
             self.queue.background_job(BackgroundJob::RemoveDir(renamed));
         }
-        self.inventory.note_opened(topic_partition)
+        self.inventory.record_opened(topic_partition)
     }
 
     /// Renames a partition that the metadata does not know to a stray directory, and returns the new path. Blocking.
@@ -400,7 +400,7 @@ impl LogDir {
     /// `Storage`.
     pub fn set_aside(&self, topic_partition: &TopicPartition) -> Result<Option<PathBuf>> {
         let renamed = self.move_away(topic_partition, STRAY_SUFFIX)?;
-        self.inventory.note_opened(topic_partition)?;
+        self.inventory.record_opened(topic_partition)?;
         Ok(renamed)
     }
 
@@ -449,7 +449,7 @@ impl LogDir {
     /// # Errors
     /// `Storage`: nothing was created. This includes a missing `meta.properties`: an unmounted disk leaves an empty
     /// mount point, and a partition created there would be hidden when the disk is mounted again.
-    pub fn make_place(&self, topic_partition: &TopicPartition) -> Result<bool> {
+    pub fn create_partition_dir(&self, topic_partition: &TopicPartition) -> Result<bool> {
         let fs = &self.files.fs;
         fs.file_size_bytes(&self.path.join(META_PROPERTIES))
             .map_err(Error::storage("looking for the log directory's meta.properties"))?;
@@ -468,11 +468,11 @@ impl LogDir {
         }
     }
 
-    /// Removes the directory that `make_place` created for a partition that then failed to open. Blocking.
+    /// Removes the directory that `create_partition_dir` created for a partition that then failed to open. Blocking.
     ///
     /// Do not call it for a directory that already existed. Returns whether the directory is gone; otherwise the
     /// partition stays registered.
-    pub fn take_back(&self, topic_partition: &TopicPartition) -> bool {
+    pub fn remove_created_dir(&self, topic_partition: &TopicPartition) -> bool {
         let path = self.path.join(topic_partition.to_string());
         let removed = self.files.fs.remove_dir_all(&path);
         let is_gone = removed.map_or_else(|error| error.kind() == std::io::ErrorKind::NotFound, |()| true);
@@ -508,7 +508,7 @@ impl Drop for LogDir {
         self.queue.stop();
         let own_id = std::thread::current().id();
         for thread in lock(&self.threads).drain(..) {
-            // The writer thread itself may drop the last reference, inside the `pass_on_by` callback.
+            // The writer thread itself may drop the last reference, inside the `set_completion_handler` callback.
             if thread.thread().id() != own_id {
                 // A panic of the thread was already printed, so there is nothing to report.
                 let _ = thread.join();

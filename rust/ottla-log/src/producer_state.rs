@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 use ottla_record::types::TopicPartition;
 
 use crate::error::{Error, Result};
-use crate::verification::{Guard, Verifications, Verified, give_back};
+use crate::verification::{Guard, Verifications, Verified, shrink_if_sparse};
 
 /// Number of batches retained per producer.
 const BATCHES_MAX: usize = 5;
@@ -481,7 +481,7 @@ impl ProducerState {
         self.verifications.expire(now_ms, expiration_ms);
         self.producers
             .retain(|_, entry| !is_expired(entry, wall_ms, expiration_ms));
-        give_back(&mut self.producers);
+        shrink_if_sparse(&mut self.producers);
     }
 }
 

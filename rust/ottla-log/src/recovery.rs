@@ -71,14 +71,14 @@ pub struct RecoveryReport {
     /// Bytes that were read and verified against their checksums.
     pub scanned_bytes: u64,
     /// The torn writes that were truncated.
-    pub cut: Vec<CutTail>,
+    pub cut: Vec<TruncatedTail>,
     /// Other messages to log.
     pub notes: Vec<String>,
 }
 
 impl RecoveryReport {
     /// Reports a legacy message format, once per file and format.
-    fn note_old_format(&mut self, file: &str, magic: i8) {
+    fn report_old_format(&mut self, file: &str, magic: i8) {
         let note = format!(
             "{file} holds messages of format v{magic}, from before Kafka 0.11: they are served without conversion"
         );
@@ -90,7 +90,7 @@ impl RecoveryReport {
     /// Returns one log line per finding.
     pub fn lines(&self) -> impl Iterator<Item = String> {
         let cut = self.cut.iter().map(|tail| {
-            let CutTail {
+            let TruncatedTail {
                 file,
                 position,
                 size_bytes,
@@ -104,7 +104,7 @@ impl RecoveryReport {
 
 /// A torn write at the end of a log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct CutTail {
+pub struct TruncatedTail {
     /// The file, without its directory.
     pub file: String,
     /// The byte position at which the file was truncated.
@@ -391,7 +391,7 @@ impl Loader<'_> {
                     }
                     if batch.magic() < MAGIC && old_magic != Some(batch.magic()) {
                         old_magic = Some(batch.magic());
-                        self.report.note_old_format(&name, batch.magic());
+                        self.report.report_old_format(&name, batch.magic());
                     }
                     builder.add(position as u32, *batch);
                     next_offset = batch.next_offset();
@@ -411,7 +411,7 @@ impl Loader<'_> {
             // An interrupted write cannot leave a batch with a valid checksum and a wrong offset.
             Verdict::Corrupt("its checksum is good".to_owned())
         } else {
-            corruption::judge(
+            corruption::classify(
                 &*file,
                 bad_at,
                 size_bytes,
@@ -445,7 +445,7 @@ impl Loader<'_> {
         file.truncate(bad_at)
             .and_then(|()| file.sync_data())
             .map_err(Error::storage("truncating a torn write"))?;
-        self.report.cut.push(CutTail {
+        self.report.cut.push(TruncatedTail {
             file: name,
             position: bad_at,
             size_bytes: size_bytes - bad_at,

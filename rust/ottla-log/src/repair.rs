@@ -65,7 +65,7 @@ pub fn rewrite_unsynced(files: &Files, dir: &Path, recovery_point: i64) -> Resul
 ///
 /// # Errors
 /// `Storage`.
-pub fn cut_at(files: &Files, dir: &Arc<Path>, offset: i64) -> Result<()> {
+pub fn truncate_at(files: &Files, dir: &Arc<Path>, offset: i64) -> Result<()> {
     let cut = || {
         let bases = base_offsets(files, dir)?;
         let kept = bases.partition_point(|base| *base <= offset).max(1);
@@ -89,13 +89,13 @@ pub fn cut_at(files: &Files, dir: &Arc<Path>, offset: i64) -> Result<()> {
         let file = files.fs.open(&segment.path("log"), OpenMode::ReadWrite)?;
         let size_bytes = file.size_bytes()?;
         let relative_offset = offset - base_offset;
-        cut_index::<OffsetEntry>(files, &segment, |entry| {
+        truncate_index::<OffsetEntry>(files, &segment, |entry| {
             i64::from(entry.relative_offset) < relative_offset
         })?;
-        cut_index::<TimeEntry>(files, &segment, |entry| {
+        truncate_index::<TimeEntry>(files, &segment, |entry| {
             i64::from(entry.relative_offset) < relative_offset
         })?;
-        cut_index::<AbortedTxnRow>(files, &segment, |row| row.last_offset < offset)?;
+        truncate_index::<AbortedTxnRow>(files, &segment, |row| row.last_offset < offset)?;
         let index = read_index::<OffsetEntry>(files, &segment)?.unwrap_or_default();
         let from = u64::from(index.position_for(relative_offset));
         if let Some(position) = find_offset(Reach::Disk, &*file, from, size_bytes, offset)? {
@@ -138,7 +138,7 @@ fn read_index<E: IndexEntry>(files: &Files, segment: &Segment) -> io::Result<Opt
     }
 }
 
-fn cut_index<E: IndexEntry>(files: &Files, segment: &Segment, is_kept: impl Fn(&E) -> bool) -> io::Result<()> {
+fn truncate_index<E: IndexEntry>(files: &Files, segment: &Segment, is_kept: impl Fn(&E) -> bool) -> io::Result<()> {
     let Some(mut entries) = read_index::<E>(files, segment)? else {
         return Ok(());
     };

@@ -341,7 +341,7 @@ impl Segment {
 
     /// Caches the greatest timestamp when the segment is rolled or closed.
     pub(crate) fn set_max_timestamp(&self, found: MaxTimestamp) {
-        // Only the first value is kept. A segment whose roll is rolled back gets a new handle; see `new_life`.
+        // Only the first value is kept. A segment whose roll is rolled back gets a new handle; see `fresh_handle`.
         let _ = self.max_timestamp.set(found);
     }
 
@@ -353,12 +353,12 @@ impl Segment {
     }
 
     /// Returns a new handle to the same files, with nothing cached.
-    pub(crate) fn new_life(&self) -> Arc<Self> {
+    pub(crate) fn fresh_handle(&self) -> Arc<Self> {
         Self::new(Arc::clone(&self.dir), self.base_offset)
     }
 
     /// Invalidates the cached indexes, after their files have grown.
-    pub(crate) fn forget_indexes(&self) {
+    pub(crate) fn invalidate_indexes(&self) {
         self.offset_index.clear();
         self.time_index.clear();
     }

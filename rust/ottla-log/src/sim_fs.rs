@@ -116,7 +116,7 @@ impl SimFs {
     }
 
     /// Drops all files from the simulated page cache.
-    pub fn chill(&self) {
+    pub fn drop_page_cache(&self) {
         let mut state = self.state();
         state.cold = state.inodes.keys().copied().collect();
     }
@@ -175,7 +175,7 @@ impl SimFs {
 
     /// Applies a matching injected fault by stalling or failing. `Ok(true)` means that the call must succeed without
     /// effect.
-    fn meet_fault<'a>(
+    fn apply_fault<'a>(
         &'a self,
         mut state: MutexGuard<'a, State>,
         path: &Path,
@@ -212,7 +212,7 @@ impl SimFs {
         let state = self.state();
         let run = state.run;
         state.check_up(run)?;
-        let (mut state, met) = self.meet_fault(state, path, operation);
+        let (mut state, met) = self.apply_fault(state, path, operation);
         met?;
         if !state.names.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
@@ -243,7 +243,7 @@ impl LogFile for SimFile {
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
         let state = self.fs.state();
         state.check_up(self.run)?;
-        let (mut state, met) = self.fs.meet_fault(state, &self.path, Operation::Read);
+        let (mut state, met) = self.fs.apply_fault(state, &self.path, Operation::Read);
         met?;
         state.visits += u64::from(state.cold.remove(&self.inode));
         let data = state.inodes.get(&self.inode).map_or(&[][..], |inode| &inode.data);
@@ -269,7 +269,7 @@ impl LogFile for SimFile {
     fn write_all_at(&self, buffers: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         let state = self.fs.state();
         state.check_up(self.run)?;
-        let (mut state, met) = self.fs.meet_fault(state, &self.path, Operation::Write);
+        let (mut state, met) = self.fs.apply_fault(state, &self.path, Operation::Write);
         let bytes = buffers.iter().map(|buffer| &**buffer).collect::<Vec<&[u8]>>().concat();
         let crashes = met.is_ok() && state.change();
         let mut len = bytes.len();
@@ -302,7 +302,7 @@ impl LogFile for SimFile {
     fn truncate(&self, size_bytes: u64) -> io::Result<()> {
         let state = self.fs.state();
         state.check_up(self.run)?;
-        let (mut state, met) = self.fs.meet_fault(state, &self.path, Operation::Truncate);
+        let (mut state, met) = self.fs.apply_fault(state, &self.path, Operation::Truncate);
         met?;
         let crashes = state.change();
         let len = usize::try_from(size_bytes).map_err(io::Error::other)?;
@@ -322,7 +322,7 @@ impl LogFile for SimFile {
     fn sync_data(&self) -> io::Result<()> {
         let state = self.fs.state();
         state.check_up(self.run)?;
-        let (mut state, met) = self.fs.meet_fault(state, &self.path, Operation::Sync);
+        let (mut state, met) = self.fs.apply_fault(state, &self.path, Operation::Sync);
         if met? {
             return Ok(());
         }
@@ -353,7 +353,7 @@ impl LogFs for SimFs {
                     return Err(error);
                 }
                 let met;
-                (state, met) = self.meet_fault(state, path, Operation::Create);
+                (state, met) = self.apply_fault(state, path, Operation::Create);
                 met?;
                 let crashes = state.change();
                 if crashes && state.random(2) == 0 {
@@ -458,7 +458,7 @@ impl LogFs for SimFs {
         if state.faults.iter().any(|fault| fault.effect == Effect::Forgets) {
             for path in state.names.keys().cloned().collect::<Vec<_>>() {
                 let met;
-                (state, met) = self.meet_fault(state, &path, Operation::Sync);
+                (state, met) = self.apply_fault(state, &path, Operation::Sync);
                 met?;
             }
         }

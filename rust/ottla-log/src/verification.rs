@@ -115,12 +115,12 @@ impl Verifications {
     pub fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
         self.by_producer
             .retain(|_, found| now_ms.saturating_sub(found.started_ms) < expiration_ms);
-        give_back(&mut self.by_producer);
+        shrink_if_sparse(&mut self.by_producer);
     }
 }
 
 /// Shrinks a mostly empty map, which never releases capacity by itself.
-pub(crate) fn give_back<V>(by_producer: &mut HashMap<i64, V>) {
+pub(crate) fn shrink_if_sparse<V>(by_producer: &mut HashMap<i64, V>) {
     if by_producer.len() < by_producer.capacity() / 4 {
         by_producer.shrink_to(by_producer.len() * 2);
     }

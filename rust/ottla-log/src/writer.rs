@@ -35,7 +35,7 @@ const COMPLETION_INTERVAL_BYTES: usize = 1 << 20;
 /// Bytes written to probe whether a full disk has free space again.
 const PROBE_BYTES: usize = 64 << 10;
 /// Maximum bytes written between checks of the free space, which other programs also consume.
-const ROOM_CHECK_INTERVAL_BYTES: u64 = 1 << 20;
+const FREE_SPACE_CHECK_INTERVAL_BYTES: u64 = 1 << 20;
 /// Name of the file that the free-space probe writes.
 pub(crate) const PROBE_FILE: &str = ".room-probe";
 
@@ -51,7 +51,7 @@ pub struct WriteQueue {
     pub(crate) lacks_reserve_file: AtomicBool,
     waker: Arc<dyn Fn() + Send + Sync>,
     /// Called instead of the waker when the writer holds no lock, so it may process the completions directly.
-    pub(crate) passes_on: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    pub(crate) completion_handler: OnceLock<Box<dyn Fn() + Send + Sync>>,
     queue: Mutex<Queue>,
     queued: Condvar,
     background_jobs: Mutex<BackgroundJobs>,
@@ -92,7 +92,7 @@ impl WriteQueue {
             unchecked_bytes: AtomicU64::new(0),
             lacks_reserve_file: AtomicBool::new(false),
             waker,
-            passes_on: OnceLock::new(),
+            completion_handler: OnceLock::new(),
             queue: Mutex::default(),
             queued: Condvar::new(),
             background_jobs: Mutex::default(),
@@ -118,7 +118,7 @@ impl WriteQueue {
     }
 
     /// Posts a completion that does not come from the writer, and wakes the owner.
-    pub fn tell(&self, completion: Completion) {
+    pub fn post_completion(&self, completion: Completion) {
         lock(&self.completions).push(completion);
         self.wake_owner();
     }
@@ -188,14 +188,14 @@ impl WriteQueue {
         for (log, generation) in std::mem::take(&mut batch.to_sync) {
             self.sync_log(&log, generation, &mut batch);
         }
-        let has_notifications = self.hand_over(&mut batch);
+        let has_notifications = self.publish_completions(&mut batch);
         for gate in batch.gates {
             gate.open();
         }
         if has_notifications {
-            self.passes_on
+            self.completion_handler
                 .get()
-                .map_or_else(|| self.wake_owner(), |pass_on| pass_on());
+                .map_or_else(|| self.wake_owner(), |process_completions| process_completions());
         }
     }
 
@@ -288,7 +288,7 @@ impl WriteQueue {
         let Some((segment, position)) = start else {
             return Ok(());
         };
-        if !log.critical && !self.has_room(size_bytes as u64)? {
+        if !log.critical && !self.has_space(size_bytes as u64)? {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
         let file = segment.file(&self.files, position == 0)?;
@@ -322,7 +322,7 @@ impl WriteQueue {
     }
 
     /// Returns whether `size_bytes` can be written without using the reserved space.
-    fn has_room(&self, size_bytes: u64) -> io::Result<bool> {
+    fn has_space(&self, size_bytes: u64) -> io::Result<bool> {
         if self.reserved_bytes == 0 {
             return Ok(true);
         }
@@ -334,7 +334,7 @@ impl WriteQueue {
         let available_bytes = self.files.fs.available_bytes(&self.dir)?;
         let room_bytes = available_bytes.checked_sub(self.reserved_bytes);
         // Check more often as the free space shrinks.
-        let unchecked_bytes = room_bytes.map_or(0, |room| (room / 2).min(ROOM_CHECK_INTERVAL_BYTES));
+        let unchecked_bytes = room_bytes.map_or(0, |room| (room / 2).min(FREE_SPACE_CHECK_INTERVAL_BYTES));
         self.unchecked_bytes.store(unchecked_bytes, Ordering::Relaxed);
         if room_bytes.is_some_and(|room| room >= RESERVE_FILE_BYTES as u64)
             && self.lacks_reserve_file.swap(false, Ordering::Relaxed)
@@ -434,7 +434,7 @@ impl WriteQueue {
                     "{} is full: records are rejected until space is freed",
                     self.dir.display()
                 ));
-                self.watch_for_room();
+                self.watch_for_space();
             }
         } else {
             self.warn(&format!("writing a log in {} failed: {error}", self.dir.display()));
@@ -447,13 +447,13 @@ impl WriteQueue {
 
     /// Publishes the batch's completions and wakes the owner.
     fn post(&self, batch: &mut Batch) {
-        if self.hand_over(batch) {
+        if self.publish_completions(batch) {
             self.wake_owner();
         }
     }
 
     /// Publishes the batch's completions. Returns `false` if there were none.
-    fn hand_over(&self, batch: &mut Batch) -> bool {
+    fn publish_completions(&self, batch: &mut Batch) -> bool {
         batch.written_bytes = 0;
         if batch.completions.is_empty() {
             return false;
@@ -474,7 +474,7 @@ impl WriteQueue {
     fn probe(&self) {
         let fs = &self.files.fs;
         let path = self.dir.join(PROBE_FILE);
-        let has_room = (|| {
+        let has_space = (|| {
             if fs.available_bytes(&self.dir)? < self.reserved_bytes + PROBE_BYTES as u64 {
                 return Ok(false);
             }
@@ -483,8 +483,8 @@ impl WriteQueue {
             fs.remove_file(&path)?;
             written.map(|()| true)
         })();
-        let has_room: io::Result<bool> = has_room;
-        if has_room.unwrap_or(false) {
+        let has_space: io::Result<bool> = has_space;
+        if has_space.unwrap_or(false) {
             self.full.store(false, Ordering::Relaxed);
             self.warn(&format!("{} has free space again", self.dir.display()));
         }

@@ -93,7 +93,7 @@ struct State {
     /// The end offset visible to followers at that report.
     reported_visible: i64,
     /// The target of a truncation in progress. Recovery does not treat the records after it as lost.
-    cutting_at: Option<i64>,
+    truncating_at: Option<i64>,
     /// A generation has failed, and `on_completion` has not reported it yet.
     unreported_failure: bool,
     /// The tail lost since the last `take_lost_tail`.
@@ -178,7 +178,7 @@ impl State {
     }
 
     /// Records that the log ends at its written offset, so that `take_lost_tail` reports the loss.
-    fn note_cut(&mut self, is_reloaded: bool) {
+    fn record_lost_tail(&mut self, is_reloaded: bool) {
         let offset = self.log.written_offset;
         let before = self.cut.unwrap_or(LostTail { offset, is_reloaded });
         self.cut = Some(LostTail {
@@ -290,7 +290,7 @@ impl Partition {
     /// # Errors
     /// `OffsetOutOfRange` if the log does not end at the expected offset, `NotLeader`, `FencedLeaderEpoch`,
     /// `UnknownLeaderEpoch`, `NotEnoughReplicas`, `RecordListTooLarge`, `OutOfOrderSequence`, `InvalidProducerEpoch`,
-    /// `InvalidTxnState`, `TransactionCoordinatorFenced`, `NoSpace`, `LogOffline`, `LogCut`, `LogClosed`.
+    /// `InvalidTxnState`, `TransactionCoordinatorFenced`, `NoSpace`, `LogOffline`, `AppendsDiscarded`, `LogClosed`.
     pub fn append_as_leader(&self, batch: ValidatedBatch, expected: Option<LogEnd>, wall_ms: i64) -> Result<Appended> {
         let view = batch.view();
         let checks = if view.is_control() {
@@ -340,7 +340,7 @@ impl Partition {
         if let Some(LogEnd { offset, .. }) = expected {
             let topic_partition = || self.topic_partition.clone();
             if state.cut.is_some() {
-                return Err(Error::LogCut {
+                return Err(Error::AppendsDiscarded {
                     topic_partition: topic_partition(),
                 });
             }
@@ -400,7 +400,7 @@ impl Partition {
             // Another leader's record may be at that offset now.
             return AppendState::Deposed;
         }
-        if let Some(cut) = state.log.cut_of(appended.generation)
+        if let Some(cut) = state.log.rollback_offset_of(appended.generation)
             && appended.last_offset >= cut
         {
             return AppendState::Failed;
@@ -443,7 +443,7 @@ impl Partition {
                 state.unreported_failure = true;
                 if *no_space {
                     state.log.roll_back();
-                    state.note_cut(false);
+                    state.record_lost_tail(false);
                 } else if state.status == Status::Online {
                     state.status = Status::Offline(reason.clone());
                     return Progress {

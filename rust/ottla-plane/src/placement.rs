@@ -10,16 +10,16 @@ use ottla_log::log_dir::{LogDir, PartitionId};
 use crate::partition::{Partition, PartitionOptions};
 
 /// A log directory in which an open has been running for longer than this (ms) is ranked last until the open finishes.
-const HELD_UP_AFTER_MS: i64 = 1000;
+const STALLED_AFTER_MS: i64 = 1000;
 /// How long (ms) a log directory is ranked last after it failed to create a partition.
-const SHUNNED_FOR_MS: i64 = 10_000;
+const FAILURE_BACKOFF_MS: i64 = 10_000;
 
 /// Decides where partitions are opened.
 #[derive(Debug, Default)]
 pub struct Placement {
-    under_way: Mutex<Vec<Opening>>,
+    in_flight: Mutex<Vec<Opening>>,
     /// When each log directory last failed to create a partition.
-    shunned_ms: Mutex<HashMap<usize, i64>>,
+    failed_ms: Mutex<HashMap<usize, i64>>,
 }
 
 /// A partition that is being opened.
@@ -65,7 +65,7 @@ impl Placement {
                 Ok(opened) => return Ok((opened, log_dir)),
                 Err(error) => error,
             };
-            lock(&self.shunned_ms).insert(log_dir, wall_ms);
+            lock(&self.failed_ms).insert(log_dir, wall_ms);
             // If files are left here, trying another directory would leave two copies at the next startup.
             if left.is_empty() || holds(dir) || !matches!(error, Error::Storage { .. }) {
                 return Err(error);
@@ -86,44 +86,44 @@ impl Placement {
         wall_ms: i64,
     ) -> Result<Arc<Partition>, Error> {
         let _under_way = self.begin(options.id, log_dir, wall_ms);
-        let is_made = dir.make_place(&options.topic_partition)?;
+        let is_made = dir.create_partition_dir(&options.topic_partition)?;
         Partition::open(dir, options.clone(), wall_ms).inspect_err(|_| {
             if is_made {
-                dir.take_back(&options.topic_partition);
+                dir.remove_created_dir(&options.topic_partition);
             }
         })
     }
 
     /// Returns a log directory's sort key: its partition count, with stalled or recently failed directories last.
     fn rank(&self, log_dir: usize, partition_count: usize, wall_ms: i64) -> (bool, usize) {
-        let under_way = lock(&self.under_way);
-        let here = under_way.iter().filter(|opening| opening.log_dir == log_dir);
+        let in_flight = lock(&self.in_flight);
+        let here = in_flight.iter().filter(|opening| opening.log_dir == log_dir);
         let is_held_up = here
             .clone()
-            .any(|opening| wall_ms - opening.since_ms > HELD_UP_AFTER_MS);
-        let shunned_ms = lock(&self.shunned_ms).get(&log_dir).copied();
-        let is_shunned = shunned_ms.is_some_and(|at_ms| (0..SHUNNED_FOR_MS).contains(&(wall_ms - at_ms)));
+            .any(|opening| wall_ms - opening.since_ms > STALLED_AFTER_MS);
+        let failed_ms = lock(&self.failed_ms).get(&log_dir).copied();
+        let is_shunned = failed_ms.is_some_and(|at_ms| (0..FAILURE_BACKOFF_MS).contains(&(wall_ms - at_ms)));
         (is_held_up || is_shunned, partition_count + here.count())
     }
 
     /// Registers an open as in progress until the returned guard is dropped.
     fn begin(&self, id: PartitionId, log_dir: usize, wall_ms: i64) -> impl Drop {
-        lock(&self.under_way).push(Opening {
+        lock(&self.in_flight).push(Opening {
             id,
             log_dir,
             since_ms: wall_ms,
         });
-        UnderWay { placement: self, id }
+        OpeningGuard { placement: self, id }
     }
 }
 
-struct UnderWay<'a> {
+struct OpeningGuard<'a> {
     placement: &'a Placement,
     id: PartitionId,
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for OpeningGuard<'_> {
     fn drop(&mut self) {
-        lock(&self.placement.under_way).retain(|opening| opening.id != self.id);
+        lock(&self.placement.in_flight).retain(|opening| opening.id != self.id);
     }
 }

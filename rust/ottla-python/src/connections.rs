@@ -5,7 +5,7 @@ use std::os::fd::{BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 
 use ottla_io::queue::Notifications;
-use ottla_plane::data_plane::{Refused, SessionId, Unverified};
+use ottla_plane::data_plane::{RejectedPartition, SessionId, Unverified};
 use ottla_plane::session::cached_response::{CacheUse, CachedResponse};
 use ottla_plane::session::pipeline::ControlRequest;
 use pyo3::exceptions::PyValueError;
@@ -19,7 +19,7 @@ pub type RequestTuple = (u64, i16, i16, i32, Option<String>, Py<PyBytes>);
 type UnverifiedTuple = (SessionId, u64, i16, String, i64, i16, Vec<(String, i32)>);
 type Address = (String, u16);
 /// Topic, partition, error code and message.
-pub type RefusedTuple = (String, i32, i16, Option<String>);
+pub type RejectedTuple = (String, i32, i16, Option<String>);
 pub type NotificationsTuple = (
     Vec<(String, i32, i64)>,
     Vec<(SessionId, String, Address, Address)>,
@@ -46,7 +46,7 @@ impl CachedAnswer {
 }
 
 /// Takes ownership of a socket that Python has detached. Raises `OSError` if the descriptor is not open.
-pub fn taken_over(fd: RawFd) -> PyResult<OwnedFd> {
+pub fn take_socket(fd: RawFd) -> PyResult<OwnedFd> {
     if fd < 0 {
         return Err(PyValueError::new_err("a file descriptor must not be negative"));
     }
@@ -154,8 +154,8 @@ pub fn cached_response(
     Ok((cached_response, CachedAnswer(state)))
 }
 
-pub fn refused_partition((topic, partition, code, message): RefusedTuple) -> Refused {
-    Refused {
+pub fn rejected_partition((topic, partition, code, message): RejectedTuple) -> RejectedPartition {
+    RejectedPartition {
         topic,
         partition,
         code,

@@ -28,8 +28,8 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
 
 use crate::connections::{
-    CachedAnswer, NotificationsTuple, RefusedTuple, RequestTuple, cached_response, notifications_tuple,
-    refused_partition, taken_over,
+    CachedAnswer, NotificationsTuple, RejectedTuple, RequestTuple, cached_response, notifications_tuple,
+    rejected_partition, take_socket,
 };
 use crate::errors::into_py;
 use crate::locked::locked;
@@ -166,7 +166,7 @@ impl DataPlane {
     ) -> PyResult<()> {
         let admission = permissions::admission(admission)?;
         let tls = tls.map(|settings| Arc::clone(&settings.config));
-        let socket = TcpListener::from(taken_over(fd)?);
+        let socket = TcpListener::from(take_socket(fd)?);
         let listening = locked(py, &self.plane, |all| all.listen(socket, name.into(), admission, tls));
         self.plane.wake();
         listening.map_err(PyOSError::new_err)
@@ -194,7 +194,7 @@ impl DataPlane {
     }
 
     fn open_session(&self, py: Python<'_>, fd: RawFd) -> PyResult<SessionId> {
-        let socket = taken_over(fd)?;
+        let socket = take_socket(fd)?;
         let opened = locked(py, &self.plane, |all| all.open(socket));
         self.plane.wake();
         opened.map_err(PyOSError::new_err)
@@ -213,7 +213,7 @@ impl DataPlane {
     }
 
     fn refuse(&self, session_id: SessionId, reason: String) {
-        self.plane.send(session_id, Command::Refuse(reason));
+        self.plane.send(session_id, Command::Reject(reason));
     }
 
     fn set_tls(&self, py: Python<'_>, name: &str, tls: PyRef<'_, TlsSettings>) {
@@ -292,8 +292,8 @@ impl DataPlane {
         locked(py, &self.plane, |all| all.core.verify_transactions(verifies));
     }
 
-    fn verified(&self, session_id: SessionId, request_id: u64, refused: Vec<RefusedTuple>) {
-        let refused = refused.into_iter().map(refused_partition).collect();
+    fn verified(&self, session_id: SessionId, request_id: u64, refused: Vec<RejectedTuple>) {
+        let refused = refused.into_iter().map(rejected_partition).collect();
         self.plane.send(session_id, Command::Verified(request_id, refused));
     }
 

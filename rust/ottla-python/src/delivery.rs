@@ -29,7 +29,7 @@ pub struct Outcome {
     pub wait: Arc<Py<PyAny>>,
     pub state: Mutex<State>,
     /// The number of records whose deliveries were awaited.
-    pub heard: AtomicI64,
+    pub awaited: AtomicI64,
 }
 
 impl Outcome {
@@ -39,7 +39,7 @@ impl Outcome {
             partition,
             wait,
             state: Mutex::new(State::Waiting(None)),
-            heard: AtomicI64::new(0),
+            awaited: AtomicI64::new(0),
         })
     }
 
@@ -60,7 +60,7 @@ pub struct Delivery {
     #[pyo3(get)]
     count: i32,
     timestamp_ms: i64,
-    is_heard: AtomicBool,
+    is_awaited: AtomicBool,
 }
 
 impl Delivery {
@@ -70,16 +70,16 @@ impl Delivery {
             index,
             count,
             timestamp_ms,
-            is_heard: AtomicBool::new(false),
+            is_awaited: AtomicBool::new(false),
         }
     }
 
-    fn hear(&self) {
-        if !self.is_heard.swap(true, Ordering::Relaxed) {
-            self.outcome.heard.fetch_add(i64::from(self.count), Ordering::Relaxed);
+    fn mark_awaited(&self) {
+        if !self.is_awaited.swap(true, Ordering::Relaxed) {
+            self.outcome.awaited.fetch_add(i64::from(self.count), Ordering::Relaxed);
             let outcome = self.resolve().0;
             if !Arc::ptr_eq(&outcome, &self.outcome) {
-                outcome.heard.fetch_add(i64::from(self.count), Ordering::Relaxed);
+                outcome.awaited.fetch_add(i64::from(self.count), Ordering::Relaxed);
             }
         }
     }
@@ -120,7 +120,7 @@ impl Delivery {
     }
 
     fn wait<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
-        slf.get().hear();
+        slf.get().mark_awaited();
         slf.get().outcome.wait.bind(slf.py()).call1((slf,))
     }
 
@@ -129,7 +129,7 @@ impl Delivery {
     }
 
     fn event<'py>(&self, make: &Bound<'py, PyAny>) -> PyResult<Option<Bound<'py, PyAny>>> {
-        self.hear();
+        self.mark_awaited();
         let outcome = self.resolve().0;
         if !matches!(&*lock(&outcome.state), State::Waiting(None)) {
             return Ok(match &*lock(&outcome.state) {

@@ -242,7 +242,7 @@ impl Partition {
             if latest_only {
                 return self.core.read_latest(offset, max_bytes);
             }
-            self.core.check_led_here()?;
+            self.core.check_is_leader()?;
             let read = self
                 .core
                 .read(offset, max_bytes, Isolation::ReadUncommitted, true, -1, -1)?;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use ottla_client::accumulator::{Accumulator, AccumulatorOptions, ProducerBatch, Refusal};
+use ottla_client::accumulator::{Accumulator, AccumulatorOptions, ProducerBatch, Rejection};
 use ottla_client::sequences::Sequences;
 use ottla_io::loans::{Loan, write_at_once};
 use ottla_record::builder::{BatchOptions, NewRecord};
@@ -74,7 +74,7 @@ type Taken = Result<(Arc<Outcome>, i32, i64), &'static str>;
 #[derive(IntoPyObject)]
 enum Appended {
     Delivery(Delivery),
-    Refusal(&'static str),
+    Rejection(&'static str),
 }
 
 struct Fields<'a, 'py> {
@@ -148,10 +148,10 @@ impl RecordAccumulator {
         }
         Ok(match taken {
             Ok((outcome, index)) => Ok((outcome, index, timestamp_ms)),
-            Err(Refusal::UnknownTopic) => Err("topic"),
-            Err(Refusal::UnknownPartition) => Err("partition"),
-            Err(Refusal::Full) => Err("memory"),
-            Err(Refusal::TooLarge) => Err("size"),
+            Err(Rejection::UnknownTopic) => Err("topic"),
+            Err(Rejection::UnknownPartition) => Err("partition"),
+            Err(Rejection::Full) => Err("memory"),
+            Err(Rejection::TooLarge) => Err("size"),
         })
     }
 
@@ -249,7 +249,7 @@ impl RecordAccumulator {
         };
         Ok(match self.take(&fields)? {
             Ok((outcome, index, timestamp_ms)) => Appended::Delivery(Delivery::new(outcome, index, 1, timestamp_ms)),
-            Err(refusal) => Appended::Refusal(refusal),
+            Err(refusal) => Appended::Rejection(refusal),
         })
     }
 
@@ -424,7 +424,7 @@ impl RecordAccumulator {
     fn fail(&self, batch: &PendingBatch, error: &Bound<'_, PyAny>) -> PyResult<()> {
         let outcome = Arc::clone(&self.release(batch)?.handle);
         outcome.settle(error.py(), State::Failed(error.clone().unbind()))?;
-        if outcome.heard.load(Ordering::Relaxed) < i64::from(batch.record_count) {
+        if outcome.awaited.load(Ordering::Relaxed) < i64::from(batch.record_count) {
             lock(&self.unheard).push((outcome, batch.record_count));
             self.is_interrupted.store(true, Ordering::Relaxed);
         }
@@ -454,8 +454,8 @@ impl RecordAccumulator {
         let (second_at, halves) = lock(&self.inner).split(&taken, half);
         for half in &halves {
             // It is unknown which half the awaited records are in, so one awaited record counts for both halves.
-            half.heard
-                .store(outcome.heard.load(Ordering::Relaxed), Ordering::Relaxed);
+            half.awaited
+                .store(outcome.awaited.load(Ordering::Relaxed), Ordering::Relaxed);
         }
         outcome.settle(py, State::Split(second_at, halves))
     }
@@ -465,7 +465,7 @@ impl RecordAccumulator {
         self.is_interrupted.store(false, Ordering::Relaxed);
         let (mut first, mut lost) = (None, 0);
         for (outcome, count) in failed {
-            let unheard = i64::from(count) - outcome.heard.load(Ordering::Relaxed);
+            let unheard = i64::from(count) - outcome.awaited.load(Ordering::Relaxed);
             if unheard <= 0 {
                 continue;
             }

@@ -45,7 +45,7 @@ impl ReplicatedPlane {
 }
 
 /// Ignores the error for a role change with a stale epoch.
-fn unless_old(result: Result<(), Error>) -> Result<(), Error> {
+fn ignore_stale_epoch(result: Result<(), Error>) -> Result<(), Error> {
     match result {
         Err(Error::FencedLeaderEpoch { .. }) => Ok(()),
         result => result,
@@ -103,7 +103,7 @@ impl ReplicatedPlane {
             Some(all.core.lead(id, role, now))
         });
         self.plane.wake();
-        unless_old(result.ok_or_else(|| missing(topic, partition))?).map_err(|error| into_py(py, &error))
+        ignore_stale_epoch(result.ok_or_else(|| missing(topic, partition))?).map_err(|error| into_py(py, &error))
     }
 
     #[pyo3(signature = (topic, partition, *, leader_id, leader_epoch, partition_epoch, now_ms, wall_ms))]
@@ -133,7 +133,7 @@ impl ReplicatedPlane {
         });
         self.plane.wake();
         let (followed, broker_id, result) = followed.ok_or_else(|| missing(topic, partition))?;
-        unless_old(result).map_err(|error| into_py(py, &error))?;
+        ignore_stale_epoch(result).map_err(|error| into_py(py, &error))?;
         let (leader_id, leader_epoch) = followed.leader();
         if leader_id < 0 || leader_id == broker_id {
             return Ok(());

@@ -1,4 +1,5 @@
-//! TLS settings for listeners and for links between nodes. Python reads the key stores, and passes keys and certificates as DER.
+//! TLS settings for listeners and for links between nodes. Python reads the key stores, and passes keys and
+//! certificates as DER.
 
 use std::io;
 use std::sync::{Arc, Mutex};

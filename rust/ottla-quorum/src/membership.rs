@@ -168,7 +168,7 @@ impl Quorum {
             .chain(observing.map(|id| (*id, ConfChangeType::AddLearnerNode)))
             .chain(gone.map(|id| (*id, ConfChangeType::RemoveNode)))
             .collect();
-        self.forget_replaced_disks();
+        self.reset_replaced_disks();
         for (id, kind) in changes {
             let mut change = ConfChange {
                 node_id: id,
@@ -179,7 +179,7 @@ impl Quorum {
         }
         if self.leads.is_some() && !self.is_voter() && !self.is_changing_voters() {
             self.drive(|raft| {
-                hand_over(raft, &voters);
+                transfer_leadership(raft, &voters);
                 Ok(())
             })?;
         }
@@ -187,7 +187,7 @@ impl Quorum {
     }
 
     /// Resets the progress of nodes whose directory changed: acknowledgements apply only to the disk that made them.
-    fn forget_replaced_disks(&mut self) {
+    fn reset_replaced_disks(&mut self) {
         let mut directories = self.peers.clone();
         let recorded = self.voters().iter().filter(|voter| voter.directory_id != ANY_DIRECTORY);
         directories.extend(recorded.map(|voter| (voter.node_id, voter.directory_id)));
@@ -205,7 +205,7 @@ impl Quorum {
 }
 
 /// Transfers leadership from a removed leader to the voter with the longest log.
-fn hand_over(node: &mut RawNode<crate::store::Store>, voters: &BTreeSet<u64>) {
+fn transfer_leadership(node: &mut RawNode<crate::store::Store>, voters: &BTreeSet<u64>) {
     let raft = &mut node.raft;
     let best = voters
         .iter()

@@ -37,7 +37,7 @@ pub(crate) struct Batch {
 
 /// How long a snapshot to one follower has been in flight.
 #[derive(Default)]
-pub(crate) struct SnapshotPatience {
+pub(crate) struct SnapshotTimer {
     pub(crate) waited_ticks: usize,
     pub(crate) failures: u32,
 }
@@ -68,7 +68,7 @@ pub struct Quorum {
     /// The directory that raft's progress for each node refers to.
     pub(crate) tracked_directories: BTreeMap<i32, DirectoryId>,
     pub(crate) reported_voters: Vec<Voter>,
-    pub(crate) snapshot_patience: BTreeMap<u64, SnapshotPatience>,
+    pub(crate) snapshot_timers: BTreeMap<u64, SnapshotTimer>,
     pub(crate) failed: Option<String>,
 }
 
@@ -132,7 +132,7 @@ impl Quorum {
             vote: if state.epoch < last_epoch {
                 0
             } else {
-                raft_or_nobody(state.voted_id)
+                raft_id_or_zero(state.voted_id)
             },
             commit: applied,
             ..HardState::default()
@@ -186,7 +186,7 @@ impl Quorum {
             peers: BTreeMap::new(),
             tracked_directories: BTreeMap::new(),
             reported_voters,
-            snapshot_patience: BTreeMap::new(),
+            snapshot_timers: BTreeMap::new(),
             failed: None,
         };
         if let Some(meta) = newest {
@@ -212,7 +212,7 @@ impl Quorum {
         if self.leads.is_none() && !(self.is_voter() && self.may_campaign()) {
             return self.tick_observer();
         }
-        self.give_up_lost_snapshots()?;
+        self.expire_lost_snapshots()?;
         self.drive(|raft| {
             raft.tick();
             Ok(())
@@ -478,6 +478,6 @@ impl Quorum {
     }
 }
 
-fn raft_or_nobody(node_id: i32) -> u64 {
+fn raft_id_or_zero(node_id: i32) -> u64 {
     if node_id < 0 { 0 } else { raft_id(node_id) }
 }

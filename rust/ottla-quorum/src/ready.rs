@@ -23,24 +23,24 @@ const SNAPSHOT_FAILURES_COUNTED_MAX: u32 = 5;
 impl Quorum {
     /// Fails snapshot transfers after a timeout that grows with each failure. Raft sends a follower nothing more until
     /// the transfer's result is reported, and a snapshot or its response can be lost silently.
-    pub(crate) fn give_up_lost_snapshots(&mut self) -> Result<(), QuorumError> {
+    pub(crate) fn expire_lost_snapshots(&mut self) -> Result<(), QuorumError> {
         let mut lost = Vec::new();
         let peers = self.raft.raft.prs().iter();
         for (peer, progress) in peers {
             if self.leads.is_none() || progress.state != ProgressState::Snapshot {
                 // An acknowledgement resets the backoff, and a reported failure does not.
                 if progress.state == ProgressState::Replicate {
-                    self.snapshot_patience.remove(peer);
-                } else if let Some(patience) = self.snapshot_patience.get_mut(peer) {
-                    patience.waited_ticks = 0;
+                    self.snapshot_timers.remove(peer);
+                } else if let Some(timer) = self.snapshot_timers.get_mut(peer) {
+                    timer.waited_ticks = 0;
                 }
                 continue;
             }
-            let patience = self.snapshot_patience.entry(*peer).or_default();
-            patience.waited_ticks += 1;
-            if patience.waited_ticks >= (3 * self.config.election_ticks) << patience.failures {
-                patience.waited_ticks = 0;
-                patience.failures = (patience.failures + 1).min(SNAPSHOT_FAILURES_COUNTED_MAX);
+            let timer = self.snapshot_timers.entry(*peer).or_default();
+            timer.waited_ticks += 1;
+            if timer.waited_ticks >= (3 * self.config.election_ticks) << timer.failures {
+                timer.waited_ticks = 0;
+                timer.failures = (timer.failures + 1).min(SNAPSHOT_FAILURES_COUNTED_MAX);
                 lost.push(*peer);
             }
         }
@@ -73,7 +73,10 @@ impl Quorum {
     }
 
     /// Turns a raft panic (its `fatal!` on a violated invariant) into a failure of this instance, not of the process.
-    pub(crate) fn judge(&mut self, result: std::thread::Result<Result<(), QuorumError>>) -> Result<(), QuorumError> {
+    pub(crate) fn fail_on_panic(
+        &mut self,
+        result: std::thread::Result<Result<(), QuorumError>>,
+    ) -> Result<(), QuorumError> {
         match result {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => {
@@ -101,15 +104,15 @@ impl Quorum {
             call(&mut self.raft).map_err(|error| QuorumError::Failed {
                 reason: error.to_string(),
             })?;
-            self.note_role();
+            self.on_role_change();
             Ok(())
         }));
-        self.judge(result)
+        self.fail_on_panic(result)
     }
 
     /// Handles a possible role change. A new leader has just appended its empty entry, which becomes Kafka's
     /// `LeaderChange` batch.
-    pub(crate) fn note_role(&mut self) {
+    pub(crate) fn on_role_change(&mut self) {
         let raft = &self.raft.raft;
         let epoch = raft.term as i32;
         let now_leads = (raft.state == StateRole::Leader).then_some(epoch);
@@ -142,7 +145,7 @@ impl Quorum {
     pub(crate) fn collect_guarded(&mut self) -> Result<(), QuorumError> {
         self.check_failed()?;
         let result = catch_unwind(AssertUnwindSafe(|| self.collect()));
-        self.judge(result)
+        self.fail_on_panic(result)
     }
 
     fn collect(&mut self) -> Result<(), QuorumError> {
@@ -151,7 +154,7 @@ impl Quorum {
             while self.raft.has_ready() {
                 let ready = self.raft.ready();
                 self.handle(ready)?;
-                self.note_role();
+                self.on_role_change();
                 self.apply_membership()?;
             }
             if !self.next.fresh || !self.next.ops.is_empty() || self.in_flight.is_some() {
@@ -290,7 +293,7 @@ impl Quorum {
             self.finish_quietly(batch);
             Ok(())
         }));
-        self.judge(result)
+        self.fail_on_panic(result)
     }
 
     pub(crate) fn finish_quietly(&mut self, mut batch: Batch) {
@@ -315,7 +318,7 @@ impl Quorum {
             if let Some(index) = installed {
                 self.raft.advance_apply_to(index);
             }
-            self.note_role();
+            self.on_role_change();
         }
     }
 }

@@ -241,7 +241,7 @@ impl Recovery<'_> {
                 Err(reason) if last && end_offset >= self.synced_end => {
                     let position = position as u64;
                     if self.is_foreign
-                        && let Verdict::Corrupt(why) = self.judge(base_offset, &content, position)?
+                        && let Verdict::Corrupt(why) = self.classify(base_offset, &content, position)?
                     {
                         let reason = format!("{reason}; {why}");
                         return Err(corrupt(segment_file_name(base_offset), position, reason));
@@ -268,13 +268,13 @@ impl Recovery<'_> {
 
     /// Decides whether invalid bytes in another program's log are a torn write. There is no recovery point, so the
     /// bytes themselves must prove it.
-    fn judge(&self, base_offset: i64, content: &Bytes, position: u64) -> Result<Verdict, QuorumError> {
+    fn classify(&self, base_offset: i64, content: &Bytes, position: u64) -> Result<Verdict, QuorumError> {
         if BatchView::parse(&content[position as usize..]).is_ok_and(|batch| batch.verify_crc().is_ok()) {
             return Ok(Verdict::Corrupt("its checksum is good".to_owned()));
         }
         let next_offset = self.table.end_offset();
         let file = self.fs.open(&self.path(base_offset), OpenMode::Read);
-        file.and_then(|file| corruption::judge(&*file, position, content.len() as u64, next_offset, true, &|_| ()))
+        file.and_then(|file| corruption::classify(&*file, position, content.len() as u64, next_offset, true, &|_| ()))
             .map_err(QuorumError::storage("reading the log"))
     }
 

@@ -79,7 +79,7 @@ pub struct KraftRecords(Vec<(ControlType, Bytes)>);
 
 impl KraftRecords {
     /// Stores a control record if it is of one of these types.
-    pub(crate) fn take_in(&mut self, kind: ControlType, value: &Bytes) {
+    pub(crate) fn record(&mut self, kind: ControlType, value: &Bytes) {
         if matches!(kind, ControlType::KraftVersion | ControlType::KraftVoters) {
             self.0.retain(|(known, _)| *known != kind);
             // copied: a slice would hold the memory of a whole file
@@ -199,7 +199,7 @@ pub fn decode(id: SnapshotId, bytes: &Bytes) -> Result<(SnapshotMeta, Vec<Bytes>
                     meta = Some(header(id, &value).map_err(corrupt)?);
                 }
                 ControlType::SnapshotFooter => footer = true,
-                _ => kraft.take_in(kind, &value),
+                _ => kraft.record(kind, &value),
             }
         }
         if meta.is_none() {

@@ -207,7 +207,7 @@ impl Store {
             removed.push(last.base_offset);
             self.table.segments.pop_back();
         }
-        self.forget_files(&removed);
+        self.evict_files(&removed);
         Op::Truncate {
             segment,
             position,
@@ -216,7 +216,7 @@ impl Store {
         }
     }
 
-    fn forget_files(&self, segments: &[i64]) {
+    fn evict_files(&self, segments: &[i64]) {
         let mut files = self.files.borrow_mut();
         for segment in segments {
             files.remove(segment);
@@ -226,7 +226,7 @@ impl Store {
     /// Replaces the whole log by a snapshot of another voter.
     pub fn install(&mut self, meta: SnapshotMeta, file: &Bytes) -> Op {
         let removed: Vec<i64> = self.table.segments.iter().map(|segment| segment.base_offset).collect();
-        self.forget_files(&removed);
+        self.evict_files(&removed);
         self.table = Table {
             base: Base {
                 index: meta.index,
@@ -288,7 +288,7 @@ impl Store {
                 self.table.start_after_first();
             }
         }
-        self.forget_files(&segments);
+        self.evict_files(&segments);
         (!segments.is_empty() || !snapshots.is_empty()).then_some(Op::Delete { segments, snapshots })
     }
 

@@ -171,7 +171,7 @@ impl Inventory {
 
     /// Resets the checkpoints of a partition that is about to be created, so that after a crash it does not inherit
     /// those of an earlier partition with the same name.
-    pub fn forget_checkpoints(&self, topic_partition: &TopicPartition) -> Result<()> {
+    pub fn reset_checkpoints(&self, topic_partition: &TopicPartition) -> Result<()> {
         let _replacing = lock(&self.replacing);
         let is_known = {
             let mut state = lock(&self.state);

@@ -103,7 +103,7 @@ impl Inventory {
     }
 
     /// Records that a partition was opened (and recovered) or removed.
-    pub fn note_opened(&self, topic_partition: &TopicPartition) -> Result<()> {
+    pub fn record_opened(&self, topic_partition: &TopicPartition) -> Result<()> {
         let is_due = {
             let mut state = lock(&self.state);
             state.foreign.remove(topic_partition);
@@ -117,7 +117,7 @@ impl Inventory {
 
     /// Records that a partition is corrupt or has failed, so that startup need not rescan the others because of it.
     /// Best effort: the write may fail on a failing disk.
-    pub fn note_refused(&self, topic_partition: &TopicPartition) {
+    pub fn record_rejected(&self, topic_partition: &TopicPartition) {
         {
             let mut state = lock(&self.state);
             state.unopened.remove(topic_partition);
@@ -126,8 +126,8 @@ impl Inventory {
         let _ = self.note();
     }
 
-    /// Records that the kernel may have dropped the unsynced data of these logs. Best effort, like `note_refused`.
-    pub(crate) fn note_failed(&self, has_failed: impl Fn(&CheckpointCell) -> bool) {
+    /// Records that the kernel may have dropped the unsynced data of these logs. Best effort, like `record_rejected`.
+    pub(crate) fn record_failed(&self, has_failed: impl Fn(&CheckpointCell) -> bool) {
         {
             let state = &mut *lock(&self.state);
             let failed = state.cells.iter().filter(|(_, cell)| has_failed(cell));

@@ -33,7 +33,7 @@ impl Log {
             active.aborted.confirm(aborted);
             if active.offsets.dropped_len() + active.times.dropped_len() > dropped {
                 // The cached copy of the index files lacks the entries that were just evicted from memory.
-                active.segment.forget_indexes();
+                active.segment.invalidate_indexes();
             }
         }
         // The segment's last index entries are written after its last records and before the next segment's first ones.
@@ -47,7 +47,7 @@ impl Log {
                 if let Some(closed) = closed.find(|closed| Arc::ptr_eq(&closed.segment, &segment)) {
                     closed.unsettled = None;
                     // The cached copy of the index files may be incomplete.
-                    segment.forget_indexes();
+                    segment.invalidate_indexes();
                 }
                 self.queue_segment_sync(segment, next_offset);
             }
@@ -130,7 +130,7 @@ impl Log {
                     self.io.cell.rolls_outstanding.fetch_sub(1, Ordering::AcqRel);
                 }
                 self.active = *rolled;
-                self.active.segment = self.active.segment.new_life();
+                self.active.segment = self.active.segment.fresh_handle();
             }
         }
         debug_assert_eq!(self.next_offset, self.written_offset);
@@ -160,7 +160,7 @@ impl Log {
     /// Returns the offset to which `generation` was rolled back, or `None` for the current generation.
     ///
     /// Returns 0 for a generation that is too old to be retained.
-    pub fn cut_of(&self, generation: u32) -> Option<i64> {
+    pub fn rollback_offset_of(&self, generation: u32) -> Option<i64> {
         if generation == self.generation {
             return None;
         }

@@ -55,7 +55,7 @@ impl Log {
         }
         active.segment.set_max_timestamp(active.max_timestamp);
         self.flush_indexes(true);
-        self.active.segment.forget_indexes();
+        self.active.segment.invalidate_indexes();
     }
 
     pub(super) fn flush_indexes(&mut self, closing: bool) {

@@ -82,8 +82,8 @@ impl Loader<'_> {
             }
             let is_active = segment.base_offset() == active.base_offset();
             let base_offset = segment.base_offset();
-            let anew = base_offset >= checked_from || unsound.contains(&base_offset);
-            self.restore_aborted(segment, &rows, anew, is_active.then_some(&mut active))
+            let rebuild_all = base_offset >= checked_from || unsound.contains(&base_offset);
+            self.restore_aborted(segment, &rows, rebuild_all, is_active.then_some(&mut active))
                 .map_err(reading)?;
         }
         epochs.truncate_from_start(log_start_offset);
@@ -203,22 +203,22 @@ impl Loader<'_> {
         Ok(unsound)
     }
 
-    /// Restores a segment's transaction index: rebuilds all rows with `anew`, otherwise appends the missing ones.
+    /// Restores a segment's transaction index: rebuilds all rows with `rebuild_all`, otherwise appends the missing ones.
     fn restore_aborted(
         &self,
         segment: &Arc<Segment>,
         found: &[CompletedTxn],
-        anew: bool,
+        rebuild_all: bool,
         active: Option<&mut ActiveSegment>,
     ) -> io::Result<()> {
-        if found.is_empty() && active.is_none() && !anew {
+        if found.is_empty() && active.is_none() && !rebuild_all {
             return Ok(());
         }
         let files = self.context.files;
         let path = segment.path(AbortedTxnRow::SUFFIX);
         let mut rows = IndexEntries::<AbortedTxnRow>::default();
         let mut in_file = 0;
-        if !anew {
+        if !rebuild_all {
             segment.aborted_rows(files)?.into_iter().for_each(|row| rows.push(row));
             in_file = rows.len();
         }
@@ -241,7 +241,7 @@ impl Loader<'_> {
                 (in_file * AbortedTxnRow::SIZE_BYTES) as u64,
             )?;
             file.truncate((rows.len() * AbortedTxnRow::SIZE_BYTES) as u64)?;
-        } else if rows.is_empty() && anew {
+        } else if rows.is_empty() && rebuild_all {
             remove_if_there(&*files.fs, &path)?;
         }
         if let Some(active) = active {

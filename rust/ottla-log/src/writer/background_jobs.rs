@@ -36,7 +36,7 @@ impl WriteQueue {
     }
 
     /// Wakes the background thread, so that it probes the full disk for free space.
-    pub(super) fn watch_for_room(&self) {
+    pub(super) fn watch_for_space(&self) {
         // Hold the lock, so that a thread that is about to wait does not miss the notification.
         let _background_jobs = lock(&self.background_jobs);
         self.background_jobs_changed.notify_all();

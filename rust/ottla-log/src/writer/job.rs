@@ -34,7 +34,7 @@ pub(super) struct IoState {
     pub(crate) new_names: bool,
     pub(crate) written_offset: i64,
     /// The log is being truncated, or was: the offsets in its queued syncs may now refer to other records.
-    is_cut: bool,
+    is_truncated: bool,
 }
 
 impl LogIo {
@@ -66,15 +66,15 @@ impl LogIo {
         let is_other = |known: &Arc<Segment>| known.base_offset() != segment.base_offset();
         let mut state = lock(&self.state);
         state.unsynced.retain(is_other);
-        if !state.is_cut {
+        if !state.is_truncated {
             self.cell.advance_recovery_point(next_offset);
         }
         self.cell.rolls_outstanding.fetch_sub(1, Ordering::AcqRel);
     }
 
     /// Stops queued syncs from advancing the recovery point, before a truncation. The reload queues new syncs.
-    pub fn on_cut(&self) {
-        lock(&self.state).is_cut = true;
+    pub fn on_truncate(&self) {
+        lock(&self.state).is_truncated = true;
     }
 
     /// Returns the written offset of a generation and whether it is synced, or `None` if the generation failed.

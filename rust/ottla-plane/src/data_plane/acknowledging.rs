@@ -16,7 +16,7 @@ const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 const REQUEST_TIMED_OUT: i16 = 7;
 const NOT_ENOUGH_REPLICAS_AFTER_APPEND: i16 = 20;
 const KAFKA_STORAGE_ERROR: i16 = 56;
-const LED_ELSEWHERE: &str = "this broker is no longer the leader of the partition";
+const NO_LONGER_LEADER: &str = "this broker is no longer the leader of the partition";
 
 /// The replicas that a producer waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl ServedPartition {
 
 impl DataPlane {
     /// Returns whether any producer is still waiting for an acknowledgement.
-    pub fn owes_acknowledgements(&self) -> bool {
+    pub fn has_pending_acknowledgements(&self) -> bool {
         self.table
             .iter()
             .any(|(_, entry)| !entry.attached.unacknowledged.is_empty() || !entry.attached.unwritten.is_empty())
@@ -92,7 +92,7 @@ impl DataPlane {
         for (appended, session_id, slot_id, state) in settled {
             let error = match state {
                 AppendState::Failed => Some((KAFKA_STORAGE_ERROR, "the write to the log failed")),
-                AppendState::Deposed => Some((NOT_LEADER_OR_FOLLOWER, LED_ELSEWHERE)),
+                AppendState::Deposed => Some((NOT_LEADER_OR_FOLLOWER, NO_LONGER_LEADER)),
                 _ if lacks_replicas => Some((NOT_ENOUGH_REPLICAS_AFTER_APPEND, "too few in-sync replicas remain")),
                 _ => None,
             };
@@ -107,7 +107,7 @@ impl DataPlane {
         let waiting = std::mem::take(&mut entry.attached.unacknowledged).into_iter();
         let waiting: Vec<_> = waiting.chain(std::mem::take(&mut entry.attached.unwritten)).collect();
         for (appended, session_id, slot_id) in waiting {
-            let error = Some((NOT_LEADER_OR_FOLLOWER, LED_ELSEWHERE));
+            let error = Some((NOT_LEADER_OR_FOLLOWER, NO_LONGER_LEADER));
             self.settle(session_id, slot_id, id, &appended, error, now);
         }
     }

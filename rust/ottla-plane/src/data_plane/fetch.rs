@@ -24,7 +24,7 @@ const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 const FENCED_LEADER_EPOCH: i16 = 74;
 
 /// The result of reading all partitions of a fetch.
-struct Look {
+struct FetchRead {
     responses: Vec<PartitionResponse>,
     bytes: u64,
     /// The response must not wait: there is an error, a diverging epoch, or records from an older segment.
@@ -51,8 +51,8 @@ impl DataPlane {
                 return;
             }
         };
-        if let Some(question) = self.question_of_fetch(session_id, &decoded) {
-            self.hold_for_permission(session_id, request, question);
+        if let Some(query) = self.query_for_fetch(session_id, &decoded) {
+            self.hold_for_permission(session_id, request, query);
             return;
         }
         let call = Call {
@@ -79,11 +79,11 @@ impl DataPlane {
         {
             // As in Kafka, an invalid isolation level fails the whole request, but only if a partition exists.
             Ok(_) if decoded.isolation.is_none() && self.reads_any(&decoded) => {
-                let mut response = self.refuse_fetch(&decoded, UNKNOWN_SERVER_ERROR);
+                let mut response = self.reject_fetch(&decoded, UNKNOWN_SERVER_ERROR);
                 if uses_topic_ids(version) {
                     response.partitions.clear(); // these versions need only the top-level error
                 }
-                self.answer_fetch(session_id, slot_id, call, response, now);
+                self.respond_to_fetch(session_id, slot_id, call, response, now);
             }
             Ok(fetch) => {
                 let isolation = match decoded.isolation {
@@ -101,7 +101,7 @@ impl DataPlane {
                 }
                 self.start_fetch(session_id, slot_id, call, limits, decoded.max_wait_ms, fetch, now);
             }
-            Err(response) => self.answer_fetch(session_id, slot_id, call, response, now),
+            Err(response) => self.respond_to_fetch(session_id, slot_id, call, response, now),
         }
     }
 
@@ -136,7 +136,7 @@ impl DataPlane {
     }
 
     /// Builds the response to an invalid request: the same error at the top level and for every partition.
-    fn refuse_fetch(&self, request: &FetchRequest<'_>, error_code: i16) -> FetchResponse {
+    fn reject_fetch(&self, request: &FetchRequest<'_>, error_code: i16) -> FetchResponse {
         let (wanted, _) = self.keys(request);
         let refuse = |(topic, wanted): (TopicKey, FetchPartition)| {
             (topic, PartitionResponse::error(wanted.partition, error_code))
@@ -175,7 +175,7 @@ impl DataPlane {
         fetch: Fetch,
         now: Now,
     ) {
-        let look = self.look(&fetch.wanted, limits, &mut HashMap::new(), now);
+        let look = self.read_partitions(&fetch.wanted, limits, &mut HashMap::new(), now);
         let is_cold = !look.cold.is_empty();
         let has_left = self.sessions.get(&session_id).is_none_or(Session::input_ended);
         let has_enough = look.is_urgent || look.bytes >= limits.min_bytes.max(u64::from(is_cold));
@@ -183,7 +183,7 @@ impl DataPlane {
         if !waits || has_left {
             self.record_replicated(&fetch, &look.responses, limits.replica_id, now);
             let response = self.fetch_sessions.finish(fetch, look.responses, now.now_ms);
-            self.answer_fetch(session_id, slot_id, call, response, now);
+            self.respond_to_fetch(session_id, slot_id, call, response, now);
             return;
         }
         let mut parked = ParkedFetch::new(call, now.now_ms + i64::from(max_wait_ms), fetch, limits);
@@ -193,7 +193,7 @@ impl DataPlane {
             parked.refused = codes
                 .filter(|(_, code)| matches!(*code, TOPIC_AUTHORIZATION_FAILED | UNKNOWN_TOPIC_ID))
                 .collect();
-            parked.begin_looking(look.bytes, now.now_ms);
+            parked.begin_lookups(look.bytes, now.now_ms);
         }
         self.park(session_id, slot_id, parked, &look.cold, now);
     }
@@ -202,14 +202,14 @@ impl DataPlane {
     /// large (KIP-74).
     ///
     /// `found` holds completed disk lookups by index in the fetch. Entries are removed as they are used.
-    fn look(
+    fn read_partitions(
         &self,
         wanted: &[(TopicKey, FetchPartition)],
         limits: FetchLimits,
         found: &mut HashMap<usize, LookedUp>,
         now: Now,
-    ) -> Look {
-        let mut look = Look {
+    ) -> FetchRead {
+        let mut look = FetchRead {
             responses: Vec::with_capacity(wanted.len()),
             bytes: 0,
             is_urgent: false,
@@ -454,7 +454,7 @@ impl DataPlane {
             let available_bytes = available_bytes.min(watched.max_bytes);
             parked.available_bytes = parked.available_bytes - watched.available_bytes + available_bytes;
             watched.available_bytes = available_bytes;
-            if at_once || parked.has_enough() || parked.is_looking() {
+            if at_once || parked.has_enough() || parked.has_lookups_in_flight() {
                 ready.push((session_id, slot_id));
             }
         }
@@ -510,7 +510,7 @@ impl DataPlane {
             refused,
             ..
         } = *parked;
-        let mut look = self.look(&fetch.wanted, limits, &mut found, now);
+        let mut look = self.read_partitions(&fetch.wanted, limits, &mut found, now);
         for (place, code) in refused {
             look.responses[place] = PartitionResponse::error(look.responses[place].partition, code);
         }
@@ -522,11 +522,11 @@ impl DataPlane {
         }
         self.record_replicated(&fetch, &look.responses, limits.replica_id, now);
         let response = self.fetch_sessions.finish(fetch, look.responses, now.now_ms);
-        self.answer_fetch(session_id, slot_id, call, response, now);
+        self.respond_to_fetch(session_id, slot_id, call, response, now);
         self.touch(session_id);
     }
 
-    fn answer_fetch(&mut self, session_id: SessionId, slot_id: u64, call: Call, response: FetchResponse, now: Now) {
+    fn respond_to_fetch(&mut self, session_id: SessionId, slot_id: u64, call: Call, response: FetchResponse, now: Now) {
         let errors = response
             .partitions
             .iter()

@@ -32,7 +32,7 @@ pub(super) struct Cold {
 }
 
 /// Maximum number of lookups in flight. Above it, a fetch only waits for its deadline.
-const UNDER_WAY_MAX: usize = 10_000;
+const IN_FLIGHT_MAX: usize = 10_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Lookup {
@@ -81,14 +81,14 @@ struct Waiter {
 /// The lookups in flight.
 #[derive(Default)]
 pub(super) struct Lookups {
-    under_way: HashMap<Lookup, Vec<Waiter>>,
+    in_flight: HashMap<Lookup, Vec<Waiter>>,
     done: Arc<Mutex<Vec<(Lookup, LookedUp)>>>,
 }
 
 impl fmt::Debug for Lookups {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Lookups")
-            .field("under_way", &self.under_way.len())
+            .field("in_flight", &self.in_flight.len())
             .finish_non_exhaustive()
     }
 }
@@ -107,10 +107,10 @@ impl DataPlane {
                 min_one: cold.min_one,
                 isolation: parked.limits.isolation,
             };
-            let count = self.lookups.under_way.len();
-            let waiters = match self.lookups.under_way.entry(lookup) {
+            let count = self.lookups.in_flight.len();
+            let waiters = match self.lookups.in_flight.entry(lookup) {
                 Occupied(waiters) => waiters.into_mut(),
-                Vacant(_) if count >= UNDER_WAY_MAX => continue,
+                Vacant(_) if count >= IN_FLIGHT_MAX => continue,
                 Vacant(place) => {
                     let (partition, done) = (Arc::clone(&entry.partition), Arc::clone(&self.lookups.done));
                     let dir = Arc::clone(&self.log_dirs[entry.attached.log_dir]);
@@ -134,7 +134,7 @@ impl DataPlane {
     }
 
     /// Delivers completed lookups to the waiting fetches, and completes those that now have enough bytes.
-    pub(super) fn take_in_lookups(&mut self, now: Now) {
+    pub(super) fn collect_lookups(&mut self, now: Now) {
         let done = std::mem::take(&mut *lock(&self.lookups.done));
         let mut concerned = BTreeSet::new();
         for (lookup, found) in done {
@@ -143,7 +143,7 @@ impl DataPlane {
                 let offset = lookup.wanted.fetch_offset;
                 entry.partition.bytes_available(offset, lookup.isolation)
             });
-            for waiter in self.lookups.under_way.remove(&lookup).unwrap_or_default() {
+            for waiter in self.lookups.in_flight.remove(&lookup).unwrap_or_default() {
                 let Waiter {
                     session_id,
                     slot_id,
@@ -154,7 +154,7 @@ impl DataPlane {
                     .get_mut(&session_id)
                     .and_then(|session| session.slot(slot_id));
                 if let Some(Slot::Fetch(parked)) = slot {
-                    parked.look_is_over(place, found.clone(), available_bytes);
+                    parked.on_lookup_done(place, found.clone(), available_bytes);
                     concerned.insert((session_id, slot_id));
                 }
             }

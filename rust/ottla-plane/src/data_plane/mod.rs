@@ -36,7 +36,7 @@ use self::permissions::Permissions;
 use self::quotas::Quotas;
 use self::replication::Replication;
 use self::rules::ProduceRules;
-pub use self::transactions::{Refused, Unverified};
+pub use self::transactions::{RejectedPartition, Unverified};
 use self::validation::Validator;
 use crate::partition::{Appended, Partition};
 use crate::partition_table::{Entry, PartitionTable};
@@ -244,21 +244,21 @@ impl DataPlane {
 
     /// Completes a session's parked fetch early, with the available data. Call it when the receive buffer is full.
     /// Otherwise the disconnect of a client that pipelines requests would go unnoticed until the fetch's deadline.
-    pub fn hurry(&mut self, session_id: SessionId, now: Now) {
+    pub fn complete_fetch_early(&mut self, session_id: SessionId, now: Now) {
         let Some(session) = self.sessions.get_mut(&session_id) else {
             return;
         };
         let has_left = session.input_ended();
         match session.parked() {
             // A disk read is in flight. Without waiting for it, such a client would get only empty responses.
-            Some((_, parked)) if parked.is_looking() && !has_left => parked.own_deadline_ms = now.now_ms,
+            Some((_, parked)) if parked.has_lookups_in_flight() && !has_left => parked.own_deadline_ms = now.now_ms,
             Some((slot_id, _)) => self.complete_fetch(session_id, slot_id, now),
             None => {}
         }
     }
 
     /// Completes a follower's parked fetch if another request follows it, which signals new partitions to fetch.
-    fn hurry_follower(&mut self, session_id: SessionId, now: Now) {
+    fn complete_follower_fetch_early(&mut self, session_id: SessionId, now: Now) {
         let Some(session) = self.sessions.get_mut(&session_id) else {
             return;
         };
@@ -271,8 +271,8 @@ impl DataPlane {
         }
     }
 
-    /// Records that the peer has closed its side. Call `hurry` next to complete a parked fetch: the peer may still be
-    /// reading, and if it is not, sending the response detects that.
+    /// Records that the peer has closed its side. Call `complete_fetch_early` next to complete a parked fetch: the peer
+    /// may still be reading, and if it is not, sending the response detects that.
     pub fn on_end_of_input(&mut self, session_id: SessionId) {
         if let Some(session) = self.sessions.get_mut(&session_id) {
             session.end_of_input();
@@ -288,7 +288,7 @@ impl DataPlane {
         now: Now,
         owed: &mut Vec<ControlRequest>,
     ) -> bool {
-        self.hurry_follower(session_id, now);
+        self.complete_follower_fetch_early(session_id, now);
         for _ in 0..requests_max {
             let step = self
                 .sessions
@@ -301,11 +301,11 @@ impl DataPlane {
                 Some(Step::Native(request)) if request.api_key == PRODUCE => self.on_produce(session_id, request, now),
                 Some(Step::Native(request)) => {
                     self.on_fetch(session_id, request, now);
-                    self.hurry_follower(session_id, now);
+                    self.complete_follower_fetch_early(session_id, now);
                 }
             }
         }
-        owed.extend(self.take_question(session_id));
+        owed.extend(self.take_query(session_id));
         !self.sessions.get(&session_id).is_some_and(Session::can_step)
     }
 }

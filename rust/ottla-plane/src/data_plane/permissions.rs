@@ -1,8 +1,8 @@
 //! Authorization of Produce and Fetch requests.
 //!
 //! Python evaluates the ACLs, and its decisions are cached here until an ACL changes. A request that misses the cache
-//! is held while the connection passes Python an internal `QUESTION` request, which `permit` completes. The cache size
-//! is bounded per principal.
+//! is held while the connection passes Python an internal `AUTHORIZATION_QUERY` request, which `permit` completes. The
+//! cache size is bounded per principal.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::session::waiting::FetchLimits;
 pub const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 
 /// Pseudo API key of an authorization query to Python. It has no response on the wire.
-pub const QUESTION: i16 = -2;
+pub const AUTHORIZATION_QUERY: i16 = -2;
 
 /// Cache size limit per principal, since clients choose the names. Above it, the principal's cache is cleared.
 const DECISIONS_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -104,17 +104,17 @@ impl Permissions {
 
 /// An encoded query for Python. Each entry is an action (one byte), a name length (four bytes) and the name.
 #[derive(Debug, Default)]
-struct Question {
+struct AuthorizationQuery {
     body: BytesMut,
     last: Option<(Action, Arc<str>)>,
 }
 
-impl Question {
+impl AuthorizationQuery {
     fn finish(self) -> Option<BytesMut> {
         (!self.body.is_empty()).then_some(self.body)
     }
 
-    fn ask(&mut self, action: Action, name: &str) {
+    fn add(&mut self, action: Action, name: &str) {
         if self
             .last
             .as_ref()
@@ -133,14 +133,14 @@ impl DataPlane {
     /// Sets a connection's authentication state and the matching frame size limit.
     pub fn admit(&mut self, session_id: SessionId, admission: Admission) {
         let request_max_bytes = self.options.request_max_bytes;
-        let max_bytes = if admission.is_let_in() {
+        let max_bytes = if admission.is_admitted() {
             request_max_bytes
         } else {
             self.options.sasl_max_bytes.min(request_max_bytes)
         };
         if let Some(session) = self.sessions.get_mut(&session_id) {
             session.admission = admission;
-            if admission.is_let_in() {
+            if admission.is_admitted() {
                 session.principal = admission.principal();
             }
             session.frames().limit(max_bytes);
@@ -230,83 +230,83 @@ impl DataPlane {
     }
 
     /// Returns the query that Python must resolve before a Produce request is served, if any.
-    pub(super) fn question_of_produce(
+    pub(super) fn query_for_produce(
         &self,
         session_id: SessionId,
         request: &ProduceRequest<'_>,
         version: i16,
     ) -> Option<BytesMut> {
-        let mut question = self.question_of_client(session_id);
+        let mut query = self.query_for_client(session_id);
         let Some(principal) = self.principal(session_id) else {
-            return question.finish();
+            return query.finish();
         };
         if let Some(transactional_id) = request.transactional_id {
-            self.ask_unless_decided(&mut question, principal, Action::WriteTransactions, transactional_id);
+            self.add_unless_decided(&mut query, principal, Action::WriteTransactions, transactional_id);
         }
         for topic in &request.topics {
             let key = self.topic_key(topic.name, topic.topic_id, version);
             if let Some(name) = self.table.name(&key) {
-                self.ask_unless_decided(&mut question, principal, Action::Write, name);
+                self.add_unless_decided(&mut query, principal, Action::Write, name);
             }
         }
-        question.finish()
+        query.finish()
     }
 
     /// Returns the query that Python must resolve before a Fetch request is served, if any. It also covers the
     /// partitions in the fetch session.
-    pub(super) fn question_of_fetch(&self, session_id: SessionId, request: &FetchRequest<'_>) -> Option<BytesMut> {
-        let mut question = self.question_of_client(session_id);
+    pub(super) fn query_for_fetch(&self, session_id: SessionId, request: &FetchRequest<'_>) -> Option<BytesMut> {
+        let mut query = self.query_for_client(session_id);
         let Some(principal) = self.principal(session_id) else {
-            return question.finish();
+            return query.finish();
         };
         if request.replica_id >= 0 {
-            self.ask_unless_decided(&mut question, principal, Action::Follow, CLUSTER_NAME);
-            return question.finish();
+            self.add_unless_decided(&mut query, principal, Action::Follow, CLUSTER_NAME);
+            return query.finish();
         }
         let mut last: Option<&TopicKey> = None;
         for topic in self.fetch_sessions.topics(request.session_id) {
             if last.replace(topic) != Some(topic)
                 && let Some(name) = self.table.name(topic)
             {
-                self.ask_unless_decided(&mut question, principal, Action::Read, name);
+                self.add_unless_decided(&mut query, principal, Action::Read, name);
             }
         }
         for (name, _) in &request.topics {
             let key = self.topic_of(*name);
             if let Some(name) = self.table.name(&key) {
-                self.ask_unless_decided(&mut question, principal, Action::Read, name);
+                self.add_unless_decided(&mut query, principal, Action::Read, name);
             }
         }
-        question.finish()
+        query.finish()
     }
 
     /// Starts a query with the client's identity and quotas, if they are not known yet.
-    fn question_of_client(&self, session_id: SessionId) -> Question {
-        let mut question = Question::default();
+    fn query_for_client(&self, session_id: SessionId) -> AuthorizationQuery {
+        let mut query = AuthorizationQuery::default();
         let admission = self.sessions.get(&session_id).map(|session| session.admission);
         if admission == Some(Admission::Unidentified) {
-            question.ask(Action::Identify, "");
+            query.add(Action::Identify, "");
         }
         if !self.is_charged(session_id)
             && let Some(session) = self.sessions.get(&session_id)
         {
-            question.ask(Action::Count, &session.client_id);
+            query.add(Action::Count, &session.client_id);
         }
-        question
+        query
     }
 
-    fn ask_unless_decided(&self, question: &mut Question, principal: PrincipalId, action: Action, name: &str) {
+    fn add_unless_decided(&self, query: &mut AuthorizationQuery, principal: PrincipalId, action: Action, name: &str) {
         if self.permissions.find(principal, action, name).is_none() {
-            question.ask(action, name);
+            query.add(action, name);
         }
     }
 
     /// Holds a request until `permit` is called.
     pub(super) fn hold_for_permission(&mut self, session_id: SessionId, request: NativeRequest, body: BytesMut) {
         debug_assert!(matches!(request.api_key, PRODUCE | FETCH));
-        let question = ControlRequest {
+        let query = ControlRequest {
             request_id: 0,
-            api_key: QUESTION,
+            api_key: AUTHORIZATION_QUERY,
             api_version: request.api_version,
             correlation_id: request.correlation_id,
             client_id: None,
@@ -314,13 +314,13 @@ impl DataPlane {
         };
         if let Some(session) = self.sessions.get_mut(&session_id) {
             session.hold(request);
-            session.question = Some(question);
+            session.query = Some(query);
         }
     }
 
     /// Takes a session's pending query for Python.
-    pub(super) fn take_question(&mut self, session_id: SessionId) -> Option<ControlRequest> {
-        self.sessions.get_mut(&session_id).and_then(Session::take_question)
+    pub(super) fn take_query(&mut self, session_id: SessionId) -> Option<ControlRequest> {
+        self.sessions.get_mut(&session_id).and_then(Session::take_query)
     }
 }
 

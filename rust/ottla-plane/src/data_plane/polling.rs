@@ -9,14 +9,14 @@ use crate::session::pipeline::{Session, Slot};
 impl DataPlane {
     /// Processes completions and expired deadlines. Returns the sessions to `advance` and to send output for.
     pub fn poll(&mut self, now: Now) -> Vec<SessionId> {
-        self.take_in_completions(now);
+        self.collect_completions(now);
         for index in 0..self.log_dirs.len() {
             self.resume_stalled(index, now);
         }
         for done in self.validator.drain() {
             self.on_checked(done, now);
         }
-        self.take_in_lookups(now);
+        self.collect_lookups(now);
         while let Some((deadline_ms, session_id, slot_id)) = self.deadlines.first().copied()
             && deadline_ms <= now.now_ms
         {
@@ -27,12 +27,12 @@ impl DataPlane {
     }
 
     /// Processes only completions; safe to call at any time. Returns the sessions to send output for.
-    pub fn pass_on(&mut self, now: Now) -> Vec<SessionId> {
-        self.take_in_completions(now);
+    pub fn process_completions(&mut self, now: Now) -> Vec<SessionId> {
+        self.collect_completions(now);
         self.take_touched()
     }
 
-    fn take_in_completions(&mut self, now: Now) {
+    fn collect_completions(&mut self, now: Now) {
         let completions: Vec<_> = self.log_dirs.iter().flat_map(|dir| dir.drain_completions()).collect();
         for completion in completions {
             let id = completion.partition;

@@ -78,8 +78,8 @@ impl DataPlane {
                 return;
             }
         };
-        if let Some(question) = self.question_of_produce(session_id, &decoded, version) {
-            self.hold_for_permission(session_id, request, question);
+        if let Some(query) = self.query_for_produce(session_id, &decoded, version) {
+            self.hold_for_permission(session_id, request, query);
             return;
         }
         if let Some(log_dir) = self.full_log_dir(&decoded, version) {
@@ -114,13 +114,13 @@ impl DataPlane {
                 prepared.transactional_id = Some(transactional_id.to_owned());
             } else {
                 let reason = decoded.transactional_id.map_or(NO_TRANSACTIONAL_ID, |_| NOT_AUTHORIZED);
-                prepared.refuse_all(TRANSACTIONAL_ID_AUTHORIZATION_FAILED, reason);
+                prepared.reject_all(TRANSACTIONAL_ID_AUTHORIZATION_FAILED, reason);
                 ranges.clear();
                 effort = Effort::default();
             }
         }
         let mut checks = RecordChecks::new(self.checks(&prepared, &ranges, request.frame, now));
-        if effort.is_deep() || !checks.run_quickly() {
+        if effort.is_deep() || !checks.run_inline() {
             let Some(session) = self.sessions.get_mut(&session_id) else {
                 return;
             };
@@ -205,7 +205,7 @@ impl DataPlane {
                 } else {
                     Err((TOPIC_AUTHORIZATION_FAILED, None))
                 };
-                let accepted = resolved.and_then(|id| match self.refusal(request, &key, from_admin_client) {
+                let accepted = resolved.and_then(|id| match self.topic_error(request, &key, from_admin_client) {
                     Some(refusal) => Err(refusal),
                     None => Ok(id),
                 });
@@ -255,7 +255,7 @@ impl DataPlane {
     }
 
     /// Returns the error that applies to all partitions of a topic, if any.
-    fn refusal(
+    fn topic_error(
         &self,
         request: &ProduceRequest<'_>,
         key: &TopicKey,

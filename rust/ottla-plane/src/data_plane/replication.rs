@@ -16,7 +16,7 @@ use crate::session::fetch_session::Fetch;
 use crate::session::waiting::FetchLimits;
 
 /// The slowest link that keeps a follower in sync by Kafka's defaults: a response of 10 MiB in 30 seconds.
-const SLOW_LINK_BYTES_A_MS: usize = 350;
+const SLOW_LINK_BYTES_PER_MS: usize = 350;
 
 /// Called when `take_isr_changes` has changes to return.
 type Waker = Arc<dyn Fn() + Send + Sync>;
@@ -63,7 +63,7 @@ impl Replication {
         }
     }
 
-    fn note_change(&mut self, id: PartitionId) {
+    fn record_change(&mut self, id: PartitionId) {
         if self.changing.insert(id)
             && let Some(waker) = &self.waker
         {
@@ -183,7 +183,7 @@ impl DataPlane {
             })
             .collect();
         for id in behind {
-            self.replication.note_change(id);
+            self.replication.record_change(id);
         }
     }
 
@@ -211,7 +211,7 @@ impl DataPlane {
     pub(super) fn record_replicated(&mut self, fetch: &Fetch, read: &[PartitionResponse], replica_id: i32, now: Now) {
         if let Some(last_fetch_ms) = self.replication.last_fetch_ms.get_mut(&replica_id) {
             let bytes: usize = read.iter().map(PartitionResponse::records_bytes).sum();
-            *last_fetch_ms += (bytes / SLOW_LINK_BYTES_A_MS) as i64;
+            *last_fetch_ms += (bytes / SLOW_LINK_BYTES_PER_MS) as i64;
         }
         let throttle = &self.replication.throttle;
         if replica_id < 0 || !throttle.is_on() {
@@ -252,7 +252,7 @@ impl DataPlane {
                 continue;
             };
             if is_changing {
-                self.replication.note_change(id);
+                self.replication.record_change(id);
             }
             if progress.high_watermark_moved || progress.appends_failed {
                 self.on_progress(id, progress.appends_failed, now);

@@ -39,7 +39,7 @@ pub struct Unverified {
 
 /// A partition that failed transaction verification, and the error for the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refused {
+pub struct RejectedPartition {
     /// Topic name.
     pub topic: String,
     /// Partition index.
@@ -86,7 +86,7 @@ impl DataPlane {
         let producer = producers.next();
         if producer.is_some_and(|first| producers.any(|other| other != first)) {
             let message = "transactional records of more than one producer";
-            prepared.refuse_all(INVALID_PRODUCER_ID_MAPPING, message);
+            prepared.reject_all(INVALID_PRODUCER_ID_MAPPING, message);
             self.append_verified(session_id, slot_id, prepared, std::iter::empty(), now);
             return;
         }
@@ -154,7 +154,13 @@ impl DataPlane {
 
     /// Resumes a request from `take_unverified` with the coordinator's result. `refused` lists the partitions that are
     /// not part of the transaction. Returns `false` if the request is no longer pending.
-    pub fn on_verified(&mut self, session_id: SessionId, request_id: u64, refused: &[Refused], now: Now) -> bool {
+    pub fn on_verified(
+        &mut self,
+        session_id: SessionId,
+        request_id: u64,
+        refused: &[RejectedPartition],
+        now: Now,
+    ) -> bool {
         let slot = self
             .sessions
             .get_mut(&session_id)

@@ -25,11 +25,11 @@ const DEEP_PAYLOAD_BYTES_MIN: usize = 8 * 1024;
 const DEEP_FAST_PAYLOAD_BYTES_MIN: usize = 32 * 1024;
 
 /// Maximum decompressed size on the event loop. If a payload exceeds it, a worker restarts the check.
-const QUICK_EXPANSION_BYTES_MAX: usize = 128 * 1024;
+const INLINE_EXPANSION_BYTES_MAX: usize = 128 * 1024;
 /// Maximum number of compressed batches per request to check on the event loop.
-const QUICK_COMPRESSED_MAX: usize = 8;
+const INLINE_COMPRESSED_MAX: usize = 8;
 /// Maximum record bytes per request to check on the event loop.
-const QUICK_BYTES_MAX: usize = 2 * 1024 * 1024;
+const INLINE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// `MESSAGE_TOO_LARGE`.
 const MESSAGE_TOO_LARGE: i16 = 10;
@@ -67,17 +67,17 @@ impl Check {
     }
 
     /// Validates the batch on the event loop. Returns the check as `Err`, for a worker to run, if the payload
-    /// decompresses to more than `QUICK_EXPANSION_BYTES_MAX`.
-    fn run_quickly(self) -> Result<Checked, Self> {
+    /// decompresses to more than `INLINE_EXPANSION_BYTES_MAX`.
+    fn run_inline(self) -> Result<Checked, Self> {
         let records = self.records.as_deref().unwrap_or_default();
         let is_compressed = BatchHeader::parse(records).is_ok_and(|header| header.codec() != Ok(Codec::None));
-        if !is_compressed || self.context.expansion_limit_bytes <= QUICK_EXPANSION_BYTES_MAX {
+        if !is_compressed || self.context.expansion_limit_bytes <= INLINE_EXPANSION_BYTES_MAX {
             return Ok(self.run());
         }
         let quick = Self {
             records: self.records.clone(),
             context: ValidateContext {
-                expansion_limit_bytes: QUICK_EXPANSION_BYTES_MAX,
+                expansion_limit_bytes: INLINE_EXPANSION_BYTES_MAX,
                 ..self.context
             },
             clock_shift: self.clock_shift.clone(),
@@ -121,7 +121,7 @@ impl Effort {
 
     /// Returns whether the checks must run on a worker.
     pub fn is_deep(self) -> bool {
-        self.is_deep || self.compressed > QUICK_COMPRESSED_MAX || self.bytes > QUICK_BYTES_MAX
+        self.is_deep || self.compressed > INLINE_COMPRESSED_MAX || self.bytes > INLINE_BYTES_MAX
     }
 }
 
@@ -150,10 +150,10 @@ impl Checks {
     }
 
     /// Runs the checks that are cheap enough for the event loop. Returns `false` if some remain for a worker.
-    pub fn run_quickly(&mut self) -> bool {
+    pub fn run_inline(&mut self) -> bool {
         let mut deep = Vec::new();
         while let Some((place, check)) = self.left.pop() {
-            match check.run_quickly() {
+            match check.run_inline() {
                 Ok(checked) => self.checked[place] = Some(checked),
                 Err(check) => deep.push((place, check)),
             }

@@ -40,7 +40,7 @@ impl Partition {
     /// # Errors
     /// `OffsetOutOfRange`, `NotLeader`, `LogOffline`, `CorruptBatch`, `Storage`.
     pub fn read_batches(&self, offset: i64, max_bytes: usize, isolation: Isolation) -> Result<BatchesRead> {
-        self.check_led_here()?;
+        self.check_is_leader()?;
         let read = self.read(offset, max_bytes, isolation, true, -1, -1)?;
         let bytes = read.to_bytes().map_err(Error::storage("reading records"))?;
         let (in_v2, failed) = all_to_v2(&bytes, EXPANSION_LIMIT_BYTES);

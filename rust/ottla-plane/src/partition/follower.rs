@@ -71,9 +71,9 @@ impl Partition {
     /// `wait_written` has returned. Non-blocking.
     ///
     /// # Errors
-    /// `CorruptBatch`, `FencedLeaderEpoch`, `LogCut` (the log no longer ends at `fetch_offset`), `OffsetOutOfRange`
-    /// (the first batch starts below the log end offset), `NoSpace`, `LogOffline`, `LogClosed`. Nothing is appended on
-    /// error.
+    /// `CorruptBatch`, `FencedLeaderEpoch`, `AppendsDiscarded` (the log no longer ends at `fetch_offset`),
+    /// `OffsetOutOfRange` (the first batch starts below the log end offset), `NoSpace`, `LogOffline`, `LogClosed`.
+    /// Nothing is appended on error.
     pub fn append_as_follower(
         &self,
         records: &Bytes,
@@ -86,7 +86,7 @@ impl Partition {
         self.check_follower(&state, leader_epoch)?;
         let log_end_offset = state.log.next_offset;
         if log_end_offset != fetch_offset {
-            return Err(Error::LogCut {
+            return Err(Error::AppendsDiscarded {
                 topic_partition: self.topic_partition.clone(),
             });
         }
@@ -184,7 +184,7 @@ impl Partition {
         state.log.advance_log_start_offset(log_start_offset);
         if state.high_watermark.offset > state.reported_high_watermark {
             // Wake the consumers that fetch from this follower (KIP-392).
-            self.dir.queue.tell(Completion {
+            self.dir.queue.post_completion(Completion {
                 partition: self.id,
                 outcome: Outcome::Replicated,
             });
@@ -218,7 +218,7 @@ impl Partition {
             (offset.min(log_end_offset), state.log.log_start_offset)
         };
         if offset < log_start_offset {
-            self.begin_anew(offset, leader_epoch, wall_ms)
+            self.truncate_fully_and_start_at(offset, leader_epoch, wall_ms)
         } else {
             self.truncate(offset, Some(leader_epoch), wall_ms)
         }
@@ -228,18 +228,18 @@ impl Partition {
     ///
     /// # Errors
     /// `FencedLeaderEpoch`, `Storage`, `LogOffline`, `LogClosed`.
-    pub fn begin_anew(&self, offset: i64, leader_epoch: i32, wall_ms: i64) -> Result<()> {
+    pub fn truncate_fully_and_start_at(&self, offset: i64, leader_epoch: i32, wall_ms: i64) -> Result<()> {
         let _maintenance = lock(&self.maintenance);
         self.finish_swap()?;
         let (io, config) = {
             let mut state = lock(&self.state);
             self.check_follower(&state, leader_epoch)?;
             state.status = Status::Truncating;
-            state.cutting_at = Some(0);
+            state.truncating_at = Some(0);
             (Arc::clone(&state.log.io), Arc::clone(&state.log.config))
         };
         self.dir.wait_written(&io);
-        io.on_cut();
+        io.on_truncate();
         self.change_files(|| {
             // After a crash from here on, startup finds a log that is shorter or that ends below its start offset.
             io.cell.set_recovery_point(0);

@@ -273,7 +273,7 @@ impl Followers {
 
     /// Expires the lag time of silent followers immediately, if enough other replicas are in sync to continue without
     /// them. The leader alone is never enough.
-    pub fn give_up_on_silent(&mut self, silence: Silence<'_>, min_insync_replicas: i32) {
+    pub fn expire_silent(&mut self, silence: Silence<'_>, min_insync_replicas: i32) {
         let heard = self.all.iter().filter(|each| each.is_in_isr && !silence.covers(each));
         if 1 + heard.count() >= self.required(min_insync_replicas).max(2) {
             for follower in self.all.iter_mut().filter(|follower| silence.covers(follower)) {
@@ -337,7 +337,7 @@ impl Followers {
     }
 
     /// Discards the proposal after the controller has rejected it.
-    pub fn refuse_proposal(&mut self) {
+    pub fn reject_proposal(&mut self) {
         self.proposal = None;
     }
 }
@@ -407,7 +407,7 @@ mod tests {
             since_ms: 1000,
             last_fetch_ms: &last_fetch_ms.iter().copied().collect(),
         };
-        followers.give_up_on_silent(silence, 1);
+        followers.expire_silent(silence, 1);
         followers.consider_leaving(20, 4000);
         followers.proposal.map(|proposal| proposal.isr)
     }

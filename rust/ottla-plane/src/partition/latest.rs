@@ -15,7 +15,7 @@ use ottla_record::types::Isolation;
 use super::Partition;
 
 /// Maximum bytes that one call scans, because other work may be waiting for the calling thread.
-const LOOKED_AT_BYTES_MAX: usize = 64 << 20;
+const SCANNED_BYTES_MAX: usize = 64 << 20;
 
 impl Partition {
     /// Reads about `max_bytes` of whole batches below the high watermark, starting with the one that contains `offset`.
@@ -29,11 +29,11 @@ impl Partition {
     /// # Errors
     /// `OffsetOutOfRange`, `NotLeader`, `LogOffline`, `CorruptBatch`, `Storage`.
     pub fn read_latest(&self, offset: i64, max_bytes: usize) -> Result<Vec<u8>> {
-        self.check_led_here()?;
+        self.check_is_leader()?;
         let log_end_offset = self.offsets().log_end_offset;
         let mut latest = LatestBatches::default();
         let (mut next_offset, mut looked_at_bytes) = (offset, 0);
-        while latest.size_bytes < max_bytes && looked_at_bytes < LOOKED_AT_BYTES_MAX {
+        while latest.size_bytes < max_bytes && looked_at_bytes < SCANNED_BYTES_MAX {
             let read = self.read(next_offset, max_bytes, Isolation::ReadUncommitted, true, -1, -1)?;
             let bytes = read.to_bytes().map_err(Error::storage("reading records"))?;
             let (bytes, _) = all_to_v2(&bytes, EXPANSION_LIMIT_BYTES);
@@ -98,7 +98,7 @@ impl LatestBatches {
             };
             if before != number {
                 count += 1;
-                self.forget_key_of(before);
+                self.supersede_key_of(before);
             }
         }
         self.size_bytes += batch.bytes().len();
@@ -111,7 +111,7 @@ impl LatestBatches {
     }
 
     /// Records that one key of batch `number` was superseded, and drops the batch when all its keys are.
-    fn forget_key_of(&mut self, number: u64) {
+    fn supersede_key_of(&mut self, number: u64) {
         let Some(Kept {
             bytes,
             keys: Some(keys),

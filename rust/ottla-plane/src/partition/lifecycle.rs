@@ -47,7 +47,7 @@ impl Partition {
         let path: Arc<Path> = dir.path().join(topic_partition.to_string()).into();
         let is_new = !dir.contains(&topic_partition);
         if is_new {
-            dir.inventory.forget_checkpoints(&topic_partition)?;
+            dir.inventory.reset_checkpoints(&topic_partition)?;
         }
         let cell = dir.inventory.cell(&topic_partition);
         let is_internal = topic_partition.topic.starts_with("__");
@@ -81,7 +81,7 @@ impl Partition {
             dir.warn(&format!("{topic_partition}: {line}"));
         }
         lower_recovery_point(dir, &io, parts.next_offset)?;
-        dir.inventory.note_opened(&topic_partition)?;
+        dir.inventory.record_opened(&topic_partition)?;
         let mut log = make_log(dir, &topic_partition, &path, Arc::new(config), parts, io);
         if log.config.flush_messages <= 1 && log.synced_offset < log.next_offset {
             // Readers must not see records that a power failure could still lose.
@@ -114,7 +114,7 @@ impl Partition {
             high_watermark,
             log,
             status: Status::Online,
-            cutting_at: None,
+            truncating_at: None,
             unreported_failure: false,
             cut: None,
             unsynced_since_ms: None,
@@ -186,8 +186,8 @@ impl Partition {
         };
         self.dir.wait_written(&io);
         // In case the broker restarts before this recovery finishes.
-        self.dir.inventory.note_refused(&self.topic_partition);
-        io.on_cut();
+        self.dir.inventory.record_rejected(&self.topic_partition);
+        io.on_truncate();
         io.cell.has_sync_failed.store(false, Ordering::Release);
         repair::rewrite_unsynced(&self.dir.files, &self.path, io.cell.recovery_point())?;
         self.go_online_after(|| {
@@ -198,13 +198,13 @@ impl Partition {
             self.take_recovered(&io, recovered);
             Ok(())
         })?;
-        let _ = self.dir.inventory.note_opened(&self.topic_partition);
+        let _ = self.dir.inventory.record_opened(&self.topic_partition);
         Ok(())
     }
 
     fn check_whole(&self, end_offset: i64) -> Result<()> {
         let state = lock(&self.state);
-        let acknowledged = state.log.visible.offset.min(state.cutting_at.unwrap_or(i64::MAX));
+        let acknowledged = state.log.visible.offset.min(state.truncating_at.unwrap_or(i64::MAX));
         if end_offset >= acknowledged {
             return Ok(());
         }
@@ -246,7 +246,7 @@ impl Partition {
             }
             // Reject appends and reads while the files are truncated.
             state.status = Status::Truncating;
-            state.cutting_at = Some(offset);
+            state.truncating_at = Some(offset);
             state.log.flush_for_close();
             (
                 Arc::clone(&state.log.io),
@@ -255,13 +255,13 @@ impl Partition {
             )
         };
         self.dir.wait_written(&io);
-        io.on_cut();
+        io.on_truncate();
         self.change_files(|| {
             if io.cell.recovery_point() > offset {
                 io.cell.set_recovery_point(offset);
                 self.dir.write_checkpoints()?;
             }
-            repair::cut_at(&self.dir.files, &self.path, offset)?;
+            repair::truncate_at(&self.dir.files, &self.path, offset)?;
             self.reload(&io, &config, log_start_offset, wall_ms)
         })
     }
@@ -269,11 +269,11 @@ impl Partition {
     /// Like `go_online_after`, for a log that was online. A failure is reported, so that the broker recovers the log.
     pub(super) fn change_files(&self, change: impl FnOnce() -> Result<()>) -> Result<()> {
         self.go_online_after(change).inspect_err(|_| {
-            self.dir.queue.tell(Completion {
+            self.dir.queue.post_completion(Completion {
                 partition: self.id,
                 outcome: Outcome::Offline,
             });
-            self.dir.inventory.note_refused(&self.topic_partition);
+            self.dir.inventory.record_rejected(&self.topic_partition);
         })
     }
 
@@ -300,7 +300,7 @@ impl Partition {
         let recovered = self.recover(io, config, log_start_offset, LastShutdown::ProcessDied, wall_ms)?;
         // Keep the current state after a failed sync: `reopen` compares the files with the offsets it acknowledged.
         lock(&self.state).check_synced()?;
-        if lock(&self.state).cutting_at.is_none() {
+        if lock(&self.state).truncating_at.is_none() {
             self.check_whole(recovered.0.next_offset)?;
         }
         self.take_recovered(io, recovered);
@@ -339,13 +339,13 @@ impl Partition {
 
     fn take_recovered(&self, io: &LogIo, (parts, report): (LogParts, RecoveryReport)) {
         let mut state = lock(&self.state);
-        state.cutting_at = None;
+        state.truncating_at = None;
         let generation = state.log.generation + 1;
         let io = LogIo::new(self.id, self.is_internal, generation, Arc::clone(&io.cell));
         state.log.reload(parts, io);
         state.log.adopt_unsynced();
         state.unreported_failure = true;
-        state.note_cut(true);
+        state.record_lost_tail(true);
         state.report = report;
         let visible = state.log.visible;
         if state.high_watermark.offset >= visible.offset || state.high_watermark.offset < state.log.log_start_offset {
@@ -421,7 +421,7 @@ fn refuse(dir: &LogDir, context: &LoadContext<'_>, error: &Error) {
     if matches!(error, Error::Storage { .. }) {
         dir.inventory.set_suspect(context.topic_partition, false);
     }
-    dir.inventory.note_refused(context.topic_partition);
+    dir.inventory.record_rejected(context.topic_partition);
 }
 
 /// Recovers a log found at startup. A log that may have gaps is synced to its end, so any later gap means data loss.

@@ -155,7 +155,7 @@ impl LogMove {
                     io
                 }
                 Err(error) => {
-                    self.target.take_back(&partition.topic_partition);
+                    self.target.remove_created_dir(&partition.topic_partition);
                     outcome = Err(error);
                     io
                 }

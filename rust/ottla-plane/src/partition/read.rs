@@ -203,12 +203,12 @@ impl Partition {
                 Planned::Read(plan) => *plan,
             };
             let (next_base_offset, segment) = (plan.next_base_offset, Arc::clone(&plan.segment));
-            match self.carry_out(reach, plan, from, max_bytes, min_one) {
+            match self.execute(reach, plan, from, max_bytes, min_one) {
                 Ok(Ok(result)) => return Ok(result),
                 // Nothing is left at the end of this segment.
                 Ok(Err(head)) => match next_base_offset {
                     Some(next) => {
-                        self.tell_of_gap(from, next);
+                        self.warn_of_gap(from, next);
                         from = next;
                     }
                     None => return Ok(head),
@@ -221,7 +221,7 @@ impl Partition {
     }
 
     /// Logs a warning about missing offsets between segments, once per gap. Gaps are expected only in a compacted log.
-    fn tell_of_gap(&self, from: i64, next_base_offset: i64) {
+    fn warn_of_gap(&self, from: i64, next_base_offset: i64) {
         let mut state = lock(&self.state);
         let place = (next_base_offset, 0);
         if !state.log.config.cleanup_policy.compact && state.reported_corruption.replace(place) != Some(place) {
@@ -352,7 +352,7 @@ impl Partition {
     }
 
     /// Executes a read plan. Returns `Ok(Err(..))` if the segment has nothing at or above the offset.
-    fn carry_out(
+    fn execute(
         &self,
         reach: Reach,
         plan: Plan,

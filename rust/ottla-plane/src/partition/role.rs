@@ -180,7 +180,7 @@ impl Partition {
     ///
     /// # Errors
     /// `NotLeader`.
-    pub fn check_led_here(&self) -> Result<()> {
+    pub fn check_is_leader(&self) -> Result<()> {
         self.check_leader(&lock(&self.state), -1)
     }
 
@@ -267,7 +267,7 @@ impl Partition {
         let min_insync_replicas = state.log.config.min_insync_replicas;
         let followers = state.followers.as_mut().filter(|_| is_online);
         followers.is_some_and(|followers| {
-            followers.give_up_on_silent(silence, min_insync_replicas);
+            followers.expire_silent(silence, min_insync_replicas);
             followers.consider_leaving(visible, now_ms)
         })
     }
@@ -289,7 +289,7 @@ impl Partition {
         if state.leader.partition_epoch == partition_epoch
             && let Some(followers) = &mut state.followers
         {
-            followers.refuse_proposal();
+            followers.reject_proposal();
         }
     }
 

@@ -8,7 +8,7 @@ use ottla_log::error::Error;
 use ottla_record::wire::WireError;
 
 use super::Throttle;
-use super::wire::{self, Answer, Key, Sender};
+use super::wire::{self, FetchedPartition, Key, Sender};
 use crate::partition::{EpochEndOffset, FollowerPosition, LeaderOffsets, Partition};
 use crate::session::fetch::FetchPartition;
 
@@ -175,7 +175,7 @@ impl Fetcher {
     }
 
     /// Removes the partitions whose role has changed, and returns whether any remain. May block like `next_request`.
-    pub fn forget_unfollowed(&mut self) -> bool {
+    pub fn remove_unfollowed(&mut self) -> bool {
         self.partitions.retain(|_, followed| {
             !matches!(
                 position_of(followed),
@@ -336,7 +336,7 @@ impl Fetcher {
                 is_all_taken = false;
                 continue;
             };
-            let taken = take_in(followed, asked.fetch_offset, &answer, wall_ms);
+            let taken = apply_response(followed, asked.fetch_offset, &answer, wall_ms);
             is_all_taken &= answer.error_code != 0 || matches!(taken, Ok(Some(_)));
             match taken {
                 Ok(offsets) => {
@@ -377,7 +377,7 @@ impl Fetcher {
 }
 
 /// An error after which the partition backs off.
-struct Refused;
+struct PartitionError;
 
 /// Returns the follower's fetch position, after waiting for any unwritten appends from its time as the leader.
 fn position_of(followed: &Followed) -> Result<Option<FollowerPosition>, Error> {
@@ -392,19 +392,19 @@ fn position_of(followed: &Followed) -> Result<Option<FollowerPosition>, Error> {
 }
 
 /// Applies one partition of a fetch response. Returns the leader's offsets, to apply once the records are written.
-fn take_in(
+fn apply_response(
     followed: &Followed,
     fetch_offset: i64,
-    answer: &Answer,
+    answer: &FetchedPartition,
     wall_ms: i64,
-) -> Result<Option<LeaderOffsets>, Refused> {
+) -> Result<Option<LeaderOffsets>, PartitionError> {
     let Followed {
         partition,
         leader_epoch,
         ..
     } = followed;
     let leader_epoch = *leader_epoch;
-    let tell = |error: &Error| {
+    let warn = |error: &Error| {
         let is_new = followed.backoff.last_ms == 0;
         if is_new && !matches!(error, Error::FencedLeaderEpoch { .. } | Error::LogClosed { .. }) {
             let place = partition.topic_partition();
@@ -412,14 +412,14 @@ fn take_in(
                 .log_dir()
                 .warn(&format!("{place} is not being replicated: {error}"));
         }
-        Refused
+        PartitionError
     };
     match answer.error_code {
         0 => {}
         OFFSET_OUT_OF_RANGE if answer.log_start_offset >= 0 => {
             let ours = partition.offsets();
             let result = if answer.log_start_offset > ours.log_end_offset {
-                partition.begin_anew(answer.log_start_offset, leader_epoch, wall_ms)
+                partition.truncate_fully_and_start_at(answer.log_start_offset, leader_epoch, wall_ms)
             } else if answer.high_watermark < ours.log_end_offset {
                 // The leader was elected without having all records.
                 let end = EpochEndOffset {
@@ -428,15 +428,15 @@ fn take_in(
                 };
                 partition.truncate_as_follower(end, leader_epoch, wall_ms)
             } else {
-                return Err(Refused);
+                return Err(PartitionError);
             };
-            return result.map(|()| None).map_err(|error| tell(&error));
+            return result.map(|()| None).map_err(|error| warn(&error));
         }
-        _ => return Err(Refused),
+        _ => return Err(PartitionError),
     }
     if let Some(diverging) = answer.diverging {
         let result = partition.truncate_as_follower(diverging, leader_epoch, wall_ms);
-        return result.map(|()| None).map_err(|error| tell(&error));
+        return result.map(|()| None).map_err(|error| warn(&error));
     }
     let mut appended = partition.append_as_follower(&answer.records, fetch_offset, leader_epoch, wall_ms);
     if let Err(Error::OffsetOutOfRange {
@@ -449,10 +449,10 @@ fn take_in(
     {
         // The leader's log start offset is inside a batch, which is sent whole.
         appended = partition
-            .begin_anew(offset, leader_epoch, wall_ms)
+            .truncate_fully_and_start_at(offset, leader_epoch, wall_ms)
             .and_then(|()| partition.append_as_follower(&answer.records, offset, leader_epoch, wall_ms));
     }
-    appended.map_err(|error| tell(&error))?;
+    appended.map_err(|error| warn(&error))?;
     Ok(Some(LeaderOffsets {
         leader_epoch,
         high_watermark: answer.high_watermark,

@@ -89,7 +89,7 @@ pub fn write_request(
 
 /// One partition of a fetch response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct FetchedPartition {
     pub key: Key,
     pub error_code: i16,
     pub high_watermark: i64,
@@ -104,7 +104,7 @@ pub struct Response {
     pub correlation_id: i32,
     pub error_code: i16,
     pub session_id: i32,
-    pub answers: Vec<Answer>,
+    pub answers: Vec<FetchedPartition>,
 }
 
 /// Decodes a response frame without its size prefix. The records share the frame's memory.
@@ -120,7 +120,7 @@ pub fn read_response(frame: BytesMut) -> Result<Response, WireError> {
     for _ in 0..reader.array_len(true, 18, "topics")? {
         let topic_id = reader.uuid()?;
         for _ in 0..reader.array_len(true, PARTITION_BYTES_MIN, "partitions")? {
-            answers.push(read_answer(&frame, reader, topic_id)?);
+            answers.push(read_partition(&frame, reader, topic_id)?);
         }
         reader.skip_tagged_fields(true)?;
     }
@@ -133,7 +133,7 @@ pub fn read_response(frame: BytesMut) -> Result<Response, WireError> {
     })
 }
 
-fn read_answer(frame: &Bytes, reader: &mut Reader<'_>, topic_id: TopicId) -> Result<Answer, WireError> {
+fn read_partition(frame: &Bytes, reader: &mut Reader<'_>, topic_id: TopicId) -> Result<FetchedPartition, WireError> {
     let partition = reader.i32()?;
     let error_code = reader.i16()?;
     let high_watermark = reader.i64()?;
@@ -164,7 +164,7 @@ fn read_answer(frame: &Bytes, reader: &mut Reader<'_>, topic_id: TopicId) -> Res
         field.skip_tagged_fields(true)?;
         Ok(true)
     })?;
-    Ok(Answer {
+    Ok(FetchedPartition {
         key: (topic_id, partition),
         error_code,
         high_watermark,

@@ -29,7 +29,7 @@ impl Admission {
     }
 
     /// Returns whether the data plane serves this connection's Produce and Fetch requests.
-    pub fn is_let_in(self) -> bool {
+    pub fn is_admitted(self) -> bool {
         matches!(self, Self::Everything | Self::Granted(_) | Self::Unidentified)
     }
 }

@@ -34,7 +34,7 @@ pub enum FrameError {
 pub struct FrameReader {
     buffered: BytesMut,
     /// The buffered bytes may be part of a much larger allocation that is shared with other connections.
-    is_roomy: bool,
+    shares_allocation: bool,
     frame_max_bytes: usize,
 }
 
@@ -43,7 +43,7 @@ impl FrameReader {
     pub fn new(frame_max_bytes: usize) -> Self {
         Self {
             buffered: BytesMut::new(),
-            is_roomy: false,
+            shares_allocation: false,
             frame_max_bytes,
         }
     }
@@ -61,12 +61,12 @@ impl FrameReader {
     /// Appends received bytes. Does not copy if the buffer is empty or `chunk` directly follows it in memory.
     pub fn push(&mut self, chunk: BytesMut) {
         self.buffered.unsplit(chunk);
-        self.is_roomy = true;
+        self.shares_allocation = true;
     }
 
     /// Returns whether `buffer` directly follows the buffered bytes in memory and has capacity for the rest of the
     /// partial frame. If so, receiving into it and calling `push` needs no copy.
-    pub fn goes_on_in(&self, buffer: &BytesMut) -> bool {
+    pub fn continues_in(&self, buffer: &BytesMut) -> bool {
         let missing = self.missing_bytes();
         let is_behind = std::ptr::eq(self.buffered.as_ptr_range().end, buffer.as_ptr());
         is_behind && missing > 0 && missing <= buffer.capacity()
@@ -82,7 +82,7 @@ impl FrameReader {
         }
         let growth = missing.min(self.buffered.len().max(GROWTH_BYTES_MIN)).min(bytes_max);
         self.buffered.reserve(growth);
-        self.is_roomy = true;
+        self.shares_allocation = true;
         Some(&mut self.buffered)
     }
 
@@ -138,11 +138,11 @@ impl FrameReader {
     }
 
     /// Copies a small or empty remainder out of its receive buffer, because even one byte keeps the whole buffer alive.
-    /// Call it when no more bytes will be received directly after the remainder (see `goes_on_in`).
+    /// Call it when no more bytes will be received directly after the remainder (see `continues_in`).
     pub fn release(&mut self) {
-        if self.is_roomy && self.buffered.len() < DIRECT_BYTES_MIN {
+        if self.shares_allocation && self.buffered.len() < DIRECT_BYTES_MIN {
             self.buffered = BytesMut::from(&self.buffered[..]);
-            self.is_roomy = false;
+            self.shares_allocation = false;
         }
     }
 
@@ -196,11 +196,11 @@ mod tests {
         shared.extend_from_slice(&[0, 0, 0, 200]);
         let start = shared.as_ptr();
         reader.push(shared.split());
-        assert!(reader.goes_on_in(&shared));
-        assert!(!reader.goes_on_in(&BytesMut::with_capacity(1000)));
+        assert!(reader.continues_in(&shared));
+        assert!(!reader.continues_in(&BytesMut::with_capacity(1000)));
         shared.extend_from_slice(&[7; 200]);
         reader.push(shared.split());
-        assert!(!reader.goes_on_in(&shared), "nothing is missing");
+        assert!(!reader.continues_in(&shared), "nothing is missing");
         let frame = reader.next_frame().expect("a good size").expect("a whole frame");
         assert_eq!(&frame[..], [7; 200]);
         assert_eq!(frame.as_ptr(), start.wrapping_add(4));

@@ -127,7 +127,7 @@ pub struct Session {
     /// A request that waits for free space in a log directory's tail, or for authorization.
     held: Option<NativeRequest>,
     /// The query that Python must resolve before the held request is served.
-    pub(crate) question: Option<ControlRequest>,
+    pub(crate) query: Option<ControlRequest>,
     /// The client id of the last Produce or Fetch request.
     pub(crate) client_id: String,
     /// The quotas that apply.
@@ -161,7 +161,7 @@ impl Session {
             first_slot_id: 1,
             in_flight_bytes: 0,
             held: None,
-            question: None,
+            query: None,
             client_id: String::new(),
             charged: Charged::default(),
             muted_until_ms: None,
@@ -201,7 +201,7 @@ impl Session {
         self.close_reason.get_or_insert(reason);
         self.frames.clear();
         self.held = None;
-        self.question = None;
+        self.query = None;
     }
 
     /// Rejects the request pending in Python. The connection closes after the earlier responses are sent.
@@ -325,7 +325,7 @@ impl Session {
             correlation_id,
             ..
         } = header;
-        self.is_served_here = (api_key == PRODUCE || api_key == FETCH) && self.admission.is_let_in();
+        self.is_served_here = (api_key == PRODUCE || api_key == FETCH) && self.admission.is_admitted();
         if self.is_served_here {
             let client_id = header.client_id.as_deref().unwrap_or_default();
             if self.client_id != client_id {
@@ -379,8 +379,8 @@ impl Session {
     }
 
     /// Takes the pending query for Python.
-    pub(crate) fn take_question(&mut self) -> Option<ControlRequest> {
-        self.question.take()
+    pub(crate) fn take_query(&mut self) -> Option<ControlRequest> {
+        self.query.take()
     }
 
     /// Returns whether a request waits for free space or authorization.
@@ -451,14 +451,14 @@ impl Session {
     }
 
     /// Returns whether this request is waiting for Python's response.
-    pub fn owes(&mut self, request_id: u64) -> bool {
+    pub fn is_pending(&mut self, request_id: u64) -> bool {
         matches!(self.slot(request_id), Some(Slot::AwaitingPython))
     }
 
     /// Completes a request with Python's response: header and body without the size prefix, or `None` for no response.
     /// Returns `false` if the request is not pending.
     pub fn reply(&mut self, request_id: u64, response: Option<&[u8]>) -> bool {
-        if !self.owes(request_id) {
+        if !self.is_pending(request_id) {
             return false;
         }
         let mut reply = Vec::new();

@@ -63,7 +63,7 @@ pub struct PreparedProduce {
 
 impl PreparedProduce {
     /// Fails every partition with the same error, so that nothing is appended.
-    pub fn refuse_all(&mut self, code: i16, message: &str) {
+    pub fn reject_all(&mut self, code: i16, message: &str) {
         self.targets.clear();
         for response in self.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
             *response = PartitionResponse::error(response.partition, code, Some(message.to_owned()));
@@ -206,7 +206,7 @@ impl ParkedFetch {
     }
 
     /// Sets the deadline for a fetch that needs disk lookups. `available_bytes` is what it can return without them.
-    pub fn begin_looking(&mut self, available_bytes: u64, now_ms: i64) {
+    pub fn begin_lookups(&mut self, available_bytes: u64, now_ms: i64) {
         let is_enough = self.is_urgent || available_bytes >= self.limits.min_bytes.max(1);
         self.deadline_ms = match available_bytes {
             _ if is_enough => now_ms + LOOKUP_WAIT_MS_MAX,
@@ -216,7 +216,7 @@ impl ParkedFetch {
     }
 
     /// Records a completed lookup. `available_bytes` is an estimate of the partition's currently available bytes.
-    pub fn look_is_over(&mut self, place: usize, found: LookedUp, available_bytes: u64) {
+    pub fn on_lookup_done(&mut self, place: usize, found: LookedUp, available_bytes: u64) {
         let found_bytes = found.as_ref().map_or(0, ReadResult::size_bytes) as u64;
         self.is_urgent |= match &found {
             Ok(read) => read.diverging.is_some() || read.from_older_segment,
@@ -233,14 +233,14 @@ impl ParkedFetch {
     }
 
     /// Returns whether any of its lookups is in flight.
-    pub fn is_looking(&self) -> bool {
+    pub fn has_lookups_in_flight(&self) -> bool {
         self.watched.iter().any(|watched| watched.is_cold)
     }
 
     /// Returns the deadline for the current state, or `None` to respond now.
     pub fn next_deadline_ms(&self, now_ms: i64) -> Option<i64> {
         let rest_ms = now_ms + LOOKUP_WAIT_MS_MAX;
-        match (self.is_looking(), self.has_enough()) {
+        match (self.has_lookups_in_flight(), self.has_enough()) {
             (true, true) => Some(self.deadline_ms.min(rest_ms)),
             (true, false) if self.available_bytes > 0 => Some(self.deadline_ms.min(self.own_deadline_ms.max(rest_ms))),
             (true, false) => Some(self.deadline_ms),

@@ -4,7 +4,7 @@ use ottla_log::config::LogConfig;
 use ottla_plane::data_plane::rules::ProduceRules;
 use ottla_record::compression::{Codec, Compression};
 
-use super::support::{Fetch, World, one_record, owed_request, produce, produce_results, produce_to, records};
+use super::support::{Fetch, World, control_request_frame, one_record, produce, produce_results, produce_to, records};
 
 /// A payload of a few KiB at most that expands to 8 MiB.
 fn bomb() -> Vec<u8> {
@@ -150,7 +150,7 @@ fn a_fetch_with_much_behind_it_does_not_wait() {
     };
     world.send(client, &[fetch.request(1), fetch.request(2)].concat());
     let now = world.now();
-    world.plane.hurry(client, now);
+    world.plane.complete_fetch_early(client, now);
     assert_eq!(world.fetched(client).map(|fetched| fetched.batches().len()), Some(0));
     world.advance(client);
     assert!(world.plane.next_deadline_ms().is_some(), "the second waits in its turn");
@@ -162,7 +162,7 @@ fn a_client_that_takes_no_answers_is_idle_and_one_that_waits_for_them_is_not() {
     let mut world = World::new();
     world.create("t", 0);
     let client = world.connect();
-    world.send(client, &owed_request(1));
+    world.send(client, &control_request_frame(1));
     assert!(!world.plane.session(client).expect("open").is_idle(), "it waits for us");
     for request in world.owed.remove(&client).unwrap_or_default() {
         let session = world.plane.session(client).expect("open");

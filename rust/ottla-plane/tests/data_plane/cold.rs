@@ -31,7 +31,7 @@ pub fn chilled() -> (World, SessionId) {
         }
     }
     world.take(client);
-    world.fs.chill();
+    world.fs.drop_page_cache();
     (world, client)
 }
 
@@ -152,7 +152,7 @@ fn a_fetch_gets_what_was_looked_up_for_it_even_if_it_is_forgotten_again() {
     let (mut world, client) = chilled();
     world.send(client, &fetch(&[("a", 0)]));
     assert!(world.dirs[0].readers().step());
-    world.fs.chill();
+    world.fs.drop_page_cache();
     let before = world.fs.visits();
     world.poll();
     assert_eq!(world.fs.visits(), before);

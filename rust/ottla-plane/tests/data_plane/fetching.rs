@@ -3,7 +3,7 @@
 use ottla_plane::data_plane::SessionId;
 use ottla_plane::session::pipeline::Slot;
 
-use super::support::{Fetch, World, one_record, owed_request, produce};
+use super::support::{Fetch, World, control_request_frame, one_record, produce};
 
 fn filled(batches: usize) -> (World, SessionId) {
     let mut world = World::new();
@@ -181,7 +181,7 @@ fn nothing_behind_a_waiting_fetch_is_started() {
         topics: &[("t", 0)],
         ..Fetch::default()
     };
-    world.send(client, &[fetch.request(1), owed_request(2)].concat());
+    world.send(client, &[fetch.request(1), control_request_frame(2)].concat());
     assert!(world.owed[&client].is_empty());
     world.wait(500);
     assert_eq!(world.owed[&client].len(), 1);
@@ -234,7 +234,7 @@ fn a_fetch_of_a_client_that_ends_its_side_is_answered_at_once() {
     world.send(client, &fetch.request(1));
     world.plane.on_end_of_input(client);
     let now = world.now();
-    world.plane.hurry(client, now);
+    world.plane.complete_fetch_early(client, now);
     assert!(world.fetched(client).expect("it may still listen").batches().is_empty());
     assert!(world.plane.session(client).expect("open").is_finished());
     assert_eq!(world.plane.next_deadline_ms(), None);

@@ -4,7 +4,7 @@ use ottla_plane::data_plane::Options;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::support::{Fetch, World, one_record, owed_request, produce, produce_to};
+use super::support::{Fetch, World, control_request_frame, one_record, produce, produce_to};
 
 /// A client request, valid or not.
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ impl Asked {
                 };
                 fetch.request(correlation_id)
             }
-            Self::AwaitingPython => owed_request(correlation_id),
+            Self::AwaitingPython => control_request_frame(correlation_id),
         }
     }
 }
@@ -222,7 +222,7 @@ fn versions_that_do_not_exist_end_the_connection() {
     for (key, version) in [(0, 2), (0, 14), (1, 3), (1, 19)] {
         let mut world = World::new();
         let client = world.connect();
-        let mut request = owed_request(1);
+        let mut request = control_request_frame(1);
         request[4..6].copy_from_slice(&i16::to_be_bytes(key));
         request[6..8].copy_from_slice(&i16::to_be_bytes(version));
         let flexible = version > 12;

@@ -5,7 +5,7 @@ use ottla_plane::data_plane::Options;
 use ottla_plane::data_plane::rules::ProduceRules;
 use ottla_record::compression::{Codec, Compression};
 
-use super::support::{Fetch, World, one_record, owed_request, produce, produce_result, produce_to, records};
+use super::support::{Fetch, World, control_request_frame, one_record, produce, produce_result, produce_to, records};
 
 #[test]
 fn an_append_is_acknowledged_when_it_is_written() {
@@ -30,16 +30,16 @@ fn what_is_written_is_passed_on_and_moves_of_watched_partitions_are_told() {
     world.plane.watch(watched, true);
     let (client, now) = (world.connect(), world.now());
     world.send(client, &produce(1, "t", &one_record(b"a")));
-    assert!(world.plane.pass_on(now).is_empty(), "not written yet");
+    assert!(world.plane.process_completions(now).is_empty(), "not written yet");
     assert!(world.dirs[0].step_writer());
-    assert_eq!(world.plane.pass_on(now), [client]);
+    assert_eq!(world.plane.process_completions(now), [client]);
     assert_eq!(world.produced(client), Some((1, 0, 0)));
     assert!(world.plane.take_moved().is_empty());
 
     world.send(client, &produce(2, "watched", &one_record(b"a")));
     world.send(client, &produce(3, "t", &one_record(b"a")));
     assert!(world.dirs[0].step_writer());
-    assert_eq!(world.plane.pass_on(now), [client]);
+    assert_eq!(world.plane.process_completions(now), [client]);
     assert_eq!(world.responses(client).len(), 2);
     let moved = world.plane.take_moved();
     let moved: Vec<_> = moved.iter().map(|(at, offset)| (at.to_string(), *offset)).collect();
@@ -54,7 +54,7 @@ fn acks_0_has_no_response_and_an_error_closes_the_connection() {
     let client = world.connect();
     let good = one_record(b"a");
     world.send(client, &produce_to(1, 0, 1000, &[("t", &[(0, &good)])]));
-    world.send(client, &owed_request(2));
+    world.send(client, &control_request_frame(2));
     assert_eq!(world.owed[&client].len(), 1, "nothing stands before it");
     world.settle();
     assert_eq!(
@@ -157,7 +157,12 @@ fn what_stands_behind_a_produce_sees_it() {
     };
     world.send(
         client,
-        &[produce(1, "t", &one_record(b"a")), fetch.request(2), owed_request(3)].concat(),
+        &[
+            produce(1, "t", &one_record(b"a")),
+            fetch.request(2),
+            control_request_frame(3),
+        ]
+        .concat(),
     );
     assert!(world.owed[&client].is_empty());
     world.settle();
@@ -209,12 +214,17 @@ fn a_full_tail_makes_producers_wait_and_nobody_else() {
     let large = one_record(&[7; 1200]);
     world.send(
         client,
-        &[produce(1, "full", &large), produce(2, "full", &large), owed_request(3)].concat(),
+        &[
+            produce(1, "full", &large),
+            produce(2, "full", &large),
+            control_request_frame(3),
+        ]
+        .concat(),
     );
     let session = world.plane.session(client).expect("open");
     assert!(session.is_held() && !session.wants_input(1 << 20));
     assert_eq!(world.plane.metrics().stalls, 1);
-    world.send(other, &[produce(1, "free", &large), owed_request(2)].concat());
+    world.send(other, &[produce(1, "free", &large), control_request_frame(2)].concat());
     world.dirs[1].step_writer();
     world.poll();
     assert_eq!(world.produced(other), Some((1, 0, 0)), "another directory");

@@ -186,7 +186,7 @@ impl Storm {
             Op::Write { dir } => {
                 self.world.dirs[dir].step_writer();
             }
-            Op::PassOn => self.pass_on(),
+            Op::PassOn => self.process_completions(),
             Op::Poll { ms } => self.poll(ms),
             Op::Receive { client } => self.receive(client),
             Op::EndInput { client } => self.end_input(client),
@@ -217,7 +217,7 @@ impl Storm {
         }
         client.has_ended = true;
         self.world.plane.on_end_of_input(client.session_id);
-        self.world.plane.hurry(client.session_id, now);
+        self.world.plane.complete_fetch_early(client.session_id, now);
         self.world.advance(client.session_id);
     }
 
@@ -272,14 +272,14 @@ impl Storm {
     }
 
     /// Processes completions as the writer thread does.
-    fn pass_on(&mut self) {
+    fn process_completions(&mut self) {
         let ends = |storm: &Self| -> Vec<_> {
             let partitions = storm.partitions.iter().map(|id| storm.world.partition(*id));
             partitions.map(|partition| partition.offsets().log_end_offset).collect()
         };
         let before = ends(self);
         let now = self.world.now();
-        self.again.extend(self.world.plane.pass_on(now));
+        self.again.extend(self.world.plane.process_completions(now));
         for (before, after) in before.iter().zip(ends(self)) {
             assert!(after <= *before, "a request was begun");
         }

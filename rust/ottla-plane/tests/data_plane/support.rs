@@ -262,7 +262,7 @@ pub fn framed(api_key: i16, version: i16, correlation_id: i32, body: Writer) -> 
 }
 
 /// A request that Python handles (`ApiVersions` version 0).
-pub fn owed_request(correlation_id: i32) -> Vec<u8> {
+pub fn control_request_frame(correlation_id: i32) -> Vec<u8> {
     framed(18, 0, correlation_id, Writer::default())
 }
 

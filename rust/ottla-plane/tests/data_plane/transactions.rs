@@ -1,7 +1,7 @@
 //! Transactional Produce: verification with the coordinator, and what `read_committed` consumers see.
 
 use ottla_log::log_dir::PartitionId;
-use ottla_plane::data_plane::{Refused, SessionId, Unverified};
+use ottla_plane::data_plane::{RejectedPartition, SessionId, Unverified};
 use ottla_record::builder::{BatchOptions, NewRecord, build_batch};
 use ottla_record::control::{MarkerType, TransactionMarker};
 
@@ -69,7 +69,7 @@ impl Bench {
     fn answer(&mut self, asked: &Unverified, refused: &[(&str, i16)]) -> bool {
         let refused: Vec<_> = refused
             .iter()
-            .map(|(topic, code)| Refused {
+            .map(|(topic, code)| RejectedPartition {
                 topic: (*topic).to_owned(),
                 partition: 0,
                 code: *code,

@@ -121,7 +121,7 @@ fn the_writer_passes_on_what_it_has_written_and_holds_nothing_meanwhile() {
     let dir = LogDir::open(&options).unwrap();
     let partition = open(&dir, "t", LogConfig::default());
     let (held_dir, held_partition) = (Arc::downgrade(&dir), Arc::clone(&partition));
-    dir.pass_on_by(Box::new(move || {
+    dir.set_completion_handler(Box::new(move || {
         let dir = held_dir.upgrade().unwrap();
         settle(&dir, &[&held_partition]);
         assert_eq!(dir.tail_bytes(), 0);
@@ -143,18 +143,18 @@ fn a_place_for_a_partition_is_made_in_what_still_is_the_log_directory_and_taken_
     let (wanted, place) = (topic_partition("t", 0), scratch.0.join("t-0"));
     let (meta, elsewhere) = (scratch.0.join("meta.properties"), scratch.0.join("elsewhere"));
     for _ in 0..2 {
-        assert!(dir.make_place(&wanted).unwrap());
+        assert!(dir.create_partition_dir(&wanted).unwrap());
         // Simulate a disk that has filled up: the partition's first file cannot be created.
         std::fs::create_dir(place.join("partition.metadata")).unwrap();
         open_as_leader(&dir, "t", LogConfig::default(), 0).unwrap_err();
-        assert!(dir.take_back(&wanted));
+        assert!(dir.remove_created_dir(&wanted));
         assert!(!place.exists() && !dir.contains(&wanted));
     }
     std::fs::rename(&meta, &elsewhere).unwrap();
-    assert!(dir.make_place(&wanted).is_err());
+    assert!(dir.create_partition_dir(&wanted).is_err());
     assert!(!place.exists());
     std::fs::rename(&elsewhere, &meta).unwrap();
-    assert!(dir.make_place(&wanted).unwrap());
+    assert!(dir.create_partition_dir(&wanted).unwrap());
     assert!(place.exists() && !dir.contains(&wanted));
 }
 
@@ -164,7 +164,7 @@ fn what_stands_in_a_partitions_place_is_held() {
     let dir = LogDir::open(&dir_options(Arc::new(RealFs), &scratch.0)).unwrap();
     let wanted = topic_partition("t", 0);
     std::fs::create_dir(scratch.0.join("t-0")).unwrap();
-    assert!(!dir.make_place(&wanted).unwrap());
+    assert!(!dir.create_partition_dir(&wanted).unwrap());
     assert!(dir.contains(&wanted));
 }
 

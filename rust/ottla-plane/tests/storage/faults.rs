@@ -486,7 +486,7 @@ fn whoever_rests_on_the_log_appends_nothing_before_he_has_heard_what_it_lost() {
             assert_eq!(partition.take_lost_tail(), None, "nobody knows yet");
             partition.reopen(true, WALL_MS).unwrap();
         }
-        assert!(matches!(append(), Err(Error::LogCut { .. })));
+        assert!(matches!(append(), Err(Error::AppendsDiscarded { .. })));
         let of_a_client = partition.append_as_leader(batch(&[b"v"], WALL_MS, None), None, WALL_MS);
         let end = of_a_client.unwrap().base_offset;
         assert_eq!(partition.take_lost_tail().map(|cut| cut.is_reloaded), Some(is_reloaded));
