@@ -179,7 +179,7 @@ class DataPlane(ReplicatedPlane):
     def clear_permissions(self) -> None:
         """Drop all cached permissions, so that they are queried again. Non-blocking."""
 
-    def forget_principal(self, principal: int) -> None:
+    def remove_principal(self, principal: int) -> None:
         """Drop the cached permissions of a principal that has no connections left. Non-blocking."""
 
     def set_quotas(self, quotas: Sequence[tuple[int, float]], *, is_on: bool, windows: int, window_ms: int) -> None:
@@ -198,7 +198,7 @@ class DataPlane(ReplicatedPlane):
     def charge_to(self, session_id: int, produced: int, fetched: int, time: int) -> None:
         """Set the ids of a connection's produce, fetch and request-time quotas; 0 means none. Non-blocking."""
 
-    def let_stand(self, session_id: int, request: Request, response: bytes) -> CachedAnswer:
+    def cache_response(self, session_id: int, request: Request, response: bytes) -> CachedResponseHandle:
         """Cache a response, so that identical requests on this connection bypass Python. Non-blocking.
 
         The response stays cached until it is withdrawn, another replaces it (there is one per connection), or the
@@ -329,14 +329,14 @@ class DataPlane(ReplicatedPlane):
         """Return the metrics collected since startup. Non-blocking."""
 
 @final
-class CachedAnswer:
+class CachedResponseHandle:
     """A cached response that the data plane sends without calling Python. Thread-safe."""
 
-    def take_given(self) -> int | None:
+    def take_last_sent_ms(self) -> int | None:
         """Return when the response was last sent (monotonic ms), or None if not since the last call. Non-blocking."""
 
     def withdraw(self) -> int | None:
-        """Stop sending the response, effective immediately. Return the same as `take_given`. Non-blocking."""
+        """Stop sending the response, effective immediately. Return the same as `take_last_sent_ms`. Non-blocking."""
 
 @final
 class PartitionOffsets:

@@ -139,7 +139,7 @@ class RecordAccumulator:
         Compression releases the GIL. Raises `ValueError` if the compression level is invalid.
         """
 
-    def unnumber(self, pending: PendingBatch, *, is_refused: bool) -> bool:
+    def reset_sequences(self, pending: PendingBatch, *, is_refused: bool) -> bool:
         """Clear a batch's sequence numbers; return False if it had none. If `is_refused`, they are reused."""
 
     def lend(self, node_id: int, socket: int, prefix: bytes) -> None:
@@ -183,7 +183,7 @@ class RecordAccumulator:
     def split(self, batch: PendingBatch) -> None:
         """Requeue a batch as two halves. It must have at least two records."""
 
-    def take_unheard(self) -> tuple[BaseException, int] | None:
+    def take_unawaited_error(self) -> tuple[BaseException, int] | None:
         """Return and clear the first error of deliveries that were never awaited, with the number of lost records."""
 
     def mark(self) -> int:

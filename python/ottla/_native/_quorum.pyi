@@ -9,7 +9,7 @@ from ottla._native._types import QuorumEvent
 class QuorumNotLeaderError(Exception):
     """A proposal was made on a node that is not the quorum's active leader."""
 
-class QuorumDamagedError(Exception):
+class QuorumCorruptError(Exception):
     """Synced data in the quorum's log is missing or corrupt, at the reported file and byte. The node must not start."""
 
 class QuorumNoSpaceError(Exception):
@@ -75,7 +75,7 @@ class Quorum:
             were not needed, batches read).
 
         Raises:
-            QuorumDamagedError: Synced data is missing or corrupt.
+            QuorumCorruptError: Synced data is missing or corrupt.
             QuorumNoSpaceError: The disk is full.
             ValueError: The configuration is invalid.
             OSError: The disk failed.
@@ -134,7 +134,7 @@ class Quorum:
     def on_unreachable(self, voter: int, was_snapshot: bool) -> None:
         """Report that a message could not be delivered. Non-blocking."""
 
-    def forget_leader(self, voter: int) -> bool:
+    def invalidate_leader(self, voter: int) -> bool:
         """Report a lost connection to a voter, and return whether it was the leader. Non-blocking.
 
         If it was, this node stops rejecting candidates on its behalf, until the leader's next message arrives.

@@ -84,17 +84,17 @@ class ReplicatedPlane:
     def take_link_requests(self) -> list[tuple[int, str, int]]:
         """Return the leaders to connect to, as (node id, host, port). Non-blocking.
 
-        Each needs one call of `give_link` or `refuse_link`.
+        Each needs one call of `attach_link` or `reject_link`.
         """
 
-    def give_link(self, leader_id: int, fd: int, tls: TlsSession | None, lifetime_ms: int) -> None:
+    def attach_link(self, leader_id: int, fd: int, tls: TlsSession | None, lifetime_ms: int) -> None:
         """Pass a socket and its TLS session to a leader's fetcher, after the handshake and login. Non-blocking.
 
         The fetcher takes ownership of both. It requests a new connection after `lifetime_ms` (0: never). May raise
         `OSError`.
         """
 
-    def refuse_link(self, leader_id: int, reason: str) -> None:
+    def reject_link(self, leader_id: int, reason: str) -> None:
         """Report a failed connection attempt to a fetcher, which retries after a backoff. Non-blocking."""
 
     def set_racks(self, racks: Mapping[int, str]) -> None:
@@ -116,11 +116,11 @@ class ReplicatedPlane:
         """Return the new ISR changes to propose to the controller with AlterPartition. Non-blocking.
 
         Each is (topic, partition, leader epoch, partition epoch, new ISR as (node id, broker epoch or -1 if unknown)).
-        A partition proposes no further change until `lead` sets a higher partition epoch or `refuse_isr_change` is
+        A partition proposes no further change until `lead` sets a higher partition epoch or `reject_isr_change` is
         called.
         """
 
-    def refuse_isr_change(self, topic: str, partition: int, partition_epoch: int) -> None:
+    def reject_isr_change(self, topic: str, partition: int, partition_epoch: int) -> None:
         """Report that the controller definitely did not apply the change based on this partition epoch. Non-blocking.
 
         INELIGIBLE_REPLICA and OPERATION_NOT_ATTEMPTED guarantee this. After any other error, an earlier attempt may

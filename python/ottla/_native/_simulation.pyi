@@ -26,7 +26,7 @@ class SimulatedDisk:
     def fail(self, operation: Literal["write", "sync"], *, path_suffix: str, times: int, errno: int | None) -> None:
         """Fail the next calls on files with this suffix. Without an `errno`, a sync succeeds but does nothing."""
 
-    def forget_at_sync(self, directory: str) -> None:
+    def lose_writes_at_sync(self, directory: str) -> None:
         """Fail the next sync of each segment in a directory. The segment loses data as in a power failure."""
 
     def heal(self) -> None:

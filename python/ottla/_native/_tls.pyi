@@ -50,7 +50,7 @@ class TlsClientSettings:
 
 @final
 class TlsSession:
-    """One end of a TLS connection, without a socket. All methods raise OSError after `DataPlane.give_link`."""
+    """One end of a TLS connection, without a socket. All methods raise OSError after `DataPlane.attach_link`."""
 
     def is_handshaking(self) -> bool:
         """Return whether the handshake is still in progress. Non-blocking."""

@@ -17,7 +17,7 @@ from typing import Final, NoReturn
 
 import trio
 
-from ottla._native import QuorumDamagedError, QuorumNotLeaderError, keep_freed_memory
+from ottla._native import QuorumCorruptError, QuorumNotLeaderError, keep_freed_memory
 from ottla.broker.config import BrokerConfig, InvalidConfig
 from ottla.broker.config.endpoints import InvalidEndpoint, parse_endpoints
 from ottla.broker.config.sources import CLIENT_FILE
@@ -40,7 +40,7 @@ _EXPLAINED: Final = (
     InvalidEndpoint,
     KafkaError,
     MalformedRecord,
-    QuorumDamagedError,
+    QuorumCorruptError,
 )
 """Errors whose text tells the operator what is wrong; any other is a bug and keeps its traceback."""
 

@@ -353,7 +353,7 @@ class Server:
         """Serve until `stop`.
 
         Raises: OSError (an address, a directory), InvalidConfig, InvalidEndpoint, InvalidDataDirectory, KafkaError (a
-        directory that is damaged or in use), QuorumDamagedError.
+        directory that is damaged or in use), QuorumCorruptError.
         """
         with contextlib.ExitStack() as resources:
             async with trio.open_nursery() as quorum:

@@ -106,10 +106,10 @@ def describe(name: Name, bootstrap_server: Bootstrap = BOOTSTRAP_DEFAULT, as_jso
         async with open_admin(bootstrap_server, topics=[name]) as admin:
             (topic,) = await admin.topics.describe([name])
             led = [TopicPartition(name, i) for i, p in topic.partitions.items() if p.leader_id >= 0]
-            starts, no_starts = await admin.offsets.list_offsets_patiently(
+            starts, no_starts = await admin.offsets.list_offsets_with_retries(
                 dict.fromkeys(led, EARLIEST), patience_ms=PATIENCE_MS
             )
-            ends, no_ends = await admin.offsets.list_offsets_patiently(dict.fromkeys(starts, LATEST), patience_ms=0)
+            ends, no_ends = await admin.offsets.list_offsets_with_retries(dict.fromkeys(starts, LATEST), patience_ms=0)
             errors = {at.partition: error.code.name for at, error in (no_starts | no_ends).items()}
             return [
                 {

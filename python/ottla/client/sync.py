@@ -362,7 +362,7 @@ class Offsets(_Blocking[OffsetsClient]):
     """The blocking version of `ottla.client.OffsetsClient`."""
 
     list_offsets = _blocking(OffsetsClient.list_offsets)
-    list_offsets_patiently = _blocking(OffsetsClient.list_offsets_patiently)
+    list_offsets_with_retries = _blocking(OffsetsClient.list_offsets_with_retries)
     list_offsets_once = _blocking(OffsetsClient.list_offsets_once)
     committed = _blocking(OffsetsClient.committed)
     commit = _blocking(OffsetsClient.commit)

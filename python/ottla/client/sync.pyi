@@ -758,7 +758,7 @@ class Offsets:
         Raises:
             KafkaError: A lookup failed, or retries ran out. `errors` has the error of each partition.
         """
-    def list_offsets_patiently(
+    def list_offsets_with_retries(
         self, timestamps: Mapping[TopicPartition, int], *, patience_ms: int
     ) -> tuple[dict[TopicPartition, ListedOffset], dict[TopicPartition, KafkaError]]:
         """Like `list_offsets`, but retry for at most `patience_ms` and return partial results.

@@ -249,7 +249,7 @@ class Watcher:
             (told,) = (await self._network.send(description.coordinator_id, ApiKey.DESCRIBE_GROUPS, request)).groups
             lags = await self._admin.groups.lag(description)
         except KafkaError:
-            self._network.forget_coordinator(name)
+            self._network.invalidate_coordinator(name)
             raise
         group = self.picture.groups.setdefault(name, GroupState(name))
         if asked_s < group.asked_s:  # a page that asked later got its answer first

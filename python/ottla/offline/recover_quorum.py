@@ -8,7 +8,7 @@ from typing import Final
 from msgspec import Struct
 
 from ottla._common.topics import METADATA_PARTITION
-from ottla._native import Quorum, QuorumDamagedError, QuorumLog
+from ottla._native import Quorum, QuorumCorruptError, QuorumLog
 from ottla.broker.clock import wall_ms
 from ottla.broker.storage.data_dirs import (
     META_PROPERTIES,
@@ -18,7 +18,7 @@ from ottla.broker.storage.data_dirs import (
     metadata_directory_id,
 )
 
-REFUSALS: Final = (InvalidDataDirectory, QuorumDamagedError)
+REFUSALS: Final = (InvalidDataDirectory, QuorumCorruptError)
 """The errors whose messages are meant for the operator."""
 
 
@@ -36,7 +36,7 @@ def recover_quorum(directory: Path, *, execute: bool) -> ControllerState:
 
     Raises:
         InvalidDataDirectory: The directory is not a controller's, or is in use.
-        QuorumDamagedError: The metadata log is corrupt.
+        QuorumCorruptError: The metadata log is corrupt.
         OSError: The disk failed.
     """
     if not (directory / META_PROPERTIES).exists() or not any((directory / METADATA_PARTITION).glob("0*")):

@@ -50,7 +50,7 @@ impl Sequences {
     ///
     /// With `is_refused`, the broker definitely has not written the batch, so the next batch reuses its sequence
     /// numbers.
-    pub fn unnumber<H>(&mut self, batch: &mut ProducerBatch<H>, is_refused: bool) -> bool {
+    pub fn reset_sequences<H>(&mut self, batch: &mut ProducerBatch<H>, is_refused: bool) -> bool {
         let Some(numbering) = batch.numbering.take() else {
             return false;
         };
@@ -90,7 +90,7 @@ mod tests {
         assert_eq!(number(&mut sequences, &mut second), (7, 2));
         sequences.restart(8, 0);
         assert_eq!(number(&mut sequences, &mut second), (7, 2));
-        assert!(sequences.unnumber(&mut second, true));
+        assert!(sequences.reset_sequences(&mut second, true));
         assert_eq!(number(&mut sequences, &mut second), (8, 0));
     }
 
@@ -102,7 +102,7 @@ mod tests {
         for (is_refused, base_sequence) in [(true, i32::MAX), (false, i32::MAX), (false, 1)] {
             let mut one = batch(0);
             assert_eq!(number(&mut sequences, &mut one), (7, base_sequence));
-            sequences.unnumber(&mut one, is_refused);
+            sequences.reset_sequences(&mut one, is_refused);
         }
     }
 }

@@ -107,7 +107,7 @@ impl ReplicaFetchers {
             .as_raw_fd())
     }
 
-    /// Returns the leaders to connect to, with host and port. Each request needs one call of `give_link`.
+    /// Returns the leaders to connect to, with host and port. Each request needs one call of `attach_link`.
     pub fn take_link_requests(&self) -> Vec<(i32, String, u16)> {
         self.link_requests.get().map_or_else(Vec::new, |requests| {
             requests.signal.clear();
@@ -116,7 +116,7 @@ impl ReplicaFetchers {
     }
 
     /// Completes a link request.
-    pub fn give_link(&self, leader_id: i32, link: io::Result<Link>) {
+    pub fn attach_link(&self, leader_id: i32, link: io::Result<Link>) {
         if let Some(shared) = lock(&self.state).leaders.get(&leader_id) {
             shared.update(|inbox| inbox.link = Some(link));
         }

@@ -32,12 +32,12 @@ pub type NotificationsTuple = (
 /// A response that the data plane reuses without calling the control plane.
 #[pyclass(frozen, module = "ottla._native")]
 #[derive(Debug)]
-pub struct CachedAnswer(Arc<CacheUse>);
+pub struct CachedResponseHandle(Arc<CacheUse>);
 
 #[pymethods]
-impl CachedAnswer {
-    fn take_given(&self) -> Option<i64> {
-        self.0.take_given()
+impl CachedResponseHandle {
+    fn take_last_sent_ms(&self) -> Option<i64> {
+        self.0.take_last_sent_ms()
     }
 
     fn withdraw(&self) -> Option<i64> {
@@ -138,7 +138,7 @@ pub fn cached_response(
     py: Python<'_>,
     request: RequestTuple,
     response: &[u8],
-) -> PyResult<(CachedResponse, CachedAnswer)> {
+) -> PyResult<(CachedResponse, CachedResponseHandle)> {
     let (_, api_key, api_version, _, client_id, body) = request;
     let response = response.get(CORRELATION_ID_BYTES..);
     let response = response.ok_or_else(|| PyValueError::new_err("a response must begin with a correlation id"))?;
@@ -151,7 +151,7 @@ pub fn cached_response(
         response: response.to_vec(),
         state: Arc::clone(&state),
     };
-    Ok((cached_response, CachedAnswer(state)))
+    Ok((cached_response, CachedResponseHandle(state)))
 }
 
 pub fn rejected_partition((topic, partition, code, message): RejectedTuple) -> RejectedPartition {

@@ -28,7 +28,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
 
 use crate::connections::{
-    CachedAnswer, NotificationsTuple, RejectedTuple, RequestTuple, cached_response, notifications_tuple,
+    CachedResponseHandle, NotificationsTuple, RejectedTuple, RequestTuple, cached_response, notifications_tuple,
     rejected_partition, take_socket,
 };
 use crate::errors::into_py;
@@ -245,8 +245,8 @@ impl DataPlane {
         locked(py, &self.plane, |all| all.core.clear_permissions());
     }
 
-    fn forget_principal(&self, py: Python<'_>, principal: u32) {
-        locked(py, &self.plane, |all| all.core.forget_principal(principal));
+    fn remove_principal(&self, py: Python<'_>, principal: u32) {
+        locked(py, &self.plane, |all| all.core.remove_principal(principal));
     }
 
     #[pyo3(signature = (quotas, *, is_on, windows, window_ms))]
@@ -275,13 +275,13 @@ impl DataPlane {
         self.plane.send(session_id, Command::Mute(until_ms));
     }
 
-    fn let_stand(
+    fn cache_response(
         &self,
         py: Python<'_>,
         session_id: SessionId,
         request: RequestTuple,
         response: &[u8],
-    ) -> PyResult<CachedAnswer> {
+    ) -> PyResult<CachedResponseHandle> {
         let (cached_response, answer) = cached_response(py, request, response)?;
         self.plane.send(session_id, Command::CacheResponse(cached_response));
         Ok(answer)

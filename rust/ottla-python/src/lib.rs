@@ -35,7 +35,7 @@ mod _native {
     use pyo3::types::PyDict;
 
     #[pymodule_export]
-    use crate::connections::CachedAnswer;
+    use crate::connections::CachedResponseHandle;
     #[pymodule_export]
     use crate::data_plane::DataPlane;
     #[pymodule_export]
@@ -60,7 +60,7 @@ mod _native {
     use crate::producing::{PendingBatch, RecordAccumulator};
     #[pymodule_export]
     use crate::quorum::{
-        PyQuorum, QuorumDamagedError, QuorumFailedError, QuorumJob, QuorumJobDone, QuorumLog, QuorumNoSpaceError,
+        PyQuorum, QuorumCorruptError, QuorumFailedError, QuorumJob, QuorumJobDone, QuorumLog, QuorumNoSpaceError,
         QuorumNotLeaderError,
     };
     #[pymodule_export]

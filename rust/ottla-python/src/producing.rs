@@ -341,11 +341,11 @@ impl RecordAccumulator {
     }
 
     #[pyo3(signature = (pending, *, is_refused))]
-    fn unnumber(&self, pending: &PendingBatch, is_refused: bool) -> bool {
+    fn reset_sequences(&self, pending: &PendingBatch, is_refused: bool) -> bool {
         let mut batch = lock(&pending.batch);
         batch
             .as_mut()
-            .is_some_and(|batch| lock(&self.sequences).unnumber(batch, is_refused))
+            .is_some_and(|batch| lock(&self.sequences).reset_sequences(batch, is_refused))
     }
 
     fn lend(&self, node_id: i32, socket: i32, prefix: &[u8]) {
@@ -460,7 +460,7 @@ impl RecordAccumulator {
         outcome.settle(py, State::Split(second_at, halves))
     }
 
-    fn take_unheard(&self, py: Python<'_>) -> Option<(Py<PyAny>, i64)> {
+    fn take_unawaited_error(&self, py: Python<'_>) -> Option<(Py<PyAny>, i64)> {
         let failed = std::mem::take(&mut *lock(&self.unheard));
         self.is_interrupted.store(false, Ordering::Relaxed);
         let (mut first, mut lost) = (None, 0);

@@ -15,7 +15,7 @@ use pyo3::types::{PyBytes, PyList, PyTuple};
 use crate::simulation::{SimulatedDisk, file_system};
 
 create_exception!(ottla._native, QuorumNotLeaderError, PyException);
-create_exception!(ottla._native, QuorumDamagedError, PyException);
+create_exception!(ottla._native, QuorumCorruptError, PyException);
 create_exception!(ottla._native, QuorumNoSpaceError, PyException);
 create_exception!(ottla._native, QuorumFailedError, PyException);
 
@@ -23,7 +23,7 @@ fn into_py(error: &QuorumError) -> PyErr {
     let text = error.to_string();
     match error {
         QuorumError::NotLeader { .. } => QuorumNotLeaderError::new_err(text),
-        QuorumError::Corrupt { .. } => QuorumDamagedError::new_err(text),
+        QuorumError::Corrupt { .. } => QuorumCorruptError::new_err(text),
         QuorumError::NoSpace { .. } => QuorumNoSpaceError::new_err(text),
         QuorumError::Failed { .. } => QuorumFailedError::new_err(text),
         QuorumError::Storage { source, .. } => match source.raw_os_error() {
@@ -249,8 +249,10 @@ impl PyQuorum {
             .map_err(|error| into_py(&error))
     }
 
-    fn forget_leader(&self, voter: i32) -> PyResult<bool> {
-        lock(&self.quorum).forget_leader(voter).map_err(|error| into_py(&error))
+    fn invalidate_leader(&self, voter: i32) -> PyResult<bool> {
+        lock(&self.quorum)
+            .invalidate_leader(voter)
+            .map_err(|error| into_py(&error))
     }
 
     fn campaign(&self) -> PyResult<()> {

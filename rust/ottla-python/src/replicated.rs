@@ -163,7 +163,7 @@ impl ReplicatedPlane {
     }
 
     #[pyo3(signature = (leader_id, fd, tls, lifetime_ms))]
-    fn give_link(
+    fn attach_link(
         &self,
         leader_id: i32,
         fd: RawFd,
@@ -177,12 +177,13 @@ impl ReplicatedPlane {
         let socket = unsafe { TcpStream::from_raw_fd(fd) };
         let tls = tls.map(|session| session.take()).transpose()?;
         let lifetime = (lifetime_ms > 0).then(|| Duration::from_millis(lifetime_ms));
-        self.fetchers.give_link(leader_id, Ok(Link::new(socket, tls, lifetime)));
+        self.fetchers
+            .attach_link(leader_id, Ok(Link::new(socket, tls, lifetime)));
         Ok(())
     }
 
-    fn refuse_link(&self, leader_id: i32, reason: String) {
-        self.fetchers.give_link(leader_id, Err(std::io::Error::other(reason)));
+    fn reject_link(&self, leader_id: i32, reason: String) {
+        self.fetchers.attach_link(leader_id, Err(std::io::Error::other(reason)));
     }
 
     fn set_racks(&self, py: Python<'_>, racks: HashMap<i32, String>) {
@@ -220,10 +221,10 @@ impl ReplicatedPlane {
         tuples.collect()
     }
 
-    fn refuse_isr_change(&self, py: Python<'_>, topic: &str, partition: i32, partition_epoch: i32) {
+    fn reject_isr_change(&self, py: Python<'_>, topic: &str, partition: i32, partition_epoch: i32) {
         locked(py, &self.plane, |all| {
             if let Some((_, entry)) = all.core.find(topic, partition) {
-                entry.partition.refuse_isr_change(partition_epoch);
+                entry.partition.reject_isr_change(partition_epoch);
             }
         });
     }

@@ -77,7 +77,7 @@ impl SimulatedDisk {
         Ok(())
     }
 
-    fn forget_at_sync(&self, directory: PathBuf) {
+    fn lose_writes_at_sync(&self, directory: PathBuf) {
         let is_segment = |path: &PathBuf| path.starts_with(&directory) && path.extension() == Some("log".as_ref());
         for path in self.0.paths().into_iter().filter(is_segment) {
             self.0.inject(Fault {

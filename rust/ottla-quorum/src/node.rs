@@ -420,7 +420,7 @@ impl Quorum {
     ///
     /// # Errors
     /// `Failed`.
-    pub fn forget_leader(&mut self, voter: i32) -> Result<bool, QuorumError> {
+    pub fn invalidate_leader(&mut self, voter: i32) -> Result<bool, QuorumError> {
         let led = self.leads.is_none() && self.raft.raft.leader_id == raft_id(voter);
         if led {
             self.drive(|raft| {

@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from ottla._native import QuorumDamagedError, QuorumNotLeaderError
+from ottla._native import QuorumCorruptError, QuorumNotLeaderError
 from ottla.broker.controller.quorum import (
     REPLAYED_BYTES_MIN,
     CommittedBatch,
@@ -201,7 +201,7 @@ def test_a_damaged_log_refuses_to_start_and_says_where(tmp_path: Path) -> None:
     content = bytearray(log.read_bytes())
     content[120] ^= 1
     log.write_bytes(content)
-    expected = pytest.RaisesExc(QuorumDamagedError, match=r"00000000000000000000\.log is corrupt at byte 91")
+    expected = pytest.RaisesExc(QuorumCorruptError, match=r"00000000000000000000\.log is corrupt at byte 91")
     with pytest.RaisesGroup(expected):
         with_quorum(lone_settings(tmp_path), Recorder(), write)
 

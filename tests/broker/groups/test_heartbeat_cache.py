@@ -63,7 +63,7 @@ class World:
         size = struct.unpack(">i", self.lab.client.recv(4))[0]
         return self.lab.client.recv(cast(int, size))
 
-    def let_stand(self) -> None:
+    def cache_response(self) -> None:
         """Answer one request in a way that stands."""
         self.send(1)
         (request,) = self.owed()
@@ -88,14 +88,14 @@ def world(tmp_path: Path) -> Iterator[World]:
 
 
 def test_the_same_request_is_answered_and_counted(world: World) -> None:
-    world.let_stand()
+    world.cache_response()
     assert world.is_answered()
     assert world.is_answered()
     assert world.lab.plane.metrics()["answered"] == {int(ApiKey.HEARTBEAT): 2}
 
 
 def test_another_request_is_owed_and_ends_nothing(world: World) -> None:
-    world.let_stand()
+    world.cache_response()
     world.send(5, b"other")
     (request,) = world.owed()
     world.lab.reply(request[0], RESPONSE)
@@ -104,7 +104,7 @@ def test_another_request_is_owed_and_ends_nothing(world: World) -> None:
 
 
 def test_the_machine_is_told_once_of_whom_was_heard_when_it_asks(world: World) -> None:
-    world.let_stand()
+    world.cache_response()
     world.cache.hear(MEMBER.partition)
     assert world.runtime.heard == []
     world.is_answered()
@@ -129,7 +129,7 @@ def test_the_machine_is_told_once_of_whom_was_heard_when_it_asks(world: World) -
 def test_what_is_withdrawn_is_not_answered_and_the_machine_is_told(
     world: World, withdraw: Callable[[World], None]
 ) -> None:
-    world.let_stand()
+    world.cache_response()
     assert world.is_answered()
     withdraw(world)
     assert world.runtime.heard == [("group", "member")]
@@ -138,7 +138,7 @@ def test_what_is_withdrawn_is_not_answered_and_the_machine_is_told(
 
 
 def test_what_is_withdrawn_elsewhere_goes_on_here(world: World) -> None:
-    world.let_stand()
+    world.cache_response()
     world.cache.withdraw_groups(MEMBER.partition, ["other"])
     world.cache.withdraw_groups(MEMBER.partition + 1, ["group"])
     world.cache.withdraw_partition(MEMBER.partition + 1)
@@ -146,7 +146,7 @@ def test_what_is_withdrawn_elsewhere_goes_on_here(world: World) -> None:
 
 
 def test_a_connection_that_ends_tells_of_its_member(world: World) -> None:
-    world.let_stand()
+    world.cache_response()
     assert world.is_answered()
     world.connection.on_over(None)
     assert world.runtime.heard == [("group", "member")]
@@ -154,7 +154,7 @@ def test_a_connection_that_ends_tells_of_its_member(world: World) -> None:
 
 
 def test_one_answer_stands_for_each_connection(world: World) -> None:
-    world.let_stand()
+    world.cache_response()
     world.is_answered()
     world.send(3, b"newer")
     (request,) = world.owed()

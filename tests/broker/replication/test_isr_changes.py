@@ -45,7 +45,7 @@ class Plane:
         taken, self.proposals = self.proposals, []
         return taken
 
-    def refuse_isr_change(self, *refused: Any) -> None:
+    def reject_isr_change(self, *refused: Any) -> None:
         self.told.append(("refused", *refused))
         self.settled.set()
 

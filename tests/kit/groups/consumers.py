@@ -162,7 +162,7 @@ class ConsumerContext(ModernContext):
             return self.machine.heartbeats.is_settled(request, caller)
 
         if is_right():
-            self.standing.let_stand(key, GROUP, member_id, is_right)
+            self.standing.cache_response(key, GROUP, member_id, is_right)
         return response
 
     def enter(

@@ -301,7 +301,7 @@ class GroupContext:
             )
 
         if error is ErrorCode.NONE and self.machine.membership.is_settled(group_id):
-            self.standing.let_stand(key, group_id, member_id, is_right)
+            self.standing.cache_response(key, group_id, member_id, is_right)
         return error
 
     def begin_leave(self, *members: str | MemberIdentity, group_id: str = GROUP, version: int = 5) -> int:

@@ -37,7 +37,7 @@ class StandingBeats:
         found.heard_ms = now_ms
         return True
 
-    def let_stand(self, key: Key, group_id: str, member_id: str, is_right: Callable[[], bool]) -> None:
+    def cache_response(self, key: Key, group_id: str, member_id: str, is_right: Callable[[], bool]) -> None:
         """Args: is_right: Whether the machine would answer just so."""
         self._answers[key] = _Answer(group_id, member_id, is_right)
 

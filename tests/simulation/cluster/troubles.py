@@ -110,11 +110,11 @@ def fail_disk(world: World, node: Node, duration_s: float) -> None:
         world.loop.after(duration_s, node.disk.heal)
 
 
-def forget_at_sync(world: World, node: Node, duration_s: float) -> None:
+def lose_writes_at_sync(world: World, node: Node, duration_s: float) -> None:
     """A partition's next sync fails, at a roll or at a stop, and the system drops what it did not write."""
     if world.syncs_each_write or world.may_forget(node):
         node.may_fail = node.drops_pages = True
-        node.disk.forget_at_sync(f"{node.settings['log.dirs']}/{world.random.choice(world.topics)}-0")
+        node.disk.lose_writes_at_sync(f"{node.settings['log.dirs']}/{world.random.choice(world.topics)}-0")
         world.loop.after(max(duration_s, SEGMENT_MS / 1000), node.disk.heal)
 
 
@@ -188,10 +188,10 @@ async def remove_and_add_a_voter(client: Client) -> None:
 FAULTS: Final[tuple[Callable[[World, Node, float], None], ...]] = (
     *(kill, kill, kill_while_writing, kill_all, fail_power, fail_power, replace_disk, stop, stop),
     *(freeze, keep_python_busy, keep_python_busy, isolate, isolate, cut_one_link, cut_one_link, reset_connections),
-    *(fill_disk, stall_disk, fail_disk, forget_at_sync),
+    *(fill_disk, stall_disk, fail_disk, lose_writes_at_sync),
 )
 """Each takes the node that it hits, and the seconds that it lasts."""
-DISK_FAULTS: Final = (stall_disk, stall_disk, fail_disk, forget_at_sync, stop)
+DISK_FAULTS: Final = (stall_disk, stall_disk, fail_disk, lose_writes_at_sync, stop)
 """What a harsh life has more of. A stop syncs all logs."""
 OPERATIONS: Final = (
     elect_preferred_leaders,

@@ -197,7 +197,7 @@ class QuorumRuntime:
         """Open the log, report started once everything known to be committed is delivered (a lone voter leads by then),
         and run until cancelled.
 
-        Raises: QuorumDamagedError (the node must not serve); OSError, QuorumFailedError (this process must not go on
+        Raises: QuorumCorruptError (the node must not serve); OSError, QuorumFailedError (this process must not go on
         with the log).
         """
         quorum, writer = await self._open()
@@ -356,7 +356,7 @@ class QuorumRuntime:
         if self._quorum is None:
             return False
         self._quorum.on_unreachable(voter, True)
-        led = self._quorum.forget_leader(voter)
+        led = self._quorum.invalidate_leader(voter)
         self._pump()
         return led
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from ottla._native import DataPlane
 
 if TYPE_CHECKING:
-    from ottla._native import CachedAnswer, Request
+    from ottla._native import CachedResponseHandle, Request
     from ottla.broker.coordinator.runtime import CoordinatorRuntime
     from ottla.broker.groups.core.machine import GroupMachine
     from ottla.broker.network.connection import Connection
@@ -36,8 +36,8 @@ class HeartbeatCache:
     def __init__(self, plane: DataPlane, runtime: CoordinatorRuntime[GroupMachine]) -> None:
         self._plane = plane
         self._runtime = runtime
-        self._members: dict[CachedAnswer, GroupMember] = {}
-        self._of_partitions: dict[int, dict[str, set[CachedAnswer]]] = {}
+        self._members: dict[CachedResponseHandle, GroupMember] = {}
+        self._of_partitions: dict[int, dict[str, set[CachedResponseHandle]]] = {}
         """By partition and group."""
 
     def __len__(self) -> int:
@@ -46,7 +46,7 @@ class HeartbeatCache:
     def add(self, member: GroupMember, connection: Connection, request: Request, response: bytes) -> None:
         """Have the data plane repeat `response` for identical requests on this connection."""
         connection.evict_cached_response()
-        answer = self._plane.let_stand(connection.session_id, request, response)
+        answer = self._plane.cache_response(connection.session_id, request, response)
         self._members[answer] = member
         groups = self._of_partitions.setdefault(member.partition, {})
         groups.setdefault(member.group_id, set()).add(answer)
@@ -70,11 +70,11 @@ class HeartbeatCache:
         """Tell the partition's machine which members were heard of."""
         for of_group in list(self._of_partitions.get(partition, {}).values()):
             for answer in list(of_group):
-                heard_ms = answer.take_given()
+                heard_ms = answer.take_last_sent_ms()
                 if heard_ms is not None:
                     self._tell(self._members[answer], heard_ms)
 
-    def _withdraw(self, answers: Iterable[CachedAnswer]) -> None:
+    def _withdraw(self, answers: Iterable[CachedResponseHandle]) -> None:
         for answer in answers:
             member = self._members.pop(answer, None)
             if member is None:

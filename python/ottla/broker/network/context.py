@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
-from ottla._auth.acl import Operation, ResourceType
+from ottla._auth.acl import Operation
 from ottla._protocol.versions import ApiKey
 from ottla.broker.instant import Instant
 from ottla.broker.network.connection import Connection
@@ -33,8 +33,8 @@ class Access(Protocol):
     def authorizer(self) -> object:
         """None if ACLs are disabled."""
 
-    def allows(self, principal: str, host: str, operation: Operation, kind: ResourceType, name: str) -> bool:
-        """Whether a client may perform an operation on a resource."""
+    def allows_topic(self, principal: str, host: str, operation: Operation, topic: str) -> bool:
+        """Whether a client may perform an operation on a topic. A denial is not logged."""
 
     def check(self, context: RequestContext, request: Any) -> Verdict | None:
         """Authorize a request. None: all of it is allowed."""
@@ -67,5 +67,4 @@ class RequestContext:
 
     def may(self, operation: Operation, topic: str) -> bool:
         """Whether the current ACLs allow the client an operation on a topic. A denial is not logged."""
-        client = self.connection
-        return self.access.allows(client.principal, client.peer[0], operation, ResourceType.TOPIC, topic)
+        return self.access.allows_topic(self.connection.principal, self.connection.peer[0], operation, topic)

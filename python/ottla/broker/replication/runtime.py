@@ -84,7 +84,7 @@ class IsrChanges:
         for proposal in proposals:
             topic_id = image.topic_ids.get(proposal[0])
             if topic_id is None:
-                self._plane.refuse_isr_change(proposal[0], proposal[1], proposal[3])
+                self._plane.reject_isr_change(proposal[0], proposal[1], proposal[3])
             else:
                 by_topic[topic_id][proposal[1]] = proposal
         if not by_topic:
@@ -125,7 +125,7 @@ class IsrChanges:
         if answer.error_code is not ErrorCode.NONE or partition is None:
             log.info("isr_change_refused", topic=topic, partition=index, reason=answer.error_code.name)
             if answer.error_code in _NOT_DONE:
-                self._plane.refuse_isr_change(topic, index, partition_epoch)
+                self._plane.reject_isr_change(topic, index, partition_epoch)
             # Else an earlier attempt may have been carried out: the metadata will say what counts.
             return True
         self.changes += 1

@@ -125,10 +125,10 @@ async def connect_fetchers(plane: DataPlane, requests_fd: int, credentials: Node
         try:
             stream, lifetime_ms = await dial((host, port), credentials)
         except ConnectionLost as error:
-            plane.refuse_link(leader_id, error.message or "")
+            plane.reject_link(leader_id, error.message or "")
         else:
             session = stream.session if isinstance(stream, TlsStream) else None
-            plane.give_link(leader_id, stream.socket.detach(), session, round(SESSION_SHARE * lifetime_ms))
+            plane.attach_link(leader_id, stream.socket.detach(), session, round(SESSION_SHARE * lifetime_ms))
 
     async with trio.open_nursery() as nursery:
         while True:

@@ -207,6 +207,12 @@ class AccessControl(AclView):
 
     # Connections
 
+    def allows_topic(self, principal: str, host: str, operation: Operation, topic: str) -> bool:
+        """Whether a client may perform an operation on a topic. A denial is not logged."""
+        if self.authorizer is None:
+            return True
+        return self.authorizer.decide(principal, host, operation, ResourceType.TOPIC, topic).is_allowed
+
     def attach(self, principal: str, host: str) -> int:
         """A connection is this principal's now; returns how far the data plane is to let it in."""
         if self.authorizer is None or self.authorizer.is_super_user(principal):
@@ -225,7 +231,7 @@ class AccessControl(AclView):
             known.connections -= 1
             if not known.connections:
                 del self._known[principal, host]
-                self._plane.forget_principal(known.number)
+                self._plane.remove_principal(known.number)
 
     def may(self, principal: str, host: str, action: int, name: str) -> bool:
         """What the data plane asks."""

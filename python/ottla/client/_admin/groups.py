@@ -285,6 +285,6 @@ class GroupsClient:
 
     def _check(self, code: ErrorCode, group_id: str, message: str | None) -> None:
         if code in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE):
-            self._network.forget_coordinator(group_id)
+            self._network.invalidate_coordinator(group_id)
         if code is not ErrorCode.NONE:
             raise KafkaError(code, f"group {group_id!r}: {message or code.name}")

@@ -83,7 +83,7 @@ class OffsetsClient:
 
         return await self._network.retrying(once) if timestamps else {}
 
-    async def list_offsets_patiently(
+    async def list_offsets_with_retries(
         self, timestamps: Mapping[TopicPartition, int], *, patience_ms: int
     ) -> tuple[dict[TopicPartition, ListedOffset], dict[TopicPartition, KafkaError]]:
         """Like `list_offsets`, but retry for at most `patience_ms` and return partial results.
@@ -239,11 +239,11 @@ class OffsetsClient:
         )
         rows = {TopicPartition(t.name, p.partition_index): p for t in response.topics for p in t.partitions}
         if any(row.error_code.retriable for row in rows.values()):
-            self._network.forget_coordinator(group_id)
+            self._network.invalidate_coordinator(group_id)
         check_each(rows, f"OffsetCommit of group {group_id!r} for")
 
     def _check(self, code: ErrorCode, group_id: str, doing: str) -> None:
         if code in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE):
-            self._network.forget_coordinator(group_id)
+            self._network.invalidate_coordinator(group_id)
         if code is not ErrorCode.NONE:
             raise KafkaError(code, f"{doing} of group {group_id!r}: {code.name}")

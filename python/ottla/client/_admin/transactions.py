@@ -291,6 +291,6 @@ class TransactionsClient:
 
     def _check(self, error: ErrorCode, what: str) -> None:
         if error is ErrorCode.NOT_COORDINATOR:
-            self._network.forget_coordinator(what, key_type=KEY_TYPE_TRANSACTION)
+            self._network.invalidate_coordinator(what, key_type=KEY_TYPE_TRANSACTION)
         if error is not ErrorCode.NONE:
             raise KafkaError(error, f"{what}: {error.name}")

@@ -199,7 +199,7 @@ class ClassicMember(Member):
                 await anyio.sleep(RETRY_BACKOFF_MS / 1000)
                 continue
             if outcome is Outcome.FIND_COORDINATOR:
-                self._network.forget_coordinator(membership.group_id)
+                self._network.invalidate_coordinator(membership.group_id)
             if outcome in (Outcome.FIND_COORDINATOR, Outcome.BACK_OFF):
                 await anyio.sleep(RETRY_BACKOFF_MS / 1000)
         self._held = set(membership.assignment)
@@ -235,7 +235,7 @@ class ClassicMember(Member):
         generation_id = membership.generation_id
         response = await self._send(ApiKey.HEARTBEAT, membership.heartbeat_request(now_ms=now_ms()))
         if membership.on_heartbeat(response, generation_id=generation_id) is Outcome.FIND_COORDINATOR:
-            self._network.forget_coordinator(membership.group_id)
+            self._network.invalidate_coordinator(membership.group_id)
         if membership.state is MemberState.UNJOINED:
             self._on_news(None)
 
@@ -331,7 +331,7 @@ class ConsumerMember(Member):
                 membership.on_heartbeat(request, response, now_ms=now_ms())
             except KafkaError as error:
                 if error.code in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE):
-                    self._network.forget_coordinator(membership.group_id)
+                    self._network.invalidate_coordinator(membership.group_id)
                 raise
         if not membership.is_settled:
             self._on_news(None)

@@ -493,7 +493,7 @@ class ShareConsumer(Client, Generic[K, V]):
                 await self._resolve_topic_ids(network)
             except KafkaError as error:
                 if error.code in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE):
-                    network.forget_coordinator(membership.group_id)
+                    network.invalidate_coordinator(membership.group_id)
                 if not network.is_transient(error):
                     where = f"share group {membership.group_id!r} of {', '.join(membership.topics)}"
                     self._on_error(

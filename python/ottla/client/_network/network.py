@@ -443,7 +443,7 @@ class Network:
         self._coordinators[(key_type, key)] = node_id
         return node_id
 
-    def forget_coordinator(self, key: str, *, key_type: int = 0) -> None:
+    def invalidate_coordinator(self, key: str, *, key_type: int = 0) -> None:
         """Evict a cached coordinator, for example after `NOT_COORDINATOR`."""
         self._coordinators.pop((key_type, key), None)
 

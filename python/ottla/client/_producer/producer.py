@@ -496,7 +496,9 @@ class Producer(Client, Generic[K, V]):
     def _take_unreported(self) -> tuple[BaseException, int] | None:
         if self._transactions is not None:
             self._waits.forget()  # the commit raises these errors, and an abort must discard them
-        found = [one for one in (self._accumulator.take_unheard(), self._waits.take_unreported()) if one is not None]
+        found = [
+            one for one in (self._accumulator.take_unawaited_error(), self._waits.take_unreported()) if one is not None
+        ]
         return (found[0][0], sum(count for _, count in found)) if found else None
 
     def _raise_unreported(self) -> None:

@@ -241,7 +241,7 @@ class ProducerTransactions:
             sender.abandon_waiting(KafkaError(ErrorCode.OPERATION_NOT_ATTEMPTED, "the transaction was aborted"))
             await sender.flush()
             sender.may_retry = True
-            self._accumulator.take_unheard()  # the caller already has the exception that caused the abort
+            self._accumulator.take_unawaited_error()  # the caller already has the exception that caused the abort
         if not committed or self._rejection is not None:
             await self._send_end(committed=False)
         ended.set()
@@ -284,7 +284,7 @@ class ProducerTransactions:
                 raise
             code = code_of(response)
             if code in _MOVED:
-                self._network.forget_coordinator(key, key_type=key_type)
+                self._network.invalidate_coordinator(key, key_type=key_type)
             if code in _FENCED:
                 text = f"another producer uses transactional_id {self._transactional_id!r}: this one is fenced"
                 text += " (or its transaction timed out); init_transactions() takes the id back"

@@ -196,7 +196,7 @@ class StreamsGroup:
     def _check(self, response: Any) -> None:
         group_id, code = self._settings.application_id, response.error_code
         if code in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE):
-            self._client.network.forget_coordinator(group_id)
+            self._client.network.invalidate_coordinator(group_id)
         if code is not ErrorCode.NONE:
             raise KafkaError(code, f"streams group {group_id}: {response.error_message or code.name}")
 

@@ -153,7 +153,7 @@ impl DataPlane {
     }
 
     /// Evicts the decisions of a principal that has no connections left.
-    pub fn forget_principal(&mut self, principal: PrincipalId) {
+    pub fn remove_principal(&mut self, principal: PrincipalId) {
         self.permissions.decided.remove(&principal);
     }
 

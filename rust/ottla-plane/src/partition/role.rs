@@ -284,7 +284,7 @@ impl Partition {
     }
 
     /// Discards the ISR change based on `partition_epoch` after the controller has rejected it. Non-blocking.
-    pub fn refuse_isr_change(&self, partition_epoch: i32) {
+    pub fn reject_isr_change(&self, partition_epoch: i32) {
         let mut state = lock(&self.state);
         if state.leader.partition_epoch == partition_epoch
             && let Some(followers) = &mut state.followers

@@ -24,11 +24,11 @@ impl Default for CacheUse {
 
 impl CacheUse {
     /// Returns the last use (monotonic ms) since the previous call, or `None` if it was unused or is withdrawn.
-    pub fn take_given(&self) -> Option<i64> {
+    pub fn take_last_sent_ms(&self) -> Option<i64> {
         self.update(NOT_GIVEN).filter(|before| *before != NOT_GIVEN)
     }
 
-    /// Stops sending the response. Returns the same as `take_given`.
+    /// Stops sending the response. Returns the same as `take_last_sent_ms`.
     pub fn withdraw(&self) -> Option<i64> {
         let before = self.0.swap(WITHDRAWN, Ordering::AcqRel);
         (before > WITHDRAWN).then_some(before)

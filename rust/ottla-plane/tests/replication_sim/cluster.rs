@@ -313,7 +313,7 @@ impl Cluster {
                 }
             }
             Ok(()) | Err(Refusal::Outdated) => {}
-            Err(Refusal::Ineligible) => node.partition(index).refuse_isr_change(change.partition_epoch),
+            Err(Refusal::Ineligible) => node.partition(index).reject_isr_change(change.partition_epoch),
         }
     }
 

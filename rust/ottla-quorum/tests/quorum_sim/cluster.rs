@@ -260,7 +260,7 @@ impl Cluster {
     fn lose(&mut self, at: usize, voter: usize, life: u64) {
         let mut led = false;
         self.with(at, |running| {
-            led = running.quorum.forget_leader(voter as i32)?;
+            led = running.quorum.invalidate_leader(voter as i32)?;
             Ok(())
         });
         self.drain(at);

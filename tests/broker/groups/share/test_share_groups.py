@@ -204,7 +204,7 @@ def alter(context: ShareContext, **offsets: int) -> Moved:
 
 def forget(context: ShareContext, *topics: str) -> Forgotten:
     caller = context.caller(version=0)
-    context.run(context.machine.share_states.begin_forgetting(GROUP, topics, caller))
+    context.run(context.machine.share_states.begin_offset_deletion(GROUP, topics, caller))
     forgotten = context.reply_to(caller.token)
     assert isinstance(forgotten, Forgotten)
     return forgotten
@@ -241,7 +241,7 @@ def test_states_are_forgotten_in_two_steps() -> None:
         "the first try may have failed"
     )
     caller = context.caller(version=0)
-    context.run(context.machine.share_states.end_forgetting(GROUP, forgotten.topics.keys(), caller))
+    context.run(context.machine.share_states.end_offset_deletion(GROUP, forgotten.topics.keys(), caller))
     assert context.states() == ({}, {"other": {0}}, set())
     assert not forget(context, "topic").topics
 

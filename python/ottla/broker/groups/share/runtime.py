@@ -182,7 +182,7 @@ class ShareGroups:
             "Forgotten",
             await self._groups.runtime.ask(
                 partition,
-                lambda machine, token, _: machine.share_states.begin_forgetting(
+                lambda machine, token, _: machine.share_states.begin_offset_deletion(
                     group_id, names, caller._replace(token=token)
                 ),
             ),
@@ -193,7 +193,7 @@ class ShareGroups:
         by_topic = {topic_id: error for (topic_id, _), error in errors.items()}
         await self._groups.runtime.ask(
             partition,
-            lambda machine, token, _: machine.share_states.end_forgetting(
+            lambda machine, token, _: machine.share_states.end_offset_deletion(
                 group_id, found.topics.keys() - by_topic.keys(), caller._replace(token=token)
             ),
         )

@@ -247,12 +247,12 @@ fn withdrawing_a_cached_response_stops_it_and_returns_its_last_use() {
     let answer = cached_response(&[]);
     let state = Arc::clone(&answer.state);
     session.cache_response(answer);
-    assert_eq!(state.take_given(), None);
+    assert_eq!(state.take_last_sent_ms(), None);
     assert!(matches!(session.next_step(7), Some(Step::Answered { .. })));
-    assert_eq!((state.take_given(), state.take_given()), (Some(7), None));
+    assert_eq!((state.take_last_sent_ms(), state.take_last_sent_ms()), (Some(7), None));
     assert!(matches!(session.next_step(9), Some(Step::Answered { .. })));
     assert_eq!(
-        (state.withdraw(), state.withdraw(), state.take_given()),
+        (state.withdraw(), state.withdraw(), state.take_last_sent_ms()),
         (Some(9), None, None)
     );
     owed(&mut session);

@@ -135,7 +135,7 @@ class ShareStates:
 
     # Deleting offsets
 
-    def begin_forgetting(self, group_id: str, names: Sequence[str], caller: Caller) -> Outcome:
+    def begin_offset_deletion(self, group_id: str, names: Sequence[str], caller: Caller) -> Outcome:
         """Record that the state of these topics is about to be deleted. Replies with `Forgotten`."""
         try:
             group = self._heartbeats.find_group(group_id)
@@ -167,7 +167,7 @@ class ShareStates:
         forgotten = Forgotten(topics=gone, refused=tuple(rejected))
         return Outcome().write([left.record(group_id)], Reply(caller.token, forgotten))
 
-    def end_forgetting(self, group_id: str, topic_ids: Collection[uuid.UUID], caller: Caller) -> Outcome:
+    def end_offset_deletion(self, group_id: str, topic_ids: Collection[uuid.UUID], caller: Caller) -> Outcome:
         """Record that the share coordinator has deleted the state of these topics. The reply is empty."""
         group = self._table.shares.get(group_id)
         states = None if group is None else group.states
