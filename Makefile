@@ -62,7 +62,7 @@ quick: $(NATIVE) $(TEST_DEPS) $(CHECK_DEPS)
 
 # Tests that need a running server are in folders named `integration`.
 QUICK_TESTS := --ignore-glob '*/integration' --ignore-glob '*_properties.py' \
-  $(addprefix tests/,auth bench broker cli client common config connect console offline protocol registry)
+  $(addprefix tests/,auth bench broker cli client common config connect console offline protocol registry schemas)
 # With the whole workspace Cargo picks the same features as for the extension, and reuses that build.
 CARGO_TEST := cargo test --quiet --profile quick --workspace
 

@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -79,3 +80,26 @@ def native_importers() -> set[str]:
 
 def test_native_module_is_used_by_few() -> None:
     assert native_importers() <= NATIVE_USERS
+
+
+def test_there_is_no_import_cycle() -> None:
+    """Imports under `TYPE_CHECKING` and inside functions count too."""
+    paths = {
+        ".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts).removesuffix(".__init__"): path
+        for path in PACKAGE.rglob("*.py")
+    }
+    graph = TopologicalSorter[str]()
+    for module, path in paths.items():
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Import):
+                graph.add(module, *(alias.name for alias in node.names))
+            elif isinstance(node, ast.ImportFrom):
+                names = (f"{node.module}.{alias.name}" for alias in node.names)
+                graph.add(module, *(name if name in paths else str(node.module) for name in names))
+    graph.prepare()  # raises CycleError, which lists the modules
+
+
+def test_the_top_level_shows_the_products() -> None:
+    names = {path.name for path in PACKAGE.iterdir() if not path.name.startswith("_")}
+    products = {"cli", "client", "connect", "console", "offline", "registry", "streams", "testing"}
+    assert names == {*products, "broker", "errors.py", "py.typed"}
